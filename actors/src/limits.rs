@@ -362,8 +362,13 @@ pub const LINK_SILENCE_MS_MAX: u64 = 5000;
 /// Milliseconds between two looks of a link at its deadlines: by so much an outcome may come late.
 pub const LINK_TICK_MS: u64 = 100;
 
-/// Connections from outside that have not proven yet that they come from a peer. The oldest makes room for one more.
+/// Connections from outside that have not proven yet that they come from a peer. One more closes one of them: see
+/// `transport/tcp/accept.rs`.
 pub const HANDSHAKES_MAX: usize = 128;
+
+/// TLS handshakes that a node answers in a second. Each costs it a key exchange and a signature, and a stranger who replays a
+/// ClientHello nothing. Further connections wait: [`HANDSHAKES_MAX`] of them take a small part of [`HANDSHAKE_MS_MAX`].
+pub const HANDSHAKES_PER_SECOND_MAX: u32 = 200;
 
 /// How long a connection may take to prove that it comes from a peer, in milliseconds.
 pub const HANDSHAKE_MS_MAX: u64 = 5000;

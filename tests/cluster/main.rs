@@ -21,6 +21,7 @@ mod findings;
 mod forgetting;
 mod growth;
 mod guide;
+mod handshakes;
 mod health;
 mod hidden;
 mod hostile;

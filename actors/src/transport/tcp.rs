@@ -5,9 +5,11 @@
 //!                                                │ link task: read, serve,  │ ═ TLS ═ peer
 //! subsystem  ◀── serve, told, link ────────────  │ write; one per link      │
 //!                                                └──────────────────────────┘
-//! listen, dial ── TLS, hellos ─▶ link task
+//! dial ── TLS, hellos ─────────────────────────────────────────▶ link task
+//! accept ── TLS, proof (on the thread `handshakes`) ── hello ──▶ link task
 //! ```
 
+mod accept;
 mod buffers;
 mod handle;
 mod handshake;
@@ -39,7 +41,7 @@ use std::net::TcpListener;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tls::Tls;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
 /// What a node has to say and to know before it speaks to others.
 pub struct TcpOptions {
@@ -112,7 +114,7 @@ impl Tcp {
         Ok(Arc::new(Tcp { hub: Arc::new(Hub::new(options)), port, stopped: watch::Sender::new(true) }))
     }
 
-    /// Serves peers with `services` and connects to them, on a thread of its own. A second call changes nothing.
+    /// Serves peers with `services` and connects to them, on threads of its own. A second call changes nothing.
     ///
     /// # Errors
     /// The system gives no thread.
@@ -121,24 +123,14 @@ impl Tcp {
         let Some((tls, listener)) = port else { return Ok(()) };
         let handshake = Handshake { hub: Arc::clone(&self.hub), services, tls };
         self.stopped.send_replace(false);
-        let stopped = Stopped(Arc::clone(self));
-        let (made, is_made) = std::sync::mpsc::channel();
-        std::thread::Builder::new().name("transport".to_owned()).spawn(move || {
-            // Last of all, and after a panic, too.
-            let _stopped = stopped;
-            // Made here: where the system refuses the thread, a runtime could not be dropped.
-            let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-                Ok(runtime) => runtime,
-                Err(error) => return drop(made.send(Err(error))),
-            };
-            drop(made.send(Ok(())));
-            if let Err(error) = runtime.block_on(run::run(handshake, listener)) {
-                log::error!("the transport between nodes stopped: {error}");
-            }
-            // Ends what is left of the links.
-            drop(runtime);
-        })?;
-        is_made.recv().unwrap_or_else(|_| Err(io::ErrorKind::Other.into()))
+        let stopped = Arc::new(Stopped(Arc::clone(self)));
+        let (hand_over, proven) = mpsc::channel(1);
+        spawn_thread(
+            "handshakes",
+            Arc::clone(&stopped),
+            accept::run(handshake.clone(), listener, hand_over),
+        )?;
+        spawn_thread("transport", stopped, run::run(handshake, proven))
     }
 
     /// Connects to a peer and stays connected, also to one that was removed. Returns once there is a link, or after
@@ -266,7 +258,30 @@ impl Tcp {
     }
 }
 
-/// Tells, when it is dropped, that the transport's thread has ended.
+/// Runs `work` on a new thread with its own runtime.
+fn spawn_thread(
+    name: &str,
+    stopped: Arc<Stopped>,
+    work: impl Future<Output = ()> + Send + 'static,
+) -> io::Result<()> {
+    let (made, is_made) = std::sync::mpsc::channel();
+    std::thread::Builder::new().name(name.to_owned()).spawn(move || {
+        // Last of all, and after a panic, too.
+        let _stopped = stopped;
+        // Made here: where the system refuses the thread, a runtime could not be dropped.
+        let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+            Ok(runtime) => runtime,
+            Err(error) => return drop(made.send(Err(error))),
+        };
+        drop(made.send(Ok(())));
+        runtime.block_on(work);
+        // Closes the connections that are left.
+        drop(runtime);
+    })?;
+    is_made.recv().unwrap_or_else(|_| Err(io::ErrorKind::Other.into()))
+}
+
+/// Tells, when it is dropped, that the transport's threads have ended.
 struct Stopped(Arc<Tcp>);
 
 impl Drop for Stopped {

@@ -2,6 +2,7 @@
 
 pub(crate) mod admin;
 pub(crate) mod answers;
+pub(crate) mod bystander;
 #[allow(dead_code, reason = "the stories of clusters use all of it, the others only start one")]
 pub(crate) mod cluster;
 pub(crate) mod connection;

@@ -17,6 +17,7 @@ use futures_util::stream::FuturesUnordered;
 use std::future::poll_fn;
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
@@ -67,6 +68,17 @@ pub(super) struct Handshake {
     pub(super) tls: Tls,
 }
 
+/// An accepted connection whose dialer has proven that it knows the cluster's secret.
+pub(super) struct Proven {
+    pub(super) from: SocketAddr,
+    opened: Opened,
+    peer: NodeId,
+    hello: Box<Hello>,
+    /// This node's hello, not sent yet.
+    own: Hello,
+    version: u8,
+}
+
 impl Handshake {
     /// Connects to a peer. Nothing is made if there is a link already, or if this node is there itself.
     pub(super) async fn dial(&self, dial: &Dial) -> Result<Option<LinkTask>, HandshakeError> {
@@ -106,19 +118,27 @@ impl Handshake {
         .await
     }
 
-    /// Answers a connection of a peer.
-    pub(super) async fn answer(&self, tcp: TcpStream) -> Result<LinkTask, HandshakeError> {
+    /// Does everything that a stranger can cause with an accepted connection: TLS, and the check of the proof.
+    pub(super) async fn verify(&self, tcp: TcpStream) -> Result<Proven, HandshakeError> {
+        tcp.set_nodelay(true)?;
+        let from = tcp.peer_addr()?;
+        let (stream, peer, session) = self.tls.handshake(Side::Listener, tcp).await?;
+        let mut opened = Opened { stream, incoming: Incoming::default() };
+        let Head::Hello(hello) = opened.receive().await? else { return Err(HandshakeError::NoNode) };
+        let own = self.hub.hello(Side::Listener, &session, hello.link);
+        let version = match self.gate(session).admit(peer, Side::Dialer, &hello) {
+            Ok(version) => version,
+            Err(goodbye) => return Err(opened.turn_away(goodbye).await),
+        };
+        Ok(Proven { from, opened, peer, hello, own, version })
+    }
+
+    /// Makes a link of a proven connection. Runs on the transport's thread.
+    pub(super) async fn answer(&self, proven: Proven) -> Result<LinkTask, HandshakeError> {
+        let Proven { from, mut opened, peer, hello, own, version } = proven;
+        let there = from.ip();
+        opened.move_to_this_thread()?;
         in_time(async {
-            tcp.set_nodelay(true)?;
-            let there = tcp.peer_addr()?.ip();
-            let (stream, peer, session) = self.tls.handshake(Side::Listener, tcp).await?;
-            let mut opened = Opened { stream, incoming: Incoming::default() };
-            let Head::Hello(hello) = opened.receive().await? else { return Err(HandshakeError::NoNode) };
-            let own = self.hub.hello(Side::Listener, &session, hello.link);
-            let version = match self.gate(session).admit(peer, Side::Dialer, &hello) {
-                Ok(version) => version,
-                Err(goodbye) => return Err(opened.turn_away(goodbye).await),
-            };
             if peer == self.hub.own || self.hub.rival(peer, hello.run).is_some() {
                 // The hello may have lain here since its sender ended.
                 opened.ask_for_sign().await?;
@@ -230,6 +250,13 @@ struct Opened {
 }
 
 impl Opened {
+    /// Registers the socket with the current runtime. Otherwise the thread that accepted it would deliver all of its events.
+    fn move_to_this_thread(&mut self) -> io::Result<()> {
+        let (tcp, _) = self.stream.get_mut();
+        *tcp = TcpStream::from_std(tcp.as_fd().try_clone_to_owned()?.into())?;
+        Ok(())
+    }
+
     async fn send(&mut self, head: &Head) -> io::Result<()> {
         let mut unsent = Unsent::default();
         frame::write(unsent.next(), *WIRE_VERSIONS.start(), head, b"");
@@ -285,7 +312,9 @@ impl Opened {
     }
 }
 
-async fn in_time<T>(handshake: impl Future<Output = Result<T, HandshakeError>>) -> Result<T, HandshakeError> {
+pub(super) async fn in_time<T>(
+    handshake: impl Future<Output = Result<T, HandshakeError>>,
+) -> Result<T, HandshakeError> {
     let outcome = tokio::time::timeout(Duration::from_millis(HANDSHAKE_MS_MAX), handshake).await;
     outcome.unwrap_or(Err(HandshakeError::TooSlow))
 }

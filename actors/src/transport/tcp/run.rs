@@ -1,6 +1,6 @@
-//! The transport's thread: takes connections, makes connections, runs links.
+//! The transport's thread: takes proven connections, makes connections, runs links.
 
-use super::handshake::{Handshake, HandshakeError};
+use super::handshake::{Handshake, HandshakeError, Proven};
 use super::hub::Hub;
 use super::link::{Ended, LinkTask};
 use crate::clock;
@@ -8,25 +8,19 @@ use crate::limits::{HANDSHAKES_MAX, LINK_TICK_MS};
 use crate::transport::Link;
 use crate::transport::hello::Goodbye;
 use crate::transport::roster::{Dial, Problem};
+use futures_util::{StreamExt, stream};
 use rand::Rng;
-use std::collections::VecDeque;
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::TcpListener;
-use tokio::task::AbortHandle;
-
-/// How long to wait when no connection can be accepted, as when all file descriptors are in use.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+use tokio::sync::mpsc::Receiver;
 
 /// How long a node that stops gives its peers to take their answers.
 const STOP_PATIENCE: Duration = Duration::from_secs(5);
 
 /// Runs until the node stops.
-pub(super) async fn run(handshake: Handshake, listener: std::net::TcpListener) -> io::Result<()> {
-    let listener = TcpListener::from_std(listener)?;
+pub(super) async fn run(handshake: Handshake, proven: Receiver<Proven>) {
     let hub = Arc::clone(&handshake.hub);
-    let listening = tokio::spawn(listen(handshake.clone(), listener));
+    let listening = tokio::spawn(answer_all(handshake.clone(), proven));
     let mut stopping = hub.stopping.subscribe();
     let mut tick = tokio::time::interval(Duration::from_millis(LINK_TICK_MS));
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -43,6 +37,7 @@ pub(super) async fn run(handshake: Handshake, listener: std::net::TcpListener) -
             tokio::spawn(make(handshake.clone(), dial));
         }
     }
+    // This also ends the thread `handshakes`, which closes the port.
     listening.abort();
     // Links end by themselves once their answers are sent.
     let all_over = async {
@@ -53,7 +48,6 @@ pub(super) async fn run(handshake: Handshake, listener: std::net::TcpListener) -
     if tokio::time::timeout(STOP_PATIENCE, all_over).await.is_err() {
         log::warn!("peers have not taken all their answers in {STOP_PATIENCE:?}");
     }
-    Ok(())
 }
 
 /// Makes one connection, and runs the link over it.
@@ -78,38 +72,21 @@ async fn make(handshake: Handshake, dial: Dial) {
     }
 }
 
-/// Takes connections. Those that have not proven to come from a peer are few, and the oldest makes room.
-async fn listen(handshake: Handshake, listener: TcpListener) {
-    let mut unproven: VecDeque<AbortHandle> = VecDeque::new();
-    loop {
-        match listener.accept().await {
-            Ok((tcp, from)) => {
-                unproven.retain(|task| !task.is_finished());
-                if unproven.len() >= HANDSHAKES_MAX
-                    && let Some(oldest) = unproven.pop_front()
-                {
-                    oldest.abort();
-                }
-                let handshake = handshake.clone();
-                let task = tokio::spawn(async move {
-                    match handshake.answer(tcp).await {
-                        // A task of its own, as this one may have to make room.
-                        Ok(link) => drop(tokio::spawn(run_link(link))),
-                        Err(error) => log_turned_away(&error, from),
-                    }
-                });
-                unproven.push_back(task.abort_handle());
-            }
-            Err(error) => {
-                log::debug!("no connection can be accepted on the RPC port: {error}");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
-            }
+/// Makes links of the connections that the thread `handshakes` has verified.
+async fn answer_all(handshake: Handshake, mut proven: Receiver<Proven>) {
+    let handshake = &handshake;
+    let answer = |proven: Proven| async move {
+        let from = proven.from;
+        match handshake.answer(proven).await {
+            Ok(link) => drop(tokio::spawn(run_link(link))),
+            Err(error) => log_turned_away(&error, from),
         }
-    }
+    };
+    stream::poll_fn(|cx| proven.poll_recv(cx)).for_each_concurrent(HANDSHAKES_MAX, answer).await;
 }
 
 /// Strangers may come in numbers; what nodes with the right secret do wrong, an operator should know.
-fn log_turned_away(error: &HandshakeError, from: std::net::SocketAddr) {
+pub(super) fn log_turned_away(error: &HandshakeError, from: std::net::SocketAddr) {
     let level = match error {
         HandshakeError::NotAdmitted(Goodbye::OtherCluster | Goodbye::OtherVersion | Goodbye::Removed) => {
             log::Level::Warn
@@ -144,8 +121,11 @@ async fn run_link(task: LinkTask) {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "nodes that fail together must not retry together")]
-fn chance() -> u32 {
+#[expect(
+    clippy::disallowed_methods,
+    reason = "nodes that fail together must not retry together, and strangers must not predict evictions"
+)]
+pub(super) fn chance() -> u32 {
     rand::rng().next_u32()
 }
 

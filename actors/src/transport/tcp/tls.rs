@@ -6,7 +6,7 @@ use crate::ids::NodeId;
 use crate::transport::hello::Side;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption};
-use rustls::crypto::ring::{cipher_suite, default_provider, sign};
+use rustls::crypto::ring::{cipher_suite, default_provider, kx_group, sign};
 use rustls::crypto::{CryptoProvider, verify_tls13_signature_with_raw_key};
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -47,6 +47,8 @@ impl Tls {
         // The shorter AES key is the faster one, and no weaker than the other keys here.
         provider.cipher_suites =
             vec![cipher_suite::TLS13_AES_128_GCM_SHA256, cipher_suite::TLS13_CHACHA20_POLY1305_SHA256];
+        // The dialer chooses the group, and a stranger would choose the most expensive one.
+        provider.kx_groups = vec![kx_group::X25519];
         let provider = Arc::new(provider);
         let key = PrivatePkcs8KeyDer::from([PRIVATE_KEY_PREFIX.as_slice(), key].concat());
         let key = sign::any_eddsa_type(&key).map_err(|_| TcpError::Key)?;
