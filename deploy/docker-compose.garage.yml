@@ -11,6 +11,7 @@
 # K2V is at http://127.0.0.1:3904, served by Troupe; S3 at http://127.0.0.1:3900, served by Garage (2.3 or newer, which makes
 # its first layout, bucket and key by itself). Both know the bucket `data` and the key, in the region `garage`. They share
 # names and nothing else: a bucket or key that is made in one later has to be made in the other, too.
+# Troupe's metrics are at http://127.0.0.1:3903/metrics; the admin API there needs a token.
 #
 # Keep the files: a restart needs the same ones. They are mounted with the mode that they have here, and the containers' users
 # are not their owner: keep the folder to yourself (chmod 700), not the files.
@@ -23,13 +24,14 @@ services:
     image: troupe
     command: ["server", "--single-node"]
     environment:
+      TROUPE_ADMIN__API_BIND_ADDR: "0.0.0.0:3903"
       TROUPE_DEFAULT_BUCKET: data
       TROUPE_DEFAULT_KEY_FILE: /run/secrets/default_key
       TROUPE_ALLOW_WORLD_READABLE_SECRETS: "true"
     secrets: [default_key]
     restart: unless-stopped
     stop_grace_period: 20s
-    ports: ["127.0.0.1:3904:3904"]
+    ports: ["127.0.0.1:3904:3904", "127.0.0.1:3903:3903"]
     volumes: ["k2v:/var/lib/troupe"]
     healthcheck:
       test: ["CMD", "troupe", "healthcheck"]

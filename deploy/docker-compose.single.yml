@@ -8,6 +8,8 @@
 # It is mounted with the mode that it has here, and the container's user is not its owner: keep the folder to yourself (chmod 700),
 # not the file.
 #
+# Its metrics are at http://127.0.0.1:3903/metrics; the admin API there needs a token.
+#
 # The volume is that of the first node in docker-compose.yml: docs/cluster.md leads from one node to three, and back.
 
 services:
@@ -17,6 +19,7 @@ services:
       dockerfile: deploy/Dockerfile
     image: troupe
     environment:
+      TROUPE_ADMIN__API_BIND_ADDR: "0.0.0.0:3903"
       TROUPE_DEFAULT_BUCKET: data
       TROUPE_DEFAULT_KEY_FILE: /run/secrets/default_key
       TROUPE_ALLOW_WORLD_READABLE_SECRETS: "true"
@@ -25,6 +28,7 @@ services:
     stop_grace_period: 20s
     ports:
       - "127.0.0.1:3904:3904"
+      - "127.0.0.1:3903:3903"
     volumes:
       - node1:/var/lib/troupe
     healthcheck:

@@ -8,6 +8,7 @@
 # The nodes find each other, make the first layout of the zones and capacities named here, and then the bucket `data` and
 # the key. Each node serves all of it, at http://127.0.0.1:3904, :3914 and :3924. A client library that is given all
 # three goes on when one is away: K2V_ENDPOINT=http://127.0.0.1:3904,http://127.0.0.1:3914,http://127.0.0.1:3924
+# Their metrics are at http://127.0.0.1:3903/metrics, :3913 and :3923; the admin API there needs a token.
 #
 # Keep the two files: a restart needs the same ones. They are mounted into the containers with the mode that they have
 # here, and the containers' user is not their owner: keep the folder to yourself (chmod 700), not the files.
@@ -34,6 +35,7 @@ x-node: &node
 x-environment: &environment
   TROUPE_REPLICATION_FACTOR: "3"
   TROUPE_RPC_BIND_ADDR: "0.0.0.0:3901"
+  TROUPE_ADMIN__API_BIND_ADDR: "0.0.0.0:3903"
   TROUPE_RPC_SECRET_FILE: /run/secrets/rpc_secret
   TROUPE_DEFAULT_KEY_FILE: /run/secrets/default_key
   TROUPE_ALLOW_WORLD_READABLE_SECRETS: "true"
@@ -50,7 +52,7 @@ services:
       <<: *environment
       TROUPE_ZONE: zone1
       TROUPE_RPC_PUBLIC_ADDR: node1:3901
-    ports: ["127.0.0.1:3904:3904"]
+    ports: ["127.0.0.1:3904:3904", "127.0.0.1:3903:3903"]
     volumes: ["node1:/var/lib/troupe"]
   node2:
     <<: *node
@@ -59,7 +61,7 @@ services:
       <<: *environment
       TROUPE_ZONE: zone2
       TROUPE_RPC_PUBLIC_ADDR: node2:3901
-    ports: ["127.0.0.1:3914:3904"]
+    ports: ["127.0.0.1:3914:3904", "127.0.0.1:3913:3903"]
     volumes: ["node2:/var/lib/troupe"]
   node3:
     <<: *node
@@ -68,7 +70,7 @@ services:
       <<: *environment
       TROUPE_ZONE: zone3
       TROUPE_RPC_PUBLIC_ADDR: node3:3901
-    ports: ["127.0.0.1:3924:3904"]
+    ports: ["127.0.0.1:3924:3904", "127.0.0.1:3923:3903"]
     volumes: ["node3:/var/lib/troupe"]
 
 secrets:

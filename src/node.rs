@@ -9,6 +9,7 @@
 
 mod admin;
 mod answers;
+mod archive;
 mod backups;
 mod certificates;
 mod control;
@@ -47,7 +48,7 @@ use crate::admin::health::unlike_configured;
 use crate::config::Config;
 use crate::edge::Room;
 use crate::http::server::{self, K2vParts, K2vServer, K2vStop};
-use crate::metrics::CallMetrics;
+use crate::metrics::{CallMetrics, Top};
 use crate::watchdog::Beats;
 use actix::Arbiter;
 use admin::{AdminParts, AdminServers};
@@ -207,6 +208,7 @@ impl Node {
             rpc: rpc.counted(),
             latest: Arc::default(),
         };
+        let top = Arc::new(Top::default());
         let view = Arc::new(StoreView {
             dir: dir.clone(),
             stores,
@@ -224,12 +226,20 @@ impl Node {
             is_open: Arc::clone(&is_open),
             is_leaving: Arc::clone(&is_leaving),
             calls: Arc::clone(&metrics),
+            top: Arc::clone(&top),
+            certificates: certificates.clone(),
             rpc: rpc.counted(),
         });
-        operator.show(id, view.clone());
         actix_rt::spawn(end_what_is_left(control.clone(), view.clone()));
         let certificate = certificates.admin.clone();
-        let parts = AdminParts { node: id, rpc_addr: rpc.addr, control: control.clone(), view, certificate };
+        let parts = AdminParts {
+            node: id,
+            rpc_addr: rpc.addr,
+            control: control.clone(),
+            view,
+            operator,
+            certificate,
+        };
         let admin = AdminServers::start(config, parts, room, &failures)?;
 
         let capacity = room.k2v();
@@ -240,6 +250,7 @@ impl Node {
             capacity,
             beats: beats.clone(),
             metrics,
+            top,
             certificate: certificates.k2v.clone(),
         };
         let k2v = server::bind(k2v_addr, config, parts).map_err(|source| NodeError::Bind {

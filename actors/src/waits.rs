@@ -3,6 +3,7 @@
 //! [`Waits::follow`] runs a request. Whoever makes it wait finds its [`Waits`] in the request's task, and notes the time there.
 
 use crate::clock::monotonic_now;
+use crate::ids::NodeId;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -28,6 +29,8 @@ struct Peers {
     open: usize,
     since: Option<Instant>,
     waited: Duration,
+    /// The longest wait for one node.
+    slowest: Option<(Duration, NodeId)>,
 }
 
 /// A write that is followed on its way to the disk.
@@ -39,7 +42,11 @@ pub struct FollowedWrite {
 
 /// A question to another node, as long as nobody has answered it.
 #[derive(Debug)]
-pub struct OpenQuestion(Waits);
+pub struct OpenQuestion {
+    waits: Waits,
+    peer: NodeId,
+    asked: Instant,
+}
 
 impl Waits {
     /// Runs a request whose waits are noted here.
@@ -60,6 +67,11 @@ impl Waits {
     /// For other nodes.
     pub fn peers(&self) -> Duration {
         self.peers_now().waited
+    }
+
+    /// The node that it waited for longest, if it waited for any.
+    pub fn slowest_peer(&self) -> Option<NodeId> {
+        self.peers_now().slowest.map(|(_, peer)| peer)
     }
 
     fn peers_now(&self) -> MutexGuard<'_, Peers> {
@@ -84,6 +96,12 @@ impl FollowedWrite {
         longest(&self.waits.0.journal_us, began, ended);
     }
 
+    /// The answer of `peer` was the last thing that it waited for.
+    pub fn decided_by(&self, peer: NodeId) {
+        let mut peers = self.waits.peers_now();
+        peers.slowest = peers.slowest.max(Some((self.sent.elapsed(), peer)));
+    }
+
     /// It was answered: what it waited for beside this node's disk were the other replicas.
     pub fn answered(&self) {
         let here = self.waits.queue() + self.waits.journal();
@@ -95,19 +113,21 @@ impl FollowedWrite {
 
 impl OpenQuestion {
     /// A question that the present request asks; `None` if nobody follows it.
-    pub fn ask() -> Option<OpenQuestion> {
+    pub fn ask(peer: NodeId) -> Option<OpenQuestion> {
         let waits = OF_THIS_REQUEST.try_with(Waits::clone).ok()?;
         let mut peers = waits.peers_now();
         peers.open += 1;
-        peers.since.get_or_insert_with(monotonic_now);
+        let asked = monotonic_now();
+        peers.since.get_or_insert(asked);
         drop(peers);
-        Some(OpenQuestion(waits))
+        Some(OpenQuestion { waits, peer, asked })
     }
 }
 
 impl Drop for OpenQuestion {
     fn drop(&mut self) {
-        let mut peers = self.0.peers_now();
+        let mut peers = self.waits.peers_now();
+        peers.slowest = peers.slowest.max(Some((self.asked.elapsed(), self.peer)));
         peers.open -= 1;
         if peers.open == 0
             && let Some(since) = peers.since.take()
@@ -135,12 +155,14 @@ mod tests {
     #[tokio::test]
     async fn questions_that_are_open_at_once_are_waited_for_once() {
         let waits = Waits::default();
-        let (first, second) = waits.follow(async { (OpenQuestion::ask(), OpenQuestion::ask()) }).await;
+        let ask = |number| OpenQuestion::ask(NodeId([number; 32]));
+        let (second, first) = waits.follow(async { (ask(2), ask(1)) }).await;
         drop(first);
         assert_eq!(waits.peers(), Duration::ZERO, "one is not answered yet");
         let open_since = waits.peers_now().since.unwrap();
         drop(second);
         assert!(waits.peers() <= open_since.elapsed());
         assert!(waits.peers_now().since.is_none());
+        assert_eq!(waits.slowest_peer(), Some(NodeId([2; 32])));
     }
 }

@@ -14,13 +14,37 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.finding }}: troupe status says what to do"
+          summary: "{{ $labels.finding }}: troupe alarms says what to do"
       - alert: TroupeWarning
-        expr: max by (finding) (troupe_findings{severity="warning", finding!~"node_away|lost_memory"}) > 0
+        expr: max by (finding) (troupe_findings{severity="warning", finding!~"node_away|lost_memory|disk_low|certificate_expires|clock_off|key_expires"}) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.finding }}: troupe status says what to do"
+          summary: "{{ $labels.finding }}: troupe alarms says what to do"
+      - alert: TroupeDiskLow
+        expr: troupe_findings{finding="disk_low"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is nearly full"
+      - alert: TroupeCertificateExpires
+        expr: troupe_findings{finding="certificate_expires"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A certificate of {{ $labels.instance }} expires soon"
+      - alert: TroupeClockSkew
+        expr: max(troupe_findings{finding="clock_off"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clocks of nodes differ: troupe alarms names them"
+      - alert: TroupeKeyExpires
+        expr: max(troupe_findings{finding="key_expires"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Access keys or admin tokens expire soon: troupe alarms names them"
       - alert: TroupeNodeAway
         expr: max(cluster_storage_nodes - cluster_storage_nodes_ok) > 0
         for: 5m

@@ -2,8 +2,8 @@
 
 use super::access::Caller;
 use super::error::{AdminError, AdminResult};
-use actix_web::HttpResponse;
 use actix_web::web::{Bytes, Query};
+use actix_web::{HttpRequest, HttpResponse};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
@@ -11,6 +11,8 @@ use troupe_actors::clock::WallMs;
 
 /// A call that was let in.
 pub(super) struct Call {
+    /// For calls that check their token again.
+    pub(super) head: HttpRequest,
     query: BTreeMap<String, String>,
     body: Bytes,
     pub(super) caller: Caller,
@@ -18,10 +20,15 @@ pub(super) struct Call {
 }
 
 impl Call {
-    pub(super) fn new(query: &str, body: Bytes, caller: Caller, now: WallMs) -> Result<Call, AdminError> {
-        let query = Query::<BTreeMap<String, String>>::from_query(query);
+    pub(super) fn new(
+        head: &HttpRequest,
+        body: Bytes,
+        caller: Caller,
+        now: WallMs,
+    ) -> Result<Call, AdminError> {
+        let query = Query::<BTreeMap<String, String>>::from_query(head.query_string());
         let query = query.map_err(|e| AdminError::Query(e.to_string()))?.into_inner();
-        Ok(Call { query, body, caller, now })
+        Ok(Call { head: head.clone(), query, body, caller, now })
     }
 
     pub(super) fn parameter(&self, name: &str) -> Option<&str> {

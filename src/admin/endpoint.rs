@@ -57,6 +57,9 @@ pub(crate) enum Endpoint {
     ListConflicts,
     GetShardMap,
     GetPollers,
+    GetTop,
+    ListFindings,
+    DownloadSnapshot,
     /// A call that Garage has and Troupe does not, and why.
     NotOffered(&'static str),
 }
@@ -64,7 +67,7 @@ pub(crate) enum Endpoint {
 const NO_OBJECTS: &str = "Troupe keeps K2V items, no objects and no blocks";
 
 /// Every call: its name, which scopes hold, and its method.
-pub(super) static CALLS: [(&str, Method, Endpoint); 57] = [
+pub(super) static CALLS: [(&str, Method, Endpoint); 60] = [
     ("GetClusterStatus", Method::GET, Endpoint::GetClusterStatus),
     ("GetClusterHealth", Method::GET, Endpoint::GetClusterHealth),
     ("GetClusterStatistics", Method::GET, Endpoint::GetClusterStatistics),
@@ -104,6 +107,9 @@ pub(super) static CALLS: [(&str, Method, Endpoint); 57] = [
     ("ListConflicts", Method::GET, Endpoint::ListConflicts),
     ("GetShardMap", Method::GET, Endpoint::GetShardMap),
     ("GetPollers", Method::GET, Endpoint::GetPollers),
+    ("GetTop", Method::GET, Endpoint::GetTop),
+    ("ListFindings", Method::GET, Endpoint::ListFindings),
+    ("DownloadSnapshot", Method::POST, Endpoint::DownloadSnapshot),
     ("CreateMetadataSnapshot", Method::POST, Endpoint::CreateMetadataSnapshot),
     ("CleanupIncompleteUploads", Method::POST, Endpoint::NotOffered(NO_OBJECTS)),
     ("InspectObject", Method::GET, Endpoint::NotOffered(NO_OBJECTS)),
@@ -134,7 +140,7 @@ fn place_of(name: &str) -> (&'static str, &str) {
         "OpenApi" => ("/openapi.json", ""),
         "CheckDomain" => ("/check", ""),
         "AcceptDataLoss" | "SetBucketCors" | "GetBucketTotals" | "ListConflicts" | "GetShardMap"
-        | "GetPollers" => ("/troupe/v1/", name),
+        | "GetPollers" | "GetTop" | "ListFindings" | "DownloadSnapshot" => ("/troupe/v1/", name),
         name => ("/v2/", name),
     }
 }
@@ -168,7 +174,9 @@ fn json_calls() -> impl Iterator<Item = &'static (&'static str, Method, Endpoint
     let is_text = |endpoint| {
         matches!(endpoint, Endpoint::Health | Endpoint::Live | Endpoint::Ready | Endpoint::Metrics)
     };
-    CALLS.iter().filter(move |(_, _, endpoint)| !is_text(*endpoint))
+    CALLS
+        .iter()
+        .filter(move |(_, _, endpoint)| !is_text(*endpoint) && *endpoint != Endpoint::DownloadSnapshot)
 }
 
 /// Whether a scope may hold this name.

@@ -63,6 +63,8 @@ pub(super) enum AdminError {
     UnknownEndpoint,
     #[error("{endpoint} takes {method}: send that")]
     Method { endpoint: &'static str, method: String },
+    #[error("no snapshot was taken: {0}")]
+    NoSnapshot(String),
     #[error("the store cannot be read; the log has the reason")]
     Store(#[source] StoreError),
     #[error(transparent)]
@@ -113,7 +115,7 @@ impl AdminError {
             AdminError::UnknownEndpoint => (StatusCode::NOT_FOUND, "InvalidRequest"),
             AdminError::Method { .. } => (StatusCode::METHOD_NOT_ALLOWED, "InvalidRequest"),
             AdminError::Store(_) => (StatusCode::INTERNAL_SERVER_ERROR, "InternalError"),
-            AdminError::Replicas(_) | AdminError::Aside(_) => {
+            AdminError::Replicas(_) | AdminError::NoSnapshot(_) | AdminError::Aside(_) => {
                 (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable")
             }
         }

@@ -1,13 +1,19 @@
-//! What an operator should know: one list, from which `troupe status`, `/readyz`, the metrics and the log are made.
+//! What an operator should know: one list, from which `troupe status`, `troupe alarms`, `/readyz`, the metrics and the log are made.
 //!
 //! Each finding is a sentence of two halves: what is so, and the next step.
 
+use super::dates::rfc3339;
+use super::expiry::{self, ExpiringKey};
 use super::health::{unlike_configured, version};
+use super::limits::DISK_AVAILABLE_PERCENT_MIN;
+use super::model::{FindingResp, FreeSpaceResp};
 use super::{Admin, PeerState};
+use crate::config::Bytes;
 use crate::metrics::{Exposition, Kind};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::sleep;
+use troupe_actors::clock::wall_now;
 use troupe_actors::control::{ControlSnapshot, Standing};
 use troupe_actors::ids::NodeId;
 use troupe_actors::limits::SHARD_COUNT;
@@ -148,6 +154,29 @@ pub(crate) enum Finding {
         /// `ahead of` or `behind`.
         side: &'static str,
     },
+    /// This node's disk is nearly full. Holds the available bytes.
+    #[error(
+        "the disk of this node has {} available, less than {DISK_AVAILABLE_PERCENT_MIN} %: make room on it or add a node; \
+         `troupe bucket list` shows what fills it", Bytes(*.0)
+    )]
+    DiskLow(u64),
+    /// Clients refuse the certificate of a port.
+    #[error(
+        "the certificate in `{port}.tls_cert_file` expired at {}, and clients refuse it: renew it and send the node SIGHUP",
+        rfc3339(*.expires_ms)
+    )]
+    CertificateExpired { port: &'static str, expires_ms: u64 },
+    /// Clients will refuse the certificate of a port soon.
+    #[error(
+        "the certificate in `{port}.tls_cert_file` expires at {}: renew it and send the node SIGHUP", rfc3339(*.expires_ms)
+    )]
+    CertificateExpires { port: &'static str, expires_ms: u64 },
+    /// An access key or an admin token will be refused soon.
+    #[error(
+        "{command} {id} ({name:?}) expires at {at}: if it is still needed, run `troupe {command} set {id} --expires-in 90d`",
+        command = .0.command, id = .0.id, name = .0.name, at = rfc3339(.0.expires_ms)
+    )]
+    KeyExpires(ExpiringKey),
     /// A bucket is about to go.
     #[error(
         "bucket {0} is being deleted and takes no writes: `troupe bucket delete {0}` ends that now, else it ends by itself once enough \
@@ -180,7 +209,7 @@ fn of(node: &Option<Named>) -> String {
 }
 
 /// Every kind of finding, as metrics name it: alerts can rely on a series for each.
-const KINDS: [(&str, Severity); 17] = [
+const KINDS: [(&str, Severity); 21] = [
     ("duplicate", Severity::Critical),
     ("not_served", Severity::Critical),
     ("cut_off", Severity::Critical),
@@ -198,6 +227,10 @@ const KINDS: [(&str, Severity); 17] = [
     ("other_program", Severity::Notice),
     ("removed", Severity::Notice),
     ("no_layout", Severity::Notice),
+    ("disk_low", Severity::Warning),
+    ("certificate_expired", Severity::Critical),
+    ("certificate_expires", Severity::Warning),
+    ("key_expires", Severity::Warning),
 ];
 
 impl Finding {
@@ -221,6 +254,10 @@ impl Finding {
             Finding::OtherProgram { .. } => 14,
             Finding::Removed(_) => 15,
             Finding::NoLayout => 16,
+            Finding::DiskLow(_) => 17,
+            Finding::CertificateExpired { .. } => 18,
+            Finding::CertificateExpires { .. } => 19,
+            Finding::KeyExpires(_) => 20,
         }]
     }
 
@@ -231,7 +268,19 @@ impl Finding {
             Finding::LostMemory(_) => Finding::LostMemory(String::new()),
             Finding::ClockOff { node, side, .. } => Finding::ClockOff { node, seconds: 0, side },
             Finding::NodeAway { node, .. } => Finding::NodeAway { node, state: "" },
+            Finding::DiskLow(_) => Finding::DiskLow(0),
             other => other,
+        }
+    }
+}
+
+impl From<&Finding> for FindingResp {
+    fn from(found: &Finding) -> FindingResp {
+        let (finding, severity) = found.kind();
+        FindingResp {
+            finding: finding.to_owned(),
+            severity: severity.word().to_owned(),
+            text: found.to_string(),
         }
     }
 }
@@ -272,17 +321,15 @@ pub(crate) async fn all(admin: &Admin) -> Vec<Finding> {
     }
     findings.extend(of_standing(admin, served));
     findings.extend(admin.view.turned_away().into_iter().filter_map(|(addr, why)| turned_away(addr, why)));
-    findings.extend(of_disk(admin.view.disk(), None));
+    findings.extend(of_disk(admin.view.disk(), None).or_else(|| of_free_space(admin.view.free_space()?)));
+    findings.extend(expiry::findings(admin, wall_now()));
     let snapshot = admin.control.snapshot();
     findings.extend(of_peers(admin, &snapshot));
     findings.extend(admin.view.memory_warning().map(Finding::LostMemory));
     let unlike = unlike_configured(snapshot.layout.version(), admin.identity.configured);
     findings.extend(unlike.into_iter().map(Finding::OtherConfiguration));
     let closed = snapshot.buckets().into_iter().filter(|bucket| bucket.closed.is_some());
-    findings.extend(closed.map(|bucket| {
-        let name = bucket.global_aliases.first().map(ToString::to_string);
-        Finding::BucketClosed(name.unwrap_or_else(|| bucket.id.to_string()))
-    }));
+    findings.extend(closed.map(|bucket| Finding::BucketClosed(bucket.name())));
     let mut findings: Vec<Finding> = findings.into_iter().collect();
     findings.sort_by_key(|finding| finding.kind().1);
     findings
@@ -322,6 +369,10 @@ fn of_disk(disk: DiskState, node: Option<Named>) -> Option<Finding> {
         DiskState::Full => Some(Finding::DiskFull(node)),
         DiskState::Stuck => Some(Finding::DiskStuck(node)),
     }
+}
+
+fn of_free_space(FreeSpaceResp { available, total }: FreeSpaceResp) -> Option<Finding> {
+    (available < total / 100 * DISK_AVAILABLE_PERCENT_MIN).then_some(Finding::DiskLow(available))
 }
 
 fn of_peers(admin: &Admin, snapshot: &ControlSnapshot) -> Vec<Finding> {

@@ -2,11 +2,11 @@
 
 use super::health::version;
 use super::model::{
-    FreeSpaceResp, LocalGetNodeInfoResponse, LocalGetNodeStatisticsResponse, LocalGetWorkerInfoRequest,
-    LocalGetWorkerVariableRequest, LocalLaunchRepairOperationRequest, LocalListWorkersRequest, PollersResp,
-    WorkerInfoResp, WorkerStateResp, WorkerVariable,
+    FindingResp, FreeSpaceResp, LocalGetNodeInfoResponse, LocalGetNodeStatisticsResponse,
+    LocalGetWorkerInfoRequest, LocalGetWorkerVariableRequest, LocalLaunchRepairOperationRequest,
+    LocalListWorkersRequest, PollersResp, WorkerInfoResp, WorkerStateResp, WorkerVariable,
 };
-use super::{BucketUsage, Gauge, NodeView, VariableError};
+use super::{Admin, BucketUsage, Gauge, NodeView, VariableError, findings, top};
 use crate::config::Bytes;
 use jiff::SignedDuration;
 use serde::{Deserialize, Serialize};
@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
+use troupe_actors::aside;
 use troupe_actors::ids::NodeId;
 use troupe_actors::layout::ShardSet;
 
@@ -40,6 +41,13 @@ pub enum LocalCall {
     LaunchRepairOperation(LocalLaunchRepairOperationRequest),
     /// What it holds of buckets. Nodes ask each other.
     GetBucketTotals(LocalBucketTotals),
+    /// Counts the operations of its clients, and answers after that.
+    GetTop {
+        /// For how long.
+        seconds: u8,
+    },
+    /// What an operator should know, as it sees it.
+    ListFindings,
     /// How many polls wait there.
     GetPollers,
     /// What it would do for a client, as a replica. Nodes ask each other.
@@ -82,9 +90,28 @@ pub enum LocalAnswer {
     Error(String),
 }
 
-/// Answers for this node. Reads stores: it may block for some milliseconds.
-pub(crate) fn answer(node: NodeId, view: &dyn NodeView, call: LocalCall) -> LocalAnswer {
+/// Answers for this node, without blocking the calling thread.
+pub(crate) async fn answer(admin: &Admin, call: LocalCall) -> LocalAnswer {
     let answered = match call {
+        LocalCall::GetTop { seconds } => {
+            top::sample(admin, seconds).await.map(|top| json!(top)).map_err(|error| error.to_string())
+        }
+        LocalCall::ListFindings => {
+            Ok(findings::all(admin).await.iter().map(|finding| json!(FindingResp::from(finding))).collect())
+        }
+        call => {
+            let (node, view) = (admin.identity.node, admin.view.clone());
+            let answered = aside::run(move || answer_blocking(node, &*view, call)).await;
+            answered.unwrap_or_else(|error| Err(error.to_string()))
+        }
+    };
+    answered.map_or_else(LocalAnswer::Error, LocalAnswer::Success)
+}
+
+/// Answers the calls that may read stores or disks.
+fn answer_blocking(node: NodeId, view: &dyn NodeView, call: LocalCall) -> Result<Value, String> {
+    match call {
+        LocalCall::GetTop { .. } | LocalCall::ListFindings => unreachable!("`answer` awaits these itself"),
         LocalCall::GetNodeInfo => Ok(json!(LocalGetNodeInfoResponse {
             node_id: node.to_string(),
             garage_version: version(),
@@ -129,8 +156,7 @@ pub(crate) fn answer(node: NodeId, view: &dyn NodeView, call: LocalCall) -> Loca
         LocalCall::GetPollers => Ok(json!(PollersResp { pollers: view.pollers() })),
         LocalCall::GetServing => Ok(json!(view.serving())),
         LocalCall::CreateMetadataSnapshot => view.take_snapshot().map(|path| json!(path)),
-    };
-    answered.map_or_else(LocalAnswer::Error, LocalAnswer::Success)
+    }
 }
 
 /// The room on the disk that holds a folder.

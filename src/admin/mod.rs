@@ -13,10 +13,12 @@ mod dates;
 pub(crate) mod deletion;
 pub(crate) mod endpoint;
 mod error;
+mod expiry;
 pub(crate) mod findings;
 pub(crate) mod guarantees;
 mod handlers;
 pub(crate) mod health;
+pub(crate) mod limits;
 pub(crate) mod local;
 pub mod model;
 mod node_view;
@@ -25,11 +27,13 @@ mod search;
 pub mod socket;
 #[cfg(test)]
 mod tests;
+mod top;
 
 pub use access::{Access, PortTokens};
 pub use local::{LocalAnswer, LocalBucketTotals, LocalBucketTotalsAnswer, LocalCall, LocalServing};
 pub use node_view::{
-    BucketUsage, Gauge, NodeIdentity, NodeView, Peer, PeerState, Served, UsageError, VariableError,
+    BucketUsage, Gauge, NodeIdentity, NodeView, Peer, PeerState, Served, SnapshotArchive, UsageError,
+    VariableError,
 };
 
 use access::Caller;
@@ -101,7 +105,7 @@ async fn dispatch(request: &HttpRequest, payload: web::Payload, admin: &Admin) -
         Ok(Err(_)) => return Err(AdminError::Body(format!("it has more than {BODY_BYTES_MAX} bytes"))),
         Err(_) => return Err(AdminError::BodyTimeout),
     };
-    let call = Call::new(request.query_string(), body, caller, now)?;
+    let call = Call::new(request, body, caller, now)?;
     handlers::run(admin, name, endpoint, &call).await
 }
 

@@ -1,11 +1,13 @@
 use super::local::{LocalAnswer, LocalBucketTotals, LocalBucketTotalsAnswer, LocalCall, LocalServing};
 use super::model::{FreeSpaceResp, PartitionConflicts, RepairType, WorkerInfoResp};
-use crate::metrics::Exposition;
+use crate::metrics::{Exposition, Top};
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::io::Read;
 use troupe_actors::aside::AsideError;
+use troupe_actors::clock::WallMs;
 use troupe_actors::ids::{BucketId, NodeId};
 use troupe_actors::layout::LayoutParameters;
 use troupe_actors::replication::handle::ReadError;
@@ -19,6 +21,12 @@ pub trait NodeView: Send + Sync + 'static {
     /// # Errors
     /// [`UsageError`].
     fn bucket_usage(&self, bucket: BucketId) -> LocalBoxFuture<'static, Result<BucketUsage, UsageError>>;
+
+    /// The same of many buckets, in one attempt. Buckets are left out if a shard has no replica that answers.
+    fn usage_by_bucket(
+        &self,
+        buckets: Vec<BucketId>,
+    ) -> LocalBoxFuture<'static, BTreeMap<BucketId, BucketUsage>>;
 
     /// Whether a quorum of the replicas of each shard knows of no item in a bucket.
     ///
@@ -47,6 +55,12 @@ pub trait NodeView: Send + Sync + 'static {
 
     /// The room on the disk that holds everything; `None` if the system does not tell.
     fn free_space(&self) -> Option<FreeSpaceResp>;
+
+    /// The ports that use TLS, by their section of the configuration, and when their certificates expire.
+    fn certificates(&self) -> Vec<(&'static str, WallMs)>;
+
+    /// Where the gateway counts operations.
+    fn top(&self) -> &Top;
 
     /// What is counted beside the gauges.
     fn write_metrics(&self, out: &mut Exposition);
@@ -85,6 +99,9 @@ pub trait NodeView: Send + Sync + 'static {
     /// takes.
     fn take_snapshot(&self) -> Result<String, String>;
 
+    /// Takes a snapshot that exists only until the archive is dropped. Blocks as long as it takes.
+    fn archive_snapshot(&self) -> Result<SnapshotArchive, String>;
+
     /// Begins, pauses or ends a repair of this node's rows, or says why not.
     fn launch_repair(&self, repair: RepairType) -> Result<(), String>;
 
@@ -105,6 +122,14 @@ pub trait NodeView: Send + Sync + 'static {
 
     /// Connects to another node, and stays connected. Gives its id, or the reason why there is no link yet, for a person.
     fn connect(&self, peer: PeerAddr) -> BoxFuture<'static, Result<NodeId, String>>;
+}
+
+/// A snapshot as a tar archive.
+pub struct SnapshotArchive {
+    /// Its length.
+    pub bytes: u64,
+    /// Reading and dropping it block.
+    pub content: Box<dyn Read + Send>,
 }
 
 /// Nobody knows what a bucket holds.

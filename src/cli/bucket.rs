@@ -18,7 +18,7 @@ use std::str::FromStr;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum BucketCommand {
-    /// List all buckets
+    /// List all buckets and what they hold
     List,
     /// Show a bucket, what it holds, and who may use it
     Info {
@@ -163,13 +163,15 @@ async fn find(client: &Client, search: &str) -> Result<GetBucketInfoResponse, Cl
 }
 
 async fn list(client: &Client) -> Result<Report, CliError> {
-    let buckets: Vec<ListBucketsResponseItem> = client.get("ListBuckets", &[]).await?;
+    let buckets: Vec<ListBucketsResponseItem> = client.get("ListBuckets", &[("totals", "true")]).await?;
     let rows = buckets.iter().map(|bucket| {
         let local = bucket.local_aliases.iter().map(|l| format!("{}:{}", l.access_key_id, l.alias));
         let local = local.collect::<Vec<_>>().join(",");
-        vec![bucket.id.clone(), bucket.created.clone(), bucket.global_aliases.join(","), local]
+        let items = bucket.totals.map_or("?".to_owned(), |totals| totals.entries.to_string());
+        let size = bucket.totals.map_or("?".to_owned(), |totals| Bytes(totals.bytes).to_string());
+        vec![bucket.id.clone(), bucket.created.clone(), bucket.global_aliases.join(","), local, items, size]
     });
-    let text = table(&["ID", "Created", "Global aliases", "Local aliases"], rows);
+    let text = table(&["ID", "Created", "Global aliases", "Local aliases", "Items", "Size"], rows);
     Ok(Report::new(&buckets, text)
         .short(buckets.iter().map(|bucket| &*bucket.id).collect::<Vec<_>>().join("\n")))
 }

@@ -1,12 +1,12 @@
-//! The commands' way to the running node: HTTP over the Unix socket in `metadata_dir`.
+//! The commands' way to the running node: HTTP over the Unix socket in `metadata_dir`, or over its admin port.
 
+use super::remote::{Remote, Stream};
 use crate::admin::endpoint::path_of;
 use crate::admin::model::ErrorBody;
-use crate::config::Config;
 use http_body_util::{BodyExt, Full};
-use hyper::body::Bytes;
+use hyper::body::{Bytes, Incoming};
 use hyper::http::uri::InvalidUri;
-use hyper::{Method, Request, Response, StatusCode, header};
+use hyper::{Method, Request, StatusCode, header};
 use hyper_util::rt::TokioIo;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -16,8 +16,9 @@ use std::path::{Path, PathBuf};
 use tokio::net::UnixStream;
 
 /// Calls one node.
-pub(super) struct Client {
-    socket: PathBuf,
+pub(super) enum Client {
+    Socket(PathBuf),
+    Port(Box<Remote>),
 }
 
 /// A call that did not go well.
@@ -33,6 +34,15 @@ pub(super) enum ClientError {
     NotAllowed { socket: PathBuf },
     #[error("{} cannot be reached: {source}", .socket.display())]
     Connect { socket: PathBuf, source: io::Error },
+    #[error(
+        "{url} cannot be reached: {source}. --endpoint names `api_bind_addr` of the node's section [admin], with https if that has \
+         a certificate; --ca-file names an authority of your own"
+    )]
+    Unreachable { url: String, source: io::Error },
+    #[error(
+        "the answer is not HTTP: check that --endpoint names the admin port, with https if that has a certificate"
+    )]
+    NotHttp,
     #[error("the connection to the node broke off; whether it did what was asked is unknown: {0}")]
     Broken(#[from] hyper::Error),
     #[error("the arguments are too long for one request: {0}")]
@@ -46,10 +56,6 @@ pub(super) enum ClientError {
 }
 
 impl Client {
-    pub(super) fn new(config: &Config) -> Client {
-        Client { socket: config.admin_socket() }
-    }
-
     pub(super) async fn get<T: DeserializeOwned>(
         &self,
         call: &str,
@@ -88,25 +94,68 @@ impl Client {
         query: &[(&str, &str)],
         body: Bytes,
     ) -> Result<T, ClientError> {
-        let request = request(method, call, query, body)?;
-        let stream = UnixStream::connect(&self.socket).await.map_err(|e| cannot_connect(&self.socket, e))?;
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+        let answer = self.send(method, call, query, body).await?.collect().await?.to_bytes();
+        serde_json::from_slice(&answer).map_err(|_| ClientError::Answer { status: StatusCode::OK })
+    }
+
+    /// Makes a call, and returns the body of a successful answer unread.
+    pub(super) async fn send(
+        &self,
+        method: Method,
+        call: &str,
+        query: &[(&str, &str)],
+        body: Bytes,
+    ) -> Result<Incoming, ClientError> {
+        let request = match self {
+            Client::Socket(_) => request("", method, call, query, body)?,
+            Client::Port(remote) => {
+                let mut request =
+                    request(remote.url.path().trim_end_matches('/'), method, call, query, body)?;
+                request.headers_mut().insert(header::HOST, remote.host.clone());
+                request.headers_mut().insert(header::AUTHORIZATION, remote.authorization.clone());
+                request
+            }
+        };
+        let stream = TokioIo::new(self.connect().await?);
+        let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await?;
         // It ends with the answer, and its error is the sender's as well.
-        let connection = actix_web::rt::spawn(connection);
-        let response = sender.send_request(request).await?;
-        let answer = read(response).await;
-        connection.abort();
-        answer
+        actix_web::rt::spawn(connection);
+        let response = match sender.send_request(request).await {
+            Err(error) if error.is_parse() => return Err(ClientError::NotHttp),
+            response => response?,
+        };
+        let (status, body) = (response.status(), response.into_body());
+        if status.is_success() {
+            return Ok(body);
+        }
+        let error = serde_json::from_slice(&body.collect().await?.to_bytes());
+        let ErrorBody { message, .. } = error.map_err(|_| ClientError::Answer { status })?;
+        // A command makes several calls, and a scope needs the name of each.
+        let message = if status == StatusCode::FORBIDDEN { format!("{call}: {message}") } else { message };
+        Err(ClientError::Refused { message })
+    }
+
+    async fn connect(&self) -> Result<Box<dyn Stream>, ClientError> {
+        match self {
+            Client::Socket(socket) => {
+                Ok(Box::new(UnixStream::connect(socket).await.map_err(|e| cannot_connect(socket, e))?))
+            }
+            Client::Port(remote) => {
+                let unreachable = |source| ClientError::Unreachable { url: remote.url.to_string(), source };
+                remote.connect().await.map_err(unreachable)
+            }
+        }
     }
 }
 
 fn request(
+    prefix: &str,
     method: Method,
     call: &str,
     query: &[(&str, &str)],
     body: Bytes,
 ) -> Result<Request<Full<Bytes>>, ClientError> {
-    let mut path = path_of(call);
+    let mut path = format!("{prefix}{}", path_of(call));
     for (index, (name, value)) in query.iter().enumerate() {
         path.push(if index == 0 { '?' } else { '&' });
         path.push_str(name);
@@ -127,18 +176,6 @@ fn escape(byte: u8) -> String {
         char::from(byte).to_string()
     } else {
         format!("%{byte:02X}")
-    }
-}
-
-async fn read<T: DeserializeOwned>(response: Response<hyper::body::Incoming>) -> Result<T, ClientError> {
-    let status = response.status();
-    let body = response.into_body().collect().await?.to_bytes();
-    if status.is_success() {
-        return serde_json::from_slice(&body).map_err(|_| ClientError::Answer { status });
-    }
-    match serde_json::from_slice::<ErrorBody>(&body) {
-        Ok(error) => Err(ClientError::Refused { message: error.message }),
-        Err(_) => Err(ClientError::Answer { status }),
     }
 }
 

@@ -1,4 +1,5 @@
 use super::client::ClientError;
+use super::remote::RemoteError;
 use super::replace::ReplaceError;
 use crate::config::{ConfigError, SecretFileError};
 use crate::node::NodeError;
@@ -24,6 +25,14 @@ pub(super) enum CliError {
     Client(#[from] ClientError),
     #[error(transparent)]
     Name(#[from] NameError),
+    #[error(transparent)]
+    Remote(#[from] RemoteError),
+    #[error("{} exists, and a snapshot replaces no file: remove it, or give another name", .0.display())]
+    FileExists(PathBuf),
+    #[error("the download of the snapshot broke off, and no file was kept; the node's log may say why: {0}")]
+    Download(#[source] hyper::Error),
+    #[error("alarms that need attention: {0}")]
+    Alarms(usize),
     #[error("{question}\nThere is no terminal to ask at: add --yes if the answer is yes")]
     NeedsYes { question: String },
     #[error("nothing was done")]
@@ -85,9 +94,16 @@ pub(super) enum CliError {
 impl CliError {
     pub(super) fn exit_code(&self) -> u8 {
         match self {
-            CliError::Client(ClientError::NotRunning { .. } | ClientError::NotAllowed { .. }) => 3,
+            CliError::Client(
+                ClientError::NotRunning { .. }
+                | ClientError::NotAllowed { .. }
+                | ClientError::Unreachable { .. }
+                | ClientError::NotHttp,
+            ) => 3,
             CliError::Config(_)
             | CliError::Name(_)
+            | CliError::Remote(_)
+            | CliError::FileExists(_)
             | CliError::NeedsYes { .. }
             | CliError::NoSuchCall { .. }
             | CliError::Payload(_)
@@ -104,6 +120,8 @@ impl CliError {
             | CliError::Provision(_)
             | CliError::Client(_)
             | CliError::Declined
+            | CliError::Download(_)
+            | CliError::Alarms(_)
             | CliError::NotServed { .. }
             | CliError::NotWhole { .. }
             | CliError::Moving { .. }

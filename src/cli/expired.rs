@@ -16,7 +16,12 @@ pub(super) async fn delete_all(
         return Ok(Report::new(&ids, format!("No {what} has expired.")));
     }
     let list = ids.join("\n");
-    confirm(yes, &format!("These have expired:\n{list}\nDelete them?"))?;
+    confirm(
+        yes,
+        &format!(
+            "These have expired:\n{list}\nAn expiration can be changed with `set --expires-in`; a deletion cannot be undone. Delete them?"
+        ),
+    )?;
     for id in &ids {
         client.post::<()>(call, &[("id", id)], &json!({})).await?;
     }

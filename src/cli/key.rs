@@ -40,7 +40,7 @@ pub(super) enum KeyCommand {
     Allow(AllowArgs),
     /// Deny an access key what goes beyond buckets
     Deny(AllowArgs),
-    /// Delete an access key; its id cannot be used again
+    /// Delete an access key for good; `key set KEY --expires-in 1s` disables one in a way that can be undone
     Delete {
         /// An id, a name, or the beginning of an id
         key: String,
@@ -187,7 +187,11 @@ async fn update(client: &Client, key: &str, change: UpdateKeyRequestBody) -> Res
 
 async fn delete(client: &Client, key: &str, yes: bool) -> Result<Report, CliError> {
     let GetKeyInfoResponse { access_key_id: id, name, .. } = find(client, key).await?;
-    confirm(yes, &format!("Delete access key {id}, {name}?"))?;
+    let question = format!(
+        "A deleted key cannot be restored or imported again. To disable it in a way that can be undone, run\n\n    \
+         troupe key set {id} --expires-in 1s\n\nDelete access key {id}, {name}?"
+    );
+    confirm(yes, &question)?;
     client.post::<()>("DeleteKey", &[("id", &id)], &json!({})).await?;
     Ok(Report::done(format!("Key {id} was deleted.")))
 }

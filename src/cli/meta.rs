@@ -2,24 +2,25 @@ use super::client::Client;
 use super::confirm::confirm;
 use super::each_node::{failure, nodes, short};
 use super::error::CliError;
-use super::report::Report;
+use super::report::{Format, Report};
 use super::table::table;
 use crate::admin::model::MultiResponse;
-use crate::config::Config;
+use crate::config::{Bytes, Config};
 use crate::node::Revival;
-use clap::Subcommand;
+use clap::{Args, Subcommand, ValueEnum};
+use http_body_util::BodyExt;
+use hyper::Method;
 use serde_json::json;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
 use troupe_actors::control::NewCluster;
 use troupe_actors::limits::SHARD_COUNT;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum MetaCommand {
     /// Copy everything that a node stores, while it runs, into a folder that it can be started with
-    Snapshot {
-        /// Of every node, each on its own disk
-        #[arg(short, long)]
-        all: bool,
-    },
+    Snapshot(SnapshotArgs),
     /// Make a cluster of its own of what this stopped node, or a snapshot of one, holds
     ///
     /// For when the majority of a cluster is gone for good, and to try something on a copy. Buckets, keys and grants stay. The nodes of the old
@@ -31,14 +32,65 @@ pub(super) enum MetaCommand {
     },
 }
 
-pub(super) async fn run(config: &Config, command: &MetaCommand) -> Result<Report, CliError> {
-    match *command {
-        MetaCommand::Snapshot { all } => snapshot(&Client::new(config), all).await,
-        MetaCommand::NewCluster { yes } => new_cluster(config, yes).await,
+#[derive(Debug, Args)]
+pub(super) struct SnapshotArgs {
+    /// Of every node, each on its own disk
+    #[arg(short, long)]
+    all: bool,
+    /// Download the folder into this new tar file, and keep nothing on the node. It holds all secret keys
+    #[arg(long = "output", value_name = "FILE", conflicts_with = "all", value_parser = file_name)]
+    file: Option<PathBuf>,
+    // Stands in for the global option, whose long name is taken here.
+    /// How answers are printed
+    #[arg(id = "output", short = 'o', value_name = "FORMAT")]
+    _format: Option<Format>,
+}
+
+fn file_name(text: &str) -> Result<PathBuf, &'static str> {
+    if text == "-" || Format::from_str(text, false).is_ok() {
+        return Err("here --output names a file, such as backup.tar; -o chooses how the answer is printed");
+    }
+    Ok(text.into())
+}
+
+pub(super) async fn snapshot(client: &Client, args: &SnapshotArgs) -> Result<Report, CliError> {
+    match &args.file {
+        Some(path) => download(client, path).await,
+        None => snapshot_on_nodes(client, args.all).await,
     }
 }
 
-async fn snapshot(client: &Client, all: bool) -> Result<Report, CliError> {
+/// The file gets its name only when it is complete and durable.
+async fn download(client: &Client, path: &Path) -> Result<Report, CliError> {
+    let partial = path.with_added_extension("partial");
+    if let Some(taken) = [path, &partial].into_iter().find(|path| path.symlink_metadata().is_ok()) {
+        return Err(CliError::FileExists(taken.to_owned()));
+    }
+    let unwritten = |source| CliError::WriteFile { path: path.to_owned(), source };
+    let mut file = File::create_new(&partial).map_err(unwritten)?;
+    let receive = async {
+        let mut body = client.send(Method::POST, "DownloadSnapshot", &[], bytes::Bytes::new()).await?;
+        while let Some(frame) = body.frame().await {
+            let piece = frame.map_err(CliError::Download)?.into_data().unwrap_or_default();
+            file.write_all(&piece).map_err(unwritten)?;
+        }
+        keep(&file, &partial, path).map_err(unwritten)
+    };
+    let bytes = receive.await.inspect_err(|_| _ = fs::remove_file(&partial))?;
+    let path = path.display().to_string();
+    let text = format!("Wrote {path} ({}). It holds all secret keys: keep it private.", Bytes(bytes));
+    Ok(Report::new(&json!({ "file": path, "bytes": bytes }), text).short(path))
+}
+
+/// Renames a file durably, and returns its length.
+fn keep(file: &File, from: &Path, to: &Path) -> io::Result<u64> {
+    file.sync_all()?;
+    fs::rename(from, to)?;
+    File::open(to.with_file_name("."))?.sync_all()?;
+    Ok(file.metadata()?.len())
+}
+
+async fn snapshot_on_nodes(client: &Client, all: bool) -> Result<Report, CliError> {
     let answers: MultiResponse<String> = client.post("CreateMetadataSnapshot", &[nodes(all)], &()).await?;
     let rows = answers.success.iter().map(|(node, path)| vec![short(node), path.clone()]);
     let text = table(&["Node", "Snapshot"], rows);
@@ -46,7 +98,7 @@ async fn snapshot(client: &Client, all: bool) -> Result<Report, CliError> {
     Ok(Report::new(&answers, text).short(paths.join("\n")).failing(failure(&answers.error)))
 }
 
-async fn new_cluster(config: &Config, is_confirmed: bool) -> Result<Report, CliError> {
+pub(super) async fn new_cluster(config: &Config, is_confirmed: bool) -> Result<Report, CliError> {
     let revival = Revival::look(config).await?;
     let NewCluster { version, others, shards_held, .. } = &revival.cluster;
     let mut question = format!(

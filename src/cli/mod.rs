@@ -1,9 +1,11 @@
 //! The command line: Garage's words, flags and argument order.
 //!
 //! `server` and `dev` run a node. Everything else talks to a running one through the Unix socket of its admin API, which
-//! the configuration file leads to, and gives a `report`, which is printed for people, for programs or for scripts.
+//! the configuration file leads to, or through `--endpoint`, and gives a `report`,
+//! which is printed for people, for programs or for scripts.
 
 mod admin_token;
+mod alarms;
 mod bucket;
 mod client;
 mod confirm;
@@ -18,17 +20,20 @@ mod healthcheck;
 mod json_api;
 mod key;
 mod layout;
+mod limits;
 mod manual;
 mod meta;
 mod node;
 mod parameters;
 mod permission;
+mod remote;
 mod repair;
 mod replace;
 mod report;
 mod server;
 mod status;
 mod table;
+mod top;
 mod worker;
 
 use crate::config::Config;
@@ -37,6 +42,7 @@ use crate::node::NodeError;
 use clap::{Arg, ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand, value_parser};
 use client::Client;
 use error::CliError;
+use remote::{RemoteArgs, RemoteError};
 use report::Format;
 use rustix::fs::Mode;
 use std::path::PathBuf;
@@ -55,6 +61,8 @@ pub struct Cli {
     /// Print nothing but the id or the secret of what is made or shown
     #[arg(short, long, global = true)]
     quiet: bool,
+    #[command(flatten)]
+    remote: RemoteArgs,
     #[command(subcommand)]
     command: Command,
 }
@@ -67,6 +75,10 @@ enum Command {
     Dev(dev::DevArgs),
     /// Show the nodes and their roles
     Status,
+    /// List what needs attention on any node; fails if there is a warning or worse
+    Alarms,
+    /// Count requests for some seconds, and show the busiest partitions, buckets and access keys
+    Top(top::TopArgs),
     /// Show the numbers of the cluster and of its nodes
     Stats(status::StatsArgs),
     /// Succeed if the node runs and its cluster serves, for container engines
@@ -158,17 +170,29 @@ pub fn main() -> ExitCode {
 async fn run(cli: Cli) -> Result<(), CliError> {
     let from_garage = || std::env::var_os("GARAGE_CONFIG_FILE").map(PathBuf::from);
     let file = cli.config.or_else(from_garage).filter(|file| !file.as_os_str().is_empty());
-    let load = || Config::load(file.as_deref());
-    let client = || load().map(|config| Client::new(&config));
+    let remote = cli.remote.resolve()?;
+    let load = || match remote {
+        None => Ok(Config::load(file.as_deref())?),
+        Some(_) => Err(CliError::from(RemoteError::LocalCommand)),
+    };
+    let client = || match &remote {
+        None => load().map(|config| Client::Socket(config.admin_socket())),
+        Some(remote) => Ok(Client::Port(Box::new(remote.clone()))),
+    };
     let report = match cli.command {
+        Command::Dev(_) if remote.is_some() => Err(RemoteError::LocalCommand.into()),
         Command::Dev(args) => return dev::run(args).await,
         Command::Server(args) => return server::run(load()?, args).await,
-        Command::Node(command) => node::run(&load()?, &command).await,
+        Command::Node(node::NodeCommand::Id) if remote.is_none() => node::id_from_files(&load()?),
+        Command::Node(command) => node::run(&client()?, &command).await,
+        Command::Alarms => alarms::run(&client()?).await,
+        Command::Top(args) => top::run(&client()?, &args).await,
         Command::Status => status::status(&client()?).await,
         Command::Healthcheck(args) => healthcheck::run(&client()?, &args).await,
         Command::Stats(args) => status::stats(&client()?, &args).await,
         Command::Worker(command) => worker::run(&client()?, command).await,
-        Command::Meta(command) => meta::run(&load()?, &command).await,
+        Command::Meta(meta::MetaCommand::Snapshot(args)) => meta::snapshot(&client()?, &args).await,
+        Command::Meta(meta::MetaCommand::NewCluster { yes }) => meta::new_cluster(&load()?, yes).await,
         Command::Repair(args) => repair::run(&client()?, &args).await,
         Command::Layout(command) => layout::run(&client()?, command).await,
         Command::Bucket(command) => bucket::run(&client()?, command).await,
@@ -209,6 +233,14 @@ mod tests {
             let cli = parse(line).unwrap_or_else(|error| panic!("{line}: {error}"));
             assert_eq!(cli.config, Some(PathBuf::from("f")), "{line}");
         }
+    }
+
+    #[test]
+    fn a_snapshot_has_both_an_output_file_and_an_output_format() {
+        for line in ["meta snapshot --output f -o json", "--output json meta snapshot --output f"] {
+            assert_eq!(parse(line).unwrap().output, Format::Json, "{line}");
+        }
+        assert_eq!(parse("meta snapshot --output f").unwrap().output, Format::Table);
     }
 
     #[test]
@@ -292,6 +324,9 @@ mod tests {
             "bucket allow photos --read",
             "bucket cors photos",
             "repair scrub hard",
+            "meta snapshot --all --output copy.tar",
+            "meta snapshot --output json",
+            "top --seconds 0",
             "bucket cors photos --get --clear",
             "bucket set-quotas photos",
             "bucket set-quotas --max-size much photos",

@@ -1,7 +1,10 @@
 use super::client::Client;
+use super::each_node::{failure, nodes};
 use super::error::CliError;
 use super::report::Report;
-use crate::admin::model::ConnectNodeResponse;
+use crate::admin::model::{
+    ConnectNodeResponse, GetClusterStatusResponse, LocalGetNodeInfoResponse, MultiResponse,
+};
 use crate::config::Config;
 use crate::node::identity;
 use clap::{Args, Subcommand};
@@ -24,10 +27,10 @@ pub(super) struct NodeConnectArgs {
     peer: PeerAddr,
 }
 
-pub(super) async fn run(config: &Config, command: &NodeCommand) -> Result<Report, CliError> {
+pub(super) async fn run(client: &Client, command: &NodeCommand) -> Result<Report, CliError> {
     match command {
-        NodeCommand::Id => id(config),
-        NodeCommand::Connect(args) => connect(&Client::new(config), &args.peer).await,
+        NodeCommand::Id => id(client).await,
+        NodeCommand::Connect(args) => connect(client, &args.peer).await,
     }
 }
 
@@ -40,13 +43,27 @@ async fn connect(client: &Client, peer: &PeerAddr) -> Result<Report, CliError> {
     }
 }
 
-fn id(config: &Config) -> Result<Report, CliError> {
+async fn id(client: &Client) -> Result<Report, CliError> {
+    let own: MultiResponse<LocalGetNodeInfoResponse> = client.get("GetNodeInfo", &[nodes(false)]).await?;
+    failure(&own.error).map_or(Ok(()), Err)?;
+    let id = own.success.into_keys().next().unwrap_or_default();
+    let status: GetClusterStatusResponse = client.get("GetClusterStatus", &[]).await?;
+    let addr = status.nodes.into_iter().find(|node| node.id == id).and_then(|node| node.addr);
+    Ok(show_id(&id, &addr.unwrap_or_default(), ""))
+}
+
+/// The id of this machine's node, which need not run.
+pub(super) fn id_from_files(config: &Config) -> Result<Report, CliError> {
     let node = identity::read_or_create(&config.metadata_dir)?.node;
     let addr = config.rpc.public_addr.clone().unwrap_or_else(|| config.rpc.bind_addr.to_string());
-    let full = format!("{node}@{addr}");
     let hint = match config.rpc.public_addr {
         Some(_) => String::new(),
         None => "\n\nSet `rpc_public_addr` to the address at which other nodes reach this one.".to_owned(),
     };
-    Ok(Report::new(&json!({ "id": node.to_string(), "addr": addr }), format!("{full}{hint}")).short(full))
+    Ok(show_id(&node.to_string(), &addr, &hint))
+}
+
+fn show_id(id: &str, addr: &str, hint: &str) -> Report {
+    let full = format!("{id}@{addr}");
+    Report::new(&json!({ "id": id, "addr": addr }), format!("{full}{hint}")).short(full)
 }

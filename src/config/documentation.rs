@@ -104,6 +104,7 @@ fn documented_defaults_are_the_defaults() {
     );
     assert_eq!(number("troupe.clock_window_seconds"), u128::from(config.requests.clock_window.as_secs()));
     assert_eq!(number("troupe.slow_request_ms"), config.requests.slow_request.as_millis());
+    assert_eq!(text("troupe.log_partition_keys"), config.requests.log_partition_keys.to_string());
     assert_eq!(number("troupe.stop_delay_seconds"), u128::from(config.stop_delay.as_secs()));
     assert_eq!(text("rpc_bind_addr"), config.rpc.bind_addr.to_string());
     assert_eq!(text("k2v_api.s3_region"), config.k2v.region);

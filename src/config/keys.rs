@@ -74,6 +74,7 @@ pub(super) const KEYS: &[Key] = &[
     obeyed("troupe.tombstone_delay_seconds"),
     obeyed("troupe.clock_window_seconds"),
     obeyed("troupe.slow_request_ms"),
+    obeyed("troupe.log_partition_keys"),
     obeyed("troupe.stop_delay_seconds"),
     ignored("data_dir"),
     ignored("data_fsync"),

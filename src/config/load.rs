@@ -127,6 +127,7 @@ fn requests(settings: &Settings, own: &Own, default: &RequestConfig) -> Result<R
             .map_or(default.tombstone_delay, |delay| delay.0),
         clock_window: own.clock_window_seconds.as_ref().map_or(default.clock_window, |window| window.0),
         slow_request: own.slow_request_ms.as_ref().map_or(default.slow_request, |slow| slow.0),
+        log_partition_keys: own.log_partition_keys.as_ref().map_or(default.log_partition_keys, |flag| flag.0),
     };
     // A single value is taken however few bytes an item may have.
     let bytes = requests.value_bytes_max.max(requests.item_bytes_max) as u64;

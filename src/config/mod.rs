@@ -208,6 +208,8 @@ pub struct RequestConfig {
     pub clock_window: Duration,
     /// A request that takes longer is logged.
     pub slow_request: Duration,
+    /// Whether the log names the partition of a slow request by its key, and not by its hash.
+    pub log_partition_keys: bool,
 }
 
 /// LMDB reserves address space, not memory or disk: a map may be larger than the disk it lies on.
@@ -282,6 +284,7 @@ impl Config {
                 tombstone_delay: Duration::from_millis(limits::TOMBSTONE_DELAY_MS_DEFAULT),
                 clock_window: CLOCK_WINDOW_DEFAULT,
                 slow_request: SLOW_REQUEST_DEFAULT,
+                log_partition_keys: false,
             },
             http_workers: None,
             connections_max: None,

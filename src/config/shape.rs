@@ -83,6 +83,7 @@ pub(super) struct Own {
     pub(super) tombstone_delay_seconds: Option<Seconds>,
     pub(super) clock_window_seconds: Option<Seconds>,
     pub(super) slow_request_ms: Option<Milliseconds>,
+    pub(super) log_partition_keys: Option<Flag>,
     pub(super) stop_delay_seconds: Option<Seconds>,
 }
 

@@ -18,7 +18,7 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::server::TlsStream;
 use tokio_rustls::{Accept, TlsAcceptor};
-use troupe_actors::clock::wall_now;
+use troupe_actors::clock::{WallMs, wall_now};
 use x509_parser::parse_x509_certificate;
 use x509_parser::time::ASN1Time;
 
@@ -73,26 +73,33 @@ pub enum CertificateError {
 pub(crate) struct Certificate {
     files: TlsFiles,
     config: ArcSwap<ServerConfig>,
+    expires: ArcSwap<Option<WallMs>>,
 }
 
 impl Certificate {
     /// Reads both files. What is out of date is used and named in the log: a node that does not start serves nobody, and one
     /// that shows an old certificate those who do not look.
     pub(crate) fn read(files: &TlsFiles) -> Result<Arc<Certificate>, CertificateError> {
-        let (config, dates) = server_config(files)?;
+        let (config, dates, expires) = server_config(files)?;
         if let Err(error) = dates {
             log::error!("{error}: clients will refuse it");
         }
         let config = ArcSwap::from(config);
-        Ok(Arc::new(Certificate { files: files.clone(), config }))
+        Ok(Arc::new(Certificate { files: files.clone(), config, expires: ArcSwap::from_pointee(expires) }))
     }
 
     /// Reads them again, for connections that begin from now on. If they cannot be used, everything stays as it is.
     pub(crate) fn read_again(&self) -> Result<(), CertificateError> {
-        let (config, dates) = server_config(&self.files)?;
+        let (config, dates, expires) = server_config(&self.files)?;
         dates?;
         self.config.store(config);
+        self.expires.store(Arc::new(expires));
         Ok(())
+    }
+
+    /// When the first certificate of the chain in use expires; `None` if no date can be read.
+    pub(crate) fn expires(&self) -> Option<WallMs> {
+        **self.expires.load()
     }
 
     /// Its file.
@@ -111,7 +118,9 @@ impl Certificate {
 
 type IsValidNow = Result<(), CertificateError>;
 
-fn server_config(files: &TlsFiles) -> Result<(Arc<ServerConfig>, IsValidNow), CertificateError> {
+fn server_config(
+    files: &TlsFiles,
+) -> Result<(Arc<ServerConfig>, IsValidNow, Option<WallMs>), CertificateError> {
     let unusable = |source| CertificateError::Certificate { path: files.cert.clone(), source };
     let chain = CertificateDer::pem_file_iter(&files.cert).map_err(unusable)?;
     let chain = chain.collect::<Result<Vec<_>, _>>().map_err(unusable)?;
@@ -119,6 +128,7 @@ fn server_config(files: &TlsFiles) -> Result<(Arc<ServerConfig>, IsValidNow), Ce
         return Err(unusable(pem::Error::NoItemsFound));
     }
     let dates = chain.iter().try_for_each(|certificate| check_dates(&files.cert, certificate));
+    let expires = chain.iter().filter_map(expiry_of).min();
     let text = Secret::read_file(&files.key, files.is_open_key_allowed)
         .map_err(|source| CertificateError::KeyFile { path: files.key.clone(), source })?;
     let key = PrivateKeyDer::from_pem_slice(text.reveal().as_bytes())
@@ -128,7 +138,13 @@ fn server_config(files: &TlsFiles) -> Result<(Arc<ServerConfig>, IsValidNow), Ce
     let builder = builder.with_safe_default_protocol_versions().map_err(pair)?;
     let mut config = builder.with_no_client_auth().with_single_cert(chain, key).map_err(pair)?;
     config.alpn_protocols = vec![HTTP2.to_vec(), b"http/1.1".to_vec()];
-    Ok((Arc::new(config), dates))
+    Ok((Arc::new(config), dates, expires))
+}
+
+fn expiry_of(certificate: &CertificateDer<'_>) -> Option<WallMs> {
+    let (_, read) = parse_x509_certificate(certificate).ok()?;
+    let seconds = u64::try_from(read.validity().not_after.timestamp()).unwrap_or(0);
+    Some(WallMs(seconds.saturating_mul(1000)))
 }
 
 /// Whether the clock says that clients accept it. One that cannot be read this way is left to them.

@@ -22,7 +22,7 @@ use super::route::{Call, Target, route};
 use super::sigv4::{self, Authentication, RequestHead, VerifierConfig, authenticate};
 use crate::budget::limits::UNCOUNTED_BYTES_MAX;
 use crate::budget::{Budget, NoRoom, Owner, Share};
-use crate::metrics::CallKind;
+use crate::metrics::{CallKind, Top};
 use actix_http::{Request, Response};
 use actix_web::HttpMessage;
 use actix_web::body::BoxBody;
@@ -31,10 +31,11 @@ use actix_web::http::Method;
 use actix_web::http::header::{HeaderMap, ORIGIN};
 use actix_web::{HttpRequest, HttpResponse};
 use memchr::memchr_iter;
+use std::cell::OnceCell;
 use std::sync::Arc;
 use troupe_actors::clock::wall_now;
 use troupe_actors::control::{AccessKey, ControlSnapshot, KeyId};
-use troupe_actors::ids::BucketId;
+use troupe_actors::ids::{BucketId, Partition};
 use troupe_actors::limits::SORT_KEY_BYTES_MAX;
 use troupe_actors::store::Store;
 
@@ -42,6 +43,8 @@ use troupe_actors::store::Store;
 pub(crate) struct Gateway<S: Store> {
     /// What the calls are served with.
     pub(crate) service: Service<S>,
+    /// Where operations are counted for `troupe top`.
+    pub(crate) top: Arc<Top>,
     /// Region and clock window.
     pub(crate) verifier: VerifierConfig,
     /// Longest body in bytes.
@@ -54,6 +57,7 @@ impl<S: Store> Clone for Gateway<S> {
     fn clone(&self) -> Gateway<S> {
         Gateway {
             service: self.service.clone(),
+            top: Arc::clone(&self.top),
             verifier: self.verifier.clone(),
             body_bytes_max: self.body_bytes_max,
             requests: Arc::clone(&self.requests),
@@ -74,6 +78,7 @@ struct Trail {
     bucket: Option<BucketId>,
     key: Option<KeyId>,
     is_poll: bool,
+    first_partition: OnceCell<Partition>,
     /// What was made of a large body takes memory until the answer is sent.
     share: Option<Share>,
 }
@@ -87,6 +92,8 @@ pub(crate) struct Served {
     pub(super) refusal: Option<&'static str>,
     /// Whether it took long on purpose.
     pub(crate) is_poll: bool,
+    /// The partition that it named; of a batch, one of them.
+    pub(super) partition: Option<Partition>,
 }
 
 impl<S: Store> Gateway<S> {
@@ -131,7 +138,7 @@ impl<S: Store> Gateway<S> {
             None => CallKind::Unknown,
         };
         let asked = Asked { call, bucket: trail.bucket, key: trail.key };
-        Served { response, asked, refusal, is_poll: trail.is_poll }
+        Served { response, asked, refusal, is_poll: trail.is_poll, partition: trail.first_partition.take() }
     }
 
     /// Everything up to the point where a shard is waited for.
@@ -176,8 +183,17 @@ impl<S: Store> Gateway<S> {
         if bytes > UNCOUNTED_BYTES_MAX {
             body.share.grow_to(bytes).map_err(|NoRoom| ApiError::BodiesBusy)?;
         }
-        let admitted =
-            Admitted { call, grant, target, query, head: request, body: &body.bytes, control: &control };
+        let admitted = Admitted {
+            call,
+            grant,
+            target,
+            query,
+            head: request,
+            body: &body.bytes,
+            control: &control,
+            top: &self.top,
+            first_partition: &trail.first_partition,
+        };
         let begun = k2v::serve(&self.service, &admitted);
         trail.share = Some(body.share);
         begun

@@ -1,12 +1,13 @@
 //! What the log says of requests: slow ones, and those that were refused. Never a sort key and never a value.
 
 use crate::metrics::CallKind;
+use crate::metrics::top::partition_digest;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use troupe_actors::control::KeyId;
-use troupe_actors::ids::BucketId;
+use troupe_actors::ids::{BucketId, Partition};
 use troupe_actors::waits::Waits;
 
 /// Of refusals for the same reason one is logged in this time, and how many there were since.
@@ -35,14 +36,37 @@ fn ms(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// A request took longer than it should.
-pub(super) fn slow(asked: Asked, status: u16, took: Duration, waits: &Waits) {
-    log::warn!(
-        target: "troupe::http",
-        call = asked.call.name(), bucket:% = OrDash(asked.bucket), key:% = OrDash(asked.key), status,
-        ms = ms(took), queue_ms = ms(waits.queue()), journal_ms = ms(waits.journal()), peers_ms = ms(waits.peers());
-        "slow request"
-    );
+/// The log of slow requests.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SlowLog {
+    /// A request that takes longer is slow.
+    pub(super) after: Duration,
+    /// Whether a partition is named by its key, which may be personal data, and not by its hash.
+    pub(super) shows_partition_keys: bool,
+}
+
+impl SlowLog {
+    pub(super) fn write(
+        self,
+        asked: Asked,
+        partition: Option<&Partition>,
+        status: u16,
+        took: Duration,
+        waits: &Waits,
+    ) {
+        let partition = partition.map(|partition| match self.shows_partition_keys {
+            // Quoted, so that a key cannot forge a field or a line.
+            true => format!("{:?}", partition.key.as_str()),
+            false => partition_digest(partition),
+        });
+        log::warn!(
+            target: "troupe::http",
+            call = asked.call.name(), bucket:% = OrDash(asked.bucket), key:% = OrDash(asked.key),
+            partition:% = OrDash(partition), status, ms = ms(took), queue_ms = ms(waits.queue()),
+            journal_ms = ms(waits.journal()), peers_ms = ms(waits.peers()), peer:% = OrDash(waits.slowest_peer());
+            "slow request"
+        );
+    }
 }
 
 /// The refusals of a node, by their codes.

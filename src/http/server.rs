@@ -3,13 +3,13 @@
 use super::gateway::{Gateway, Served};
 use super::k2v::Service;
 use super::limits::{ACCEPT_PAUSED, DRAIN_S, HANDSHAKE, LEAVE};
-use super::request_log::{self, Refusals};
+use super::request_log::{Refusals, SlowLog};
 use super::sigv4::VerifierConfig;
 use super::stop::{StopSignal, stop_signal};
 use crate::budget::Memory;
 use crate::config::{Config, ListenAddr};
 use crate::edge::{self, Capacity, Certificate, Gate, Listener, Place};
-use crate::metrics::CallMetrics;
+use crate::metrics::{CallMetrics, Top};
 use crate::watchdog::Beats;
 use actix_http::{ConnectionType, Request};
 use actix_web::App;
@@ -19,7 +19,6 @@ use std::net::SocketAddr;
 use std::num::NonZeroUsize;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 use troupe_actors::clock::monotonic_now;
 use troupe_actors::control::Control;
 use troupe_actors::replication::handle::Replicas;
@@ -41,6 +40,8 @@ pub(crate) struct K2vParts<S: Store> {
     pub(crate) beats: Beats,
     /// Where its requests are counted.
     pub(crate) metrics: Arc<CallMetrics>,
+    /// Where operations are counted for `troupe top`.
+    pub(crate) top: Arc<Top>,
     /// What a port shows to clients, which then speak TLS.
     pub(crate) certificate: Option<Arc<Certificate>>,
 }
@@ -107,6 +108,7 @@ pub(crate) fn bind<S: Store>(
             stopping,
             answers: memory.answers,
         },
+        top: parts.top,
         verifier: VerifierConfig {
             region: config.k2v.region.clone(),
             clock_window: config.requests.clock_window,
@@ -114,7 +116,10 @@ pub(crate) fn bind<S: Store>(
         body_bytes_max: config.requests.body_bytes_max,
         requests: Arc::clone(&memory.requests),
     };
-    let slow = config.requests.slow_request;
+    let slow = SlowLog {
+        after: config.requests.slow_request,
+        shows_partition_keys: config.requests.log_partition_keys,
+    };
     let judge = {
         let gateway = gateway.clone();
         move |request: &Request| gateway.judge(request)
@@ -152,13 +157,14 @@ pub(crate) fn bind<S: Store>(
 async fn serve<S: Store>(
     gateway: &Gateway<S>,
     mut request: ServiceRequest,
-    slow: Duration,
+    slow: SlowLog,
     metrics: &CallMetrics,
     refusals: &Refusals,
 ) -> ServiceResponse {
     let started = monotonic_now();
     let (in_flight, waits) = (metrics.begin(), Waits::default());
-    let Served { mut response, asked, refusal, is_poll } = waits.follow(gateway.serve(&mut request)).await;
+    let Served { mut response, asked, refusal, is_poll, partition } =
+        waits.follow(gateway.serve(&mut request)).await;
     drop(in_flight);
     if gateway.service.stopping.has_begun() {
         response.head_mut().set_connection_type(ConnectionType::Close);
@@ -166,8 +172,8 @@ async fn serve<S: Store>(
     let took = started.elapsed();
     let status = response.status().as_u16();
     metrics.answered(asked.call, status, took);
-    if took > slow && !is_poll {
-        request_log::slow(asked, status, took, &waits);
+    if took > slow.after && !is_poll {
+        slow.write(asked, partition.as_ref(), status, took, &waits);
     }
     if let Some(code) = refusal {
         refusals.note(monotonic_now(), asked, status, code);

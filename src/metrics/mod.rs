@@ -3,8 +3,11 @@
 mod calls;
 mod exposition;
 mod histogram;
+pub(crate) mod limits;
 mod rpc;
+pub(crate) mod top;
 
 pub(crate) use calls::{CallKind, CallMetrics};
 pub use exposition::{Exposition, Kind};
 pub(crate) use rpc::CountedPeers;
+pub use top::Top;

@@ -1,5 +1,6 @@
 //! The servers of the admin API: one on the Unix socket for the commands, one on a port if the configuration names one.
 
+use super::operator::OperatorService;
 use super::{NodeError, first_layout, serving};
 use crate::admin::{Access, Admin, NodeIdentity, NodeView, PortTokens, findings, socket};
 use crate::budget::Budget;
@@ -44,6 +45,8 @@ pub(super) struct AdminParts {
     pub(super) rpc_addr: SocketAddr,
     pub(super) control: Control,
     pub(super) view: Arc<dyn NodeView>,
+    /// Answers the calls that other nodes pass on.
+    pub(super) operator: OperatorService,
     /// What the port shows to clients, which then speak TLS.
     pub(super) certificate: Option<Arc<Certificate>>,
 }
@@ -56,8 +59,9 @@ impl AdminServers {
         room: Room,
         failures: &UnboundedSender<NodeError>,
     ) -> Result<AdminServers, NodeError> {
-        let certificate = parts.certificate.clone();
+        let (certificate, operator) = (parts.certificate.clone(), parts.operator.clone());
         let admin = admin_of(config, parts)?;
+        operator.show(admin.clone());
         let socket = config.admin_socket();
         let failures = failures.clone();
         let place = Place::Unix(socket::listen(&socket)?);
@@ -123,7 +127,7 @@ fn cannot_listen(addr: &ListenAddr) -> impl Fn(io::Error) -> NodeError {
 }
 
 fn admin_of(config: &Config, parts: AdminParts) -> Result<Admin, NodeError> {
-    let AdminParts { node, rpc_addr, control, view, certificate: _ } = parts;
+    let AdminParts { node, rpc_addr, control, view, .. } = parts;
     let identity = NodeIdentity {
         node,
         rpc_addr: config.rpc.public_addr.clone().unwrap_or_else(|| rpc_addr.to_string()),

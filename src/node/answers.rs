@@ -4,12 +4,13 @@ use super::removed::removed_by;
 use super::totals::Found;
 use super::view::StoreView;
 use super::{entropy, metrics, operator, peers, workers};
+use crate::admin::limits::BUCKETS_PER_QUESTION_MAX;
 use crate::admin::model::{FreeSpaceResp, PartitionConflicts, RepairType, WorkerInfoResp};
 use crate::admin::{
     BucketUsage, Gauge, LocalAnswer, LocalBucketTotals, LocalBucketTotalsAnswer, LocalCall, LocalServing,
-    NodeView, Peer, Served, UsageError, VariableError, local,
+    NodeView, Peer, Served, SnapshotArchive, UsageError, VariableError, local,
 };
-use crate::metrics::Exposition;
+use crate::metrics::{Exposition, Top};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 use std::collections::BTreeMap;
@@ -17,6 +18,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::interval;
 use troupe_actors::antientropy::Hurry;
+use troupe_actors::clock::WallMs;
 use troupe_actors::ids::{BucketId, NodeId};
 use troupe_actors::limits::SHARD_COUNT;
 use troupe_actors::replication::handle::ReadError;
@@ -44,6 +46,24 @@ impl NodeView for StoreView {
                 }
             }
             Err(ReadError::Unavailable.into())
+        };
+        counted.boxed_local()
+    }
+
+    fn usage_by_bucket(
+        &self,
+        buckets: Vec<BucketId>,
+    ) -> LocalBoxFuture<'static, BTreeMap<BucketId, BucketUsage>> {
+        let totals = self.upkeep.totals.clone();
+        let counted = async move {
+            let mut usage = BTreeMap::new();
+            for buckets in buckets.chunks(BUCKETS_PER_QUESTION_MAX) {
+                let found = totals.find(buckets).await;
+                if found.shards.len() == SHARD_COUNT {
+                    usage.extend(found.held);
+                }
+            }
+            usage
         };
         counted.boxed_local()
     }
@@ -107,6 +127,18 @@ impl NodeView for StoreView {
 
     fn free_space(&self) -> Option<FreeSpaceResp> {
         local::free_space(&self.dir)
+    }
+
+    fn certificates(&self) -> Vec<(&'static str, WallMs)> {
+        let ports = [("k2v_api", &self.certificates.k2v), ("admin", &self.certificates.admin)];
+        ports
+            .into_iter()
+            .filter_map(|(port, certificate)| Some((port, certificate.as_ref()?.expires()?)))
+            .collect()
+    }
+
+    fn top(&self) -> &Top {
+        &self.top
     }
 
     fn write_metrics(&self, out: &mut Exposition) {
@@ -177,6 +209,10 @@ impl NodeView for StoreView {
 
     fn take_snapshot(&self) -> Result<String, String> {
         self.upkeep.backups.take().map(|path| path.display().to_string()).map_err(|error| error.to_string())
+    }
+
+    fn archive_snapshot(&self) -> Result<SnapshotArchive, String> {
+        self.upkeep.backups.archive().map_err(|error| error.to_string())
     }
 
     fn launch_repair(&self, repair: RepairType) -> Result<(), String> {

@@ -8,7 +8,9 @@
 //!
 //! Each is a `metadata_dir` that a node can start with: the stores, and the node's key.
 
-use super::identity;
+use super::{archive, identity};
+use crate::admin::SnapshotArchive;
+use crate::admin::limits::SNAPSHOT_DOWNLOADS_MAX;
 use crate::config::{Bytes, SnapshotConfig};
 use jiff::Timestamp;
 use jiff::civil::DateTime;
@@ -22,6 +24,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
+use tokio::sync::Semaphore;
 use troupe_actors::aside;
 use troupe_actors::limits::COPY_FREE_BYTES_MIN as FREE_BYTES_MIN;
 use troupe_actors::store::StoreError;
@@ -52,6 +55,8 @@ pub(super) enum SnapshotError {
     NoRoom { dir: PathBuf, needed: u64, free: u64 },
     #[error("the node is stopping")]
     Stopping,
+    #[error("a node sends one snapshot at a time: try again when the other download has ended")]
+    Downloading,
     #[error("{}: {source}", path.display())]
     Io { path: PathBuf, source: io::Error },
     #[error(transparent)]
@@ -72,6 +77,7 @@ struct Parts {
     /// Held while one is taken.
     taking: Mutex<()>,
     progress: Mutex<SnapshotProgress>,
+    downloads: Arc<Semaphore>,
 }
 
 /// How far a snapshot is, and what became of those before.
@@ -101,6 +107,7 @@ impl Backups {
             is_leaving,
             taking: Mutex::new(()),
             progress: Mutex::default(),
+            downloads: Arc::new(Semaphore::new(SNAPSHOT_DOWNLOADS_MAX)),
         }))
     }
 
@@ -111,6 +118,21 @@ impl Backups {
     /// Takes one, and says where it is. Blocks until it is durable.
     pub(super) fn take(&self) -> Result<PathBuf, SnapshotError> {
         self.0.take("")
+    }
+
+    /// Takes one for a download. Its files are open and unlinked, so nothing stays on the disk however the download ends.
+    pub(super) fn archive(&self) -> Result<SnapshotArchive, SnapshotError> {
+        let permit =
+            Arc::clone(&self.0.downloads).try_acquire_owned().map_err(|_| SnapshotError::Downloading)?;
+        let _taking = self.0.taking.lock().unwrap_or_else(PoisonError::into_inner);
+        self.0.progress().is_busy = true;
+        // Under this name the next snapshot removes what a crash or a failure leaves.
+        let taken = self.0.take_alone(PARTIAL);
+        self.0.progress().is_busy = false;
+        let path = taken?;
+        let archive = archive::open(&path, permit);
+        let _ = fs::remove_dir_all(&path);
+        archive.map_err(|source| SnapshotError::Io { path, source })
     }
 
     /// Takes one whenever the newest automatic one is as old as `interval`, and keeps the latest of these.

@@ -4,6 +4,7 @@ use super::view::StoreView;
 use crate::metrics::{Exposition, Kind};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use troupe_actors::control::Bucket;
 use troupe_actors::ids::BucketId;
 use troupe_actors::replication::ReplicaCounts;
 use troupe_actors::store::Store;
@@ -79,10 +80,13 @@ fn held(view: &StoreView, out: &mut Exposition) {
         }),
         ("troupe_bucket_bytes", "Bytes of their values.", |total| total.counters.bytes),
     ];
+    let control = view.control.snapshot();
     for (name, help, of) in families {
         out.family(name, help, Kind::Gauge);
         for (bucket, total) in &largest {
-            out.sample(name, &[("bucket", &bucket.to_string())], of(total) as f64);
+            let id = bucket.to_string();
+            let alias = control.bucket(*bucket).map_or_else(|| id.clone(), Bucket::name);
+            out.sample(name, &[("bucket", &alias), ("bucket_id", &id)], of(total) as f64);
         }
     }
 

@@ -1,13 +1,12 @@
 //! What operators ask of this node through others, and of others through this one.
 
 use crate::admin::local;
-use crate::admin::{LocalAnswer, LocalCall, NodeView};
+use crate::admin::{Admin, LocalAnswer, LocalCall};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use troupe_actors::aside;
 use troupe_actors::ids::NodeId;
 use troupe_actors::limits::REQUEST_DEADLINE_MS_MAX;
 use troupe_actors::transport::{Carry, Link, Refusal, Serve, Subsystem};
@@ -17,26 +16,24 @@ const DEADLINE: Duration = Duration::from_secs(5);
 
 /// Answers other nodes, once the node has something to show.
 #[derive(Clone, Default)]
-pub(super) struct OperatorService(Arc<OnceLock<(NodeId, Arc<dyn NodeView>)>>);
+pub(super) struct OperatorService(Arc<OnceLock<Admin>>);
 
 impl OperatorService {
     /// From now on.
-    pub(super) fn show(&self, node: NodeId, view: Arc<dyn NodeView>) {
+    pub(super) fn show(&self, admin: Admin) {
         // It is said once.
-        let _ = self.0.set((node, view));
+        let _ = self.0.set(admin);
     }
 }
 
 impl Serve for OperatorService {
     fn serve(&self, _: NodeId, body: Bytes) -> BoxFuture<'static, Result<Bytes, Refusal>> {
-        let shown = self.0.get().cloned();
+        let shown = Arc::clone(&self.0);
         async move {
-            let (node, view) = shown.ok_or(Refusal::NotServed)?;
+            let admin = shown.get().ok_or(Refusal::NotServed)?;
             // A call of a newer version.
             let call: LocalCall = serde_json::from_slice(&body).map_err(|_| Refusal::NotServed)?;
-            // It reads stores, and transports do not wait.
-            let answer = aside::run(move || local::answer(node, &*view, call)).await;
-            let answer = answer.unwrap_or_else(|error| LocalAnswer::Error(error.to_string()));
+            let answer = local::answer(admin, call).await;
             serde_json::to_vec(&answer).map(Bytes::from).map_err(|_| Refusal::Failed)
         }
         .boxed()
@@ -61,6 +58,7 @@ pub(super) fn ask(carry: &dyn Carry, node: NodeId, call: &LocalCall) -> BoxFutur
     };
     let deadline = match call {
         LocalCall::CreateMetadataSnapshot => SNAPSHOT_DEADLINE,
+        LocalCall::GetTop { seconds } => DEADLINE + Duration::from_secs((*seconds).into()),
         _ => DEADLINE,
     };
     let asked = carry.request(node, Link::Request, Subsystem::Operator, body.into(), deadline);

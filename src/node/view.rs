@@ -1,12 +1,13 @@
 //! A running node, as its operators look at it.
 
+use super::certificates::Certificates;
 use super::index::Index;
 use super::memory::Watched;
 use super::rpc::Peering;
 use super::served::Prober;
 use super::upkeep::Upkeep;
 use super::variables::Variables;
-use crate::metrics::{CallMetrics, CountedPeers};
+use crate::metrics::{CallMetrics, CountedPeers, Top};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -40,6 +41,8 @@ pub(super) struct StoreView {
     pub(super) is_leaving: Arc<AtomicBool>,
     /// Requests of clients.
     pub(super) calls: Arc<CallMetrics>,
+    pub(super) top: Arc<Top>,
+    pub(super) certificates: Certificates,
     /// Requests to other nodes.
     pub(super) rpc: Arc<CountedPeers>,
 }

@@ -39,6 +39,14 @@ fn a_slow_request_is_worth_a_line_and_a_patient_poll_is_not() {
     assert!(!log[before..].contains("slow"), "{}", &log[before..]);
 }
 
+#[test]
+fn a_partition_key_is_logged_on_request_and_cannot_forge_a_line() {
+    let node =
+        Node::dev_in(Home::new(), &[("TROUPE_SLOW_REQUEST_MS", "0"), ("TROUPE_LOG_PARTITION_KEYS", "true")]);
+    node.client().put("ann\nERROR", "sk", None, "x").expect(204);
+    assert!(node.log().contains(r#"partition="ann\nERROR""#), "{}", node.log());
+}
+
 fn lines_for_programs(node: &Node) -> Vec<Value> {
     node.log().lines().map(|line| serde_json::from_str(line).unwrap_or_else(|_| panic!("{line}"))).collect()
 }

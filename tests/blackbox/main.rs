@@ -44,6 +44,7 @@ mod poll_range;
 mod private_files;
 mod quotas;
 mod read_batch;
+mod remote;
 mod repairs;
 mod restart;
 mod revoked_polls;

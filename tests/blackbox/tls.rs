@@ -2,6 +2,7 @@
 
 use crate::harness::node::{Process, free_address};
 use crate::harness::{Home, Node, Request, Response};
+use crate::remote::Workstation;
 use k2v_client::K2vClient;
 use rcgen::{CertificateParams, Issuer, KeyPair};
 use rustls::pki_types::pem::PemObject;
@@ -139,6 +140,27 @@ impl Secure {
             std::thread::sleep(Duration::from_millis(5));
         }
     }
+}
+
+#[test]
+fn commands_verify_the_admin_port_and_metrics_follow_its_certificate() {
+    let signed = Signed::valid_until(2999);
+    let secure = Secure::start(&signed, "admin_token = \"token\"\n");
+    let endpoint = format!("https://{}", secure.admin);
+    let mut remote = Workstation { home: Home::new(), endpoint, token: "token".to_owned() };
+    let renewed = Signed::valid_until(3000);
+    remote.home.write("ca.pem", &signed.authority);
+    remote.home.write("other.pem", &renewed.authority);
+    remote.check("bucket list --ca-file ca.pem", 0, "first");
+    remote.check("bucket list --ca-file other.pem", 3, "invalid peer certificate");
+    remote.endpoint = format!("http://{}", secure.admin);
+    remote.check("bucket list --ca-file ca.pem", 2, "needs an https endpoint");
+
+    let expiry = "troupe_certificate_expiry_timestamp_seconds{port=\"admin\"}";
+    assert_eq!(secure.gauge(&signed, expiry), 32_503_593_600);
+    renewed.install(&secure.home);
+    secure.reload("is in use from now on");
+    assert_eq!(secure.gauge(&renewed, expiry), 32_535_129_600);
 }
 
 #[tokio::test]

@@ -65,6 +65,9 @@ fn listings_come_in_four_formats() {
     let total = serde_json::json!({"partitions":2,"entries":3,"conflicts":0,"values":3,"bytes":11});
     assert_eq!(du["total"], total);
     assert_eq!(program.ok("du part/2 -o raw").text(), "5\tpart/2\n5\n");
+    program.ok("put part/3 d seventeen");
+    assert_eq!(program.ok("du --sort bytes -o raw").text(), "9\tpart/3\n6\tpart/1\n5\tpart/2\n20\n");
+    assert_eq!(program.ok("du --sort items -o raw").text(), "6\tpart/1\n5\tpart/2\n9\tpart/3\n20\n");
 }
 
 #[test]

@@ -34,6 +34,7 @@ mod read_your_writes;
 mod repairs;
 mod replacement;
 mod snapshots;
+mod top;
 mod workers;
 
 use harness::cluster;

@@ -44,6 +44,11 @@ k2v() {
         -e AWS_ACCESS_KEY_ID="${key%%:*}" -e AWS_SECRET_ACCESS_KEY="${key##*:}" "$service" k2v-cli "$@"
 }
 
+# The metrics of a node, through the port that the compose file publishes.
+has_metrics() { # PORT
+    curl --silent --show-error --fail --noproxy '*' "http://127.0.0.1:$1/metrics" | grep '^troupe_disk_available_bytes '
+}
+
 key=GK$(printf '7%.0s' {1..24}):$(printf '8%.0s' {1..64})
 
 printf '6%.0s' {1..64} >"$scratch/rpc_secret"
@@ -80,6 +85,10 @@ three_nodes() {
     k2v node1 insert mail first --text hello
     for node in node2 node3; do
         [ "$(k2v "$node" read mail first --raw)" = hello ] || fail "$node does not show what node1 acknowledged"
+    done
+    local port
+    for port in 3903 3913 3923; do
+        wait_for has_metrics "$port"
     done
     compose kill node2
     k2v node3 insert mail second --text world
@@ -146,6 +155,7 @@ single_node() {
     file=deploy/docker-compose.single.yml
     compose up --detach --no-build
     wait_for k2v node insert mail first --text hello
+    wait_for has_metrics 3903
     compose kill node
     compose start node
     wait_for k2v node read mail first --raw

@@ -229,7 +229,9 @@ pub enum ControlError {
     #[error("a bucket with id {0} exists, or existed and was deleted: ids are never used again")]
     BucketIdTaken(BucketId),
     /// An id that exists, or existed.
-    #[error("an access key with id {0} exists, or existed and was deleted: ids are never used again")]
+    #[error(
+        "an access key with id {0} exists, or existed and was deleted: ids are never used again, so make a new key with `troupe key create`"
+    )]
     KeyIdTaken(KeyId),
     /// An id that exists, or existed.
     #[error("an admin token with id {0} exists, or existed and was deleted: ids are never used again")]

@@ -54,6 +54,13 @@ pub struct Bucket {
     pub closed: Option<Stamp>,
 }
 
+impl Bucket {
+    /// Its first global alias, or else its id.
+    pub fn name(&self) -> String {
+        self.global_aliases.first().map_or_else(|| self.id.to_string(), ToString::to_string)
+    }
+}
+
 /// An access key that exists. It may have expired.
 #[derive(Clone, Debug)]
 pub struct AccessKey {

@@ -12,7 +12,7 @@ use super::{
     WriteError, WritePlan,
 };
 use crate::clock::wall_now;
-use crate::ids::ShardIndex;
+use crate::ids::{NodeId, ShardIndex};
 use crate::limits::PEER_TICK_MS;
 use crate::store::lane::{LaneHandle, Owner, Persist, PersistError, Persisted, Room};
 use crate::store::{Snapshot, Store, Write};
@@ -33,7 +33,7 @@ pub(super) struct ShardActor<S: Store> {
     parts: ShardParts<S>,
     /// The way to the lane and the other replicas.
     courier: Rc<Courier>,
-    requests: BTreeMap<RequestId, Answer>,
+    requests: BTreeMap<RequestId, (Answer, Option<FollowedWrite>)>,
     next_request: RequestId,
     polls: BTreeMap<PollId, Arc<Notify>>,
     /// In the lane, for the batch that is about to be made: a batch that was merged is never turned away.
@@ -104,22 +104,27 @@ impl<S: Store> ShardActor<S> {
     }
 
     fn step(&mut self, event: Event) {
+        let answered_by = if let Event::PeerAnswered { peer, .. } = event { Some(peer) } else { None };
         let effects = self.core.step(event);
         self.awaited.set(self.core.awaits_answers());
         self.shown.publish(&self.core);
         for effect in effects {
-            self.run(effect);
+            self.run(effect, answered_by);
         }
     }
 
-    fn run(&mut self, effect: Effect) {
+    /// `answered_by`: the replica whose answer caused the effect.
+    fn run(&mut self, effect: Effect, answered_by: Option<NodeId>) {
         match effect {
             Effect::Persist { batch, fence, writes } => self.persist(batch, fence, writes),
             Effect::SendMerge { batch, peers, states } => {
                 self.courier.send(self.shard, &states, batch, peers, &self.mail);
             }
             Effect::Answer { request, outcome } => {
-                if let Some(client) = self.requests.remove(&request) {
+                if let Some((client, followed)) = self.requests.remove(&request) {
+                    if let Some((followed, peer)) = followed.zip(answered_by) {
+                        followed.decided_by(peer);
+                    }
                     client.send(outcome);
                 }
             }
@@ -190,7 +195,7 @@ impl<S: Store> ShardActor<S> {
         );
         self.room = room;
         let (answer, stored) = oneshot::channel();
-        let request = self.register(answer.into());
+        let request = self.register(answer.into(), None);
         self.step(Event::Lacking { request, recounts });
         ctx.spawn(stored.into_actor(self).map(|stored, shard, ctx| match stored {
             Ok(Ok(())) => shard.is_looked_through(held, ctx),
@@ -257,11 +262,11 @@ impl<S: Store> ShardActor<S> {
             Err(error) => return answer.send(Err(error)),
         };
         self.turn.spend(staged.bytes());
-        self.room = self.parts.lane.reserve(staged.bytes()).map(|room| room.for_write(followed));
+        self.room = self.parts.lane.reserve(staged.bytes()).map(|room| room.for_write(followed.clone()));
         if self.room.is_none() {
             return answer.send(Err(WriteError::Overloaded));
         }
-        let request = self.register(answer);
+        let request = self.register(answer, followed);
         self.step(Event::Write { request, staged });
     }
 
@@ -288,7 +293,7 @@ impl<S: Store> ShardActor<S> {
                 return answer.send(Err(WriteError::Overloaded));
             }
         }
-        let request = self.register(answer);
+        let request = self.register(answer, None);
         self.step(Event::Merge { request, staged });
     }
 
@@ -302,10 +307,10 @@ impl<S: Store> ShardActor<S> {
         }
     }
 
-    fn register(&mut self, answer: Answer) -> RequestId {
+    fn register(&mut self, answer: Answer, followed: Option<FollowedWrite>) -> RequestId {
         let request = self.next_request;
         self.next_request = RequestId(request.0 + 1);
-        self.requests.insert(request, answer);
+        self.requests.insert(request, (answer, followed));
         request
     }
 

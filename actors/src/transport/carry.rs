@@ -90,7 +90,7 @@ pub trait Carry: Send + Sync + 'static {
         if let Err(why) = self.ask(to, link, subsystem, body, deadline, on_outcome) {
             return ready(Err(why.into())).boxed();
         }
-        let waits = OpenQuestion::ask();
+        let waits = OpenQuestion::ask(to);
         let answered = move |outcome: Result<_, _>| {
             drop(waits);
             outcome.unwrap_or(Err(UnknownOutcome::LinkLost.into()))

@@ -7,11 +7,16 @@ use crate::admin::model::{
     SetBucketCorsRequest, UpdateBucketRequestBody,
 };
 use crate::admin::{Admin, BucketUsage, search};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use troupe_actors::control::{Alias, Bucket, Command, ControlSnapshot};
 use troupe_actors::ids::BucketId;
 
-pub(super) fn list(admin: &Admin) -> AdminResult {
+pub(super) async fn list(admin: &Admin, call: &Call) -> AdminResult {
+    let mut totals = BTreeMap::new();
+    if call.flag("totals")? {
+        let buckets = admin.control.snapshot().buckets().iter().map(|bucket| bucket.id).collect();
+        totals = admin.view.usage_by_bucket(buckets).await;
+    }
     let item = |bucket: &Bucket| ListBucketsResponseItem {
         id: bucket.id.to_string(),
         created: rfc3339(bucket.created_ms),
@@ -21,6 +26,7 @@ pub(super) fn list(admin: &Admin) -> AdminResult {
             .iter()
             .map(|(key, alias)| BucketLocalAlias { access_key_id: key.to_string(), alias: alias.to_string() })
             .collect(),
+        totals: totals.get(&bucket.id).copied(),
     };
     json(&admin.control.snapshot().buckets().into_iter().map(item).collect::<Vec<_>>())
 }

@@ -1,7 +1,7 @@
 use super::layout::shard_bytes;
 use crate::admin::call::{Call, json};
 use crate::admin::error::{AdminError, AdminResult};
-use crate::admin::findings::{self, Finding};
+use crate::admin::findings;
 use crate::admin::model::{
     ConnectNodeResponse, FindingResp, FreeSpaceResp, GetClusterStatusResponse,
     LocalGetNodeStatisticsResponse, NodeAssignedRole, NodeResp,
@@ -33,7 +33,7 @@ pub(super) async fn status(admin: &Admin) -> AdminResult {
     let version = snapshot.layout.version();
     json(&GetClusterStatusResponse {
         layout_version: version.number,
-        findings: findings.iter().map(finding_resp).collect(),
+        findings: findings.iter().map(FindingResp::from).collect(),
         nodes: nodes
             .into_iter()
             .map(|node| {
@@ -44,11 +44,6 @@ pub(super) async fn status(admin: &Admin) -> AdminResult {
             })
             .collect(),
     })
-}
-
-fn finding_resp(found: &Finding) -> FindingResp {
-    let (finding, severity) = found.kind();
-    FindingResp { finding: finding.to_owned(), severity: severity.word().to_owned(), text: found.to_string() }
 }
 
 fn node_resp(admin: &Admin, node: NodeId, role: Option<&NodeRole>, peer: Option<&Peer>) -> NodeResp {

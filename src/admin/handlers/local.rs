@@ -8,7 +8,6 @@ use crate::admin::model::MultiResponse;
 use futures_util::future::join_all;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
-use troupe_actors::aside;
 use troupe_actors::ids::NodeId;
 
 pub(super) async fn run(admin: &Admin, call: &Call, local_call: LocalCall) -> AdminResult {
@@ -51,7 +50,5 @@ async fn ask(admin: &Admin, node: NodeId, call: LocalCall) -> LocalAnswer {
     if node != admin.identity.node {
         return admin.view.ask(node, call).await;
     }
-    let view = admin.view.clone();
-    let answer = aside::run(move || local::answer(node, &*view, call)).await;
-    answer.unwrap_or_else(|error| LocalAnswer::Error(error.to_string()))
+    local::answer(admin, call).await
 }

@@ -10,6 +10,7 @@ mod layout;
 mod local;
 mod node;
 mod permission;
+mod snapshot;
 mod token;
 
 use super::call::{Call, json};
@@ -17,7 +18,7 @@ use super::endpoint::Endpoint;
 use super::error::{AdminError, AdminResult};
 use super::local::LocalCall;
 use super::model::LocalLaunchRepairOperationRequest;
-use super::{Admin, openapi};
+use super::{Admin, openapi, top};
 
 pub(super) async fn run(admin: &Admin, name: &str, endpoint: Endpoint, call: &Call) -> AdminResult {
     match endpoint {
@@ -39,7 +40,7 @@ pub(super) async fn run(admin: &Admin, name: &str, endpoint: Endpoint, call: &Ca
         Endpoint::ApplyClusterLayout => layout::apply(admin, call).await,
         Endpoint::RevertClusterLayout => layout::revert(admin).await,
         Endpoint::ClusterLayoutSkipDeadNodes => layout::skip_dead_nodes(admin, call).await,
-        Endpoint::ListBuckets => bucket::list(admin),
+        Endpoint::ListBuckets => bucket::list(admin, call).await,
         Endpoint::GetBucketInfo => bucket::get(admin, call).await,
         Endpoint::CreateBucket => bucket::create(admin, call).await,
         Endpoint::UpdateBucket => bucket::update(admin, call).await,
@@ -87,6 +88,9 @@ pub(super) async fn run(admin: &Admin, name: &str, endpoint: Endpoint, call: &Ca
         Endpoint::ListConflicts => k2v::conflicts(admin, call).await,
         Endpoint::GetShardMap => k2v::shard_map(admin),
         Endpoint::GetPollers => local::run(admin, call, LocalCall::GetPollers).await,
+        Endpoint::GetTop => local::run(admin, call, LocalCall::GetTop { seconds: top::seconds(call)? }).await,
+        Endpoint::ListFindings => local::run(admin, call, LocalCall::ListFindings).await,
+        Endpoint::DownloadSnapshot => snapshot::download(admin, call).await,
         Endpoint::AcceptDataLoss => node::accept_data_loss(admin).await,
         Endpoint::NotOffered(reason) => Err(AdminError::NotOffered { endpoint: name.to_owned(), reason }),
     }

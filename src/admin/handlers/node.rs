@@ -1,10 +1,11 @@
 use crate::admin::call::json;
 use crate::admin::error::AdminResult;
 use crate::admin::model::AcceptDataLossResponse;
-use crate::admin::{Admin, findings, health};
+use crate::admin::{Admin, expiry, findings, health};
 use crate::metrics::{Exposition, Kind};
 use actix_web::HttpResponse;
 use actix_web::http::header::ContentType;
+use troupe_actors::clock::wall_now;
 
 /// For load balancers: 200 as long as every shard can be read and written.
 pub(super) async fn health(admin: &Admin) -> HttpResponse {
@@ -56,9 +57,21 @@ pub(super) async fn metrics(admin: &Admin) -> HttpResponse {
     gauge("layout_version", "Number of the layout in force.", snapshot.layout.version().number as f64);
     gauge("buckets", "Buckets that exist.", snapshot.buckets().len() as f64);
     gauge("access_keys", "Access keys that exist.", snapshot.keys().len() as f64);
+    if let Some(space) = admin.view.free_space() {
+        gauge("disk_available_bytes", "Bytes available on the disk of metadata_dir.", space.available as f64);
+        gauge("disk_size_bytes", "The size of that disk.", space.total as f64);
+    }
+    let peers = admin.view.peers().into_values().filter(|peer| peer.state.is_up());
+    let skew_ms = peers.filter_map(|peer| peer.clock_ahead_ms).map(i64::unsigned_abs).max().unwrap_or(0);
+    gauge(
+        "clock_skew_seconds",
+        "The largest distance to the clock of another node.",
+        skew_ms as f64 / 1000.0,
+    );
     for g in admin.view.gauges() {
         gauge(g.name, g.help, g.value);
     }
+    expiry::write(admin, wall_now(), &mut out);
     findings::write(&findings, &mut out);
     admin.view.write_metrics(&mut out);
     HttpResponse::Ok().content_type("text/plain; version=0.0.4; charset=utf-8").body(out.into_text())

@@ -1,4 +1,5 @@
 use super::ApiBucketKeyPerm;
+use crate::admin::BucketUsage;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use troupe_actors::control::{CorsRule, Quotas};
@@ -15,6 +16,9 @@ pub struct ListBucketsResponseItem {
     pub global_aliases: Vec<String>,
     /// Names for one key.
     pub local_aliases: Vec<BucketLocalAlias>,
+    /// Ours: what it holds. Only with `totals=true`, and only if a replica of every shard answers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub totals: Option<BucketUsage>,
 }
 
 /// A name that only one key knows.

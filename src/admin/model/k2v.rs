@@ -54,3 +54,27 @@ pub struct ShardMapReplicas {
     /// The shards' numbers.
     pub shards: Vec<usize>,
 }
+
+/// The operations that clients sent to one node during a sample. Each list has its hundred busiest rows, in descending order.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct TopResp {
+    /// By partition.
+    pub partitions: Vec<TopRow>,
+    /// By bucket.
+    pub buckets: Vec<TopRow>,
+    /// By access key.
+    pub keys: Vec<TopRow>,
+}
+
+/// The operations of a partition, a bucket or an access key. An operation is a call, or one element of a batch.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct TopRow {
+    /// The id; of a partition, the hash by which the log names it.
+    pub id: String,
+    /// The name; of a partition, `bucket/partition key`.
+    pub name: String,
+    /// Operations that read or poll.
+    pub reads: u64,
+    /// Operations that insert or delete.
+    pub writes: u64,
+}

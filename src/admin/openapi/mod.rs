@@ -81,6 +81,7 @@ fn describe(name: &str, operation: &Operation, generator: &mut SchemaGenerator) 
             let content = json!({ "text/plain": { "schema": { "type": "string" } } });
             ("200", json!({ "description": "Yes", "content": content }))
         }
+        Answer::Tar => ("200", json!({ "description": "Done", "content": { "application/x-tar": {} } })),
         Answer::NotOffered(reason) => ("501", json!({ "description": reason })),
     };
     described["responses"][status] = answer;

@@ -40,6 +40,7 @@ pub(super) struct Body {
 pub(super) enum Answer {
     Json(ShapeOf),
     Text,
+    Tar,
     /// Nothing ever is.
     NotOffered(&'static str),
 }
@@ -67,6 +68,8 @@ const FIND_BUCKET: &[Parameter] = &[
     one_of("globalAlias", "Exactly this name for everybody; or give `id` or `search`"),
     one_of("search", "A name, or the beginning of an id; or give `id` or `globalAlias`"),
 ];
+const TOTALS: &[Parameter] = &[one_of("totals", "`true` for an answer with what each bucket holds")];
+const TOP: &[Parameter] = &[NODE[0], one_of("seconds", "How long to count: 1 to 30; 3 without it")];
 const DOMAIN: &[Parameter] = &[needed("domain", "A domain name")];
 
 impl Operation {
@@ -145,7 +148,7 @@ pub(super) fn operation(endpoint: Endpoint) -> Operation {
             "Have a change of the layout wait no longer for nodes that are down",
         )
         .takes::<ClusterLayoutSkipDeadNodesRequest>(),
-        Endpoint::ListBuckets => Operation::json::<Vec<ListBucketsResponseItem>>("All buckets"),
+        Endpoint::ListBuckets => Operation::json::<Vec<ListBucketsResponseItem>>("All buckets").with(TOTALS),
         Endpoint::GetBucketInfo => {
             Operation::json::<GetBucketInfoResponse>("A bucket, what it holds, and who may use it")
                 .with(FIND_BUCKET)
@@ -251,6 +254,9 @@ pub(super) fn operation(endpoint: Endpoint) -> Operation {
         Endpoint::GetPollers => {
             Operation::json::<MultiResponse<PollersResp>>("How many polls wait at nodes").with(NODE)
         }
+Endpoint::GetTop => Operation::json::<MultiResponse<TopResp>>("Count operations for some seconds: the busiest partitions, buckets and access keys").with(TOP),
+Endpoint::ListFindings => Operation::json::<MultiResponse<Vec<FindingResp>>>("What an operator should know, by node").with(NODE),
+Endpoint::DownloadSnapshot => Operation { answers: Answer::Tar, is_open: false, ..Operation::text("A snapshot of this node, with all of its items and all secret keys") },
         Endpoint::AcceptDataLoss => Operation::json::<AcceptDataLossResponse>(
             "Have this node vote in reads again, although what it lost was not compared with all replicas",
         ),

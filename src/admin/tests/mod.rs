@@ -12,6 +12,7 @@ use crate::admin::model::{
     FreeSpaceResp, PartitionConflicts, RepairType, WorkerInfoResp, WorkerLastError, WorkerStateResp,
 };
 use crate::config::Secret;
+use crate::metrics::Top;
 use actix::Arbiter;
 use actix_web::body::to_bytes;
 use actix_web::http::StatusCode;
@@ -48,6 +49,9 @@ pub(super) struct FixedView {
     is_alone: Mutex<bool>,
     is_peer_full: Mutex<bool>,
     duplicates: Mutex<Vec<Duplicate>>,
+    free_space: Mutex<Option<FreeSpaceResp>>,
+    certificates: Mutex<Vec<(&'static str, WallMs)>>,
+    top: Top,
 }
 
 impl NodeView for FixedView {
@@ -84,7 +88,23 @@ impl NodeView for FixedView {
     }
 
     fn free_space(&self) -> Option<FreeSpaceResp> {
-        Some(FreeSpaceResp { available: 30, total: 40 })
+        self.free_space.lock().unwrap().or(Some(FreeSpaceResp { available: 30, total: 40 }))
+    }
+
+    fn certificates(&self) -> Vec<(&'static str, WallMs)> {
+        self.certificates.lock().unwrap().clone()
+    }
+
+    fn top(&self) -> &Top {
+        &self.top
+    }
+
+    fn usage_by_bucket(&self, _: Vec<BucketId>) -> LocalBoxFuture<'static, BTreeMap<BucketId, BucketUsage>> {
+        async { BTreeMap::new() }.boxed_local()
+    }
+
+    fn archive_snapshot(&self) -> Result<SnapshotArchive, String> {
+        Err("there is no room".to_owned())
     }
 
     fn write_metrics(&self, out: &mut crate::metrics::Exposition) {

@@ -111,6 +111,45 @@ async fn what_an_operator_should_know_is_in_status_and_metrics_and_the_most_urge
 }
 
 #[actix_web::test]
+async fn disks_certificates_and_keys_are_reported_before_they_fail() {
+    let api = Api::on_socket().await;
+    api.post("/troupe/v1/AcceptDataLoss", json!(null)).await;
+    let now = wall_now();
+    let in_days = |days: i64| WallMs(now.0.saturating_add_signed(days * 86_400_000));
+    let expiring = |days| json!({ "name": "job", "expiration": dates::rfc3339(in_days(days).0) });
+    let set = |available, certificates| {
+        *api.view.free_space.lock().unwrap() = Some(FreeSpaceResp { available, total: 1000 });
+        *api.view.certificates.lock().unwrap() = certificates;
+    };
+    set(100, vec![("k2v_api", in_days(15))]);
+    api.post("/v2/CreateKey", expiring(8)).await;
+    api.post("/v2/CreateKey", expiring(-1)).await;
+    assert_eq!(findings(&api).await, []);
+
+    set(99, vec![("k2v_api", in_days(13)), ("admin", in_days(-1))]);
+    api.post("/v2/CreateKey", expiring(6)).await;
+    api.post("/v2/CreateAdminToken", expiring(5)).await;
+    let said = findings(&api).await;
+    assert_eq!(
+        kinds(&said),
+        ["certificate_expired", "disk_low", "certificate_expires", "key_expires", "key_expires"]
+    );
+    assert!(
+        said[3].1.contains("troupe admin-token set") && said[4].1.contains("troupe key set GK"),
+        "{said:?}"
+    );
+    api.set_peer(PeerState::Up);
+    let (_, metrics) = api.raw("GET", "/metrics", None, "").await;
+    for line in [
+        "troupe_disk_available_bytes 99",
+        "troupe_clock_skew_seconds 61",
+        &format!("troupe_key_expiry_timestamp_seconds {}", in_days(5).0 / 1000),
+    ] {
+        assert!(metrics.lines().any(|other| other == line), "{line} is missing: {metrics}");
+    }
+}
+
+#[actix_web::test]
 async fn status_tells_how_a_peer_is_since_when_and_how_late_its_clock_is() {
     let api = Api::without_layout(Access::Socket, PortTokens::default()).await;
     let said = findings(&api).await;

@@ -27,6 +27,7 @@ use troupe_actors::store::range::KeyRange;
 pub(super) fn serve<S: Store>(service: &Service<S>, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     let queries = parse_delete_batch(request.body, request.grant.bucket)?;
     for query in &queries {
+        request.count(Some(&query.partition));
         service.route(request.control, query.partition.shard())?;
     }
     let shards = service.shards.clone();

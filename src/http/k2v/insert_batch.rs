@@ -24,6 +24,7 @@ pub(super) fn serve<S: Store>(service: &Service<S>, request: &Admitted<'_>) -> R
     let writes = parse_insert_batch(request.body, request.grant.bucket, tokens, service.value_bytes_max)?;
     let mut parts = Vec::with_capacity(writes.len());
     for (shard, writes) in writes {
+        writes.iter().for_each(|write| request.count(Some(&write.partition)));
         service.route(request.control, shard)?;
         parts.push(BatchPart { shard, writes: Arc::new(writes) });
     }

@@ -22,6 +22,7 @@ use troupe_actors::store::range::KeyRange;
 pub(super) fn serve<S: Store>(service: &Service<S>, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     let queries = parse_read_batch(request.body, request.grant.bucket)?;
     for query in &queries {
+        request.count(Some(&query.partition));
         service.route(request.control, query.partition.shard())?;
     }
     let tokens = request.control.token_key.clone();

@@ -16,6 +16,7 @@ use troupe_actors::store::Store;
 use troupe_actors::store::counters::PartitionCounters;
 
 pub(super) fn serve<S: Store>(service: &Service<S>, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
+    request.count(None);
     let listing = parse_read_index(&request.query)?;
     let pages = ReadIndexPages::new(service, request, listing)?;
     Outcome::later(json_response(pages, service.room(request)))

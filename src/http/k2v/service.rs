@@ -7,9 +7,11 @@ use crate::http::held::Room;
 use crate::http::query::Query;
 use crate::http::route::{Call, Target};
 use crate::http::stop::Stopping;
+use crate::metrics::Top;
 use actix_web::http::header::{HeaderName, HeaderValue};
 use actix_web::{HttpRequest, HttpResponse};
 use futures_util::future::LocalBoxFuture;
+use std::cell::OnceCell;
 use std::sync::Arc;
 use troupe_actors::causality::{Context, Value};
 use troupe_actors::control::{Control, ControlSnapshot};
@@ -80,6 +82,10 @@ pub(crate) struct Admitted<'r> {
     pub(crate) body: &'r [u8],
     /// The control plane that the request was authorised by.
     pub(crate) control: &'r ControlSnapshot,
+    /// Where its operations are counted.
+    pub(crate) top: &'r Top,
+    /// The first partition that was counted, for the log.
+    pub(crate) first_partition: &'r OnceCell<Partition>,
 }
 
 /// What became of a request whose body was read.
@@ -100,10 +106,20 @@ impl Outcome {
 }
 
 impl Admitted<'_> {
-    /// The partition that the path names.
+    /// Counts one operation on a partition, or on the bucket's index.
+    pub(super) fn count(&self, partition: Option<&Partition>) {
+        self.top.count(self.grant.key, self.grant.bucket, partition, self.call.access());
+        if let Some(partition) = partition {
+            self.first_partition.get_or_init(|| partition.clone());
+        }
+    }
+
+    /// The partition that the path names. Counts one operation on it.
     pub(super) fn partition(&self) -> Result<Partition, ApiError> {
         let key = PartitionKey::new(self.target.partition_key.as_deref().unwrap_or_default())?;
-        Ok(Partition::new(self.grant.bucket, key))
+        let partition = Partition::new(self.grant.bucket, key);
+        self.count(Some(&partition));
+        Ok(partition)
     }
 
     /// The item that path and query name.

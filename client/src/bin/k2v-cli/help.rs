@@ -32,7 +32,7 @@ const EXAMPLES: [(&str, [&str; 2]); 29] = [
     ("put", ["k2v-cli put carts ann '3 apples'", "k2v-cli put photos ann --file ann.jpg"]),
     ("get", ["k2v-cli get carts ann", "k2v-cli get photos ann > copy.jpg"]),
     ("ls", ["k2v-cli ls", "k2v-cli ls carts --prefix a"]),
-    ("du", ["k2v-cli du", "k2v-cli du --prefix photo --bytes"]),
+    ("du", ["k2v-cli du --sort bytes", "k2v-cli du --prefix photo --bytes"]),
     (
         "watch",
         ["k2v-cli watch carts --prefix a", "k2v-cli watch carts --exec 'echo \"$K2V_SORT_KEY\" changed'"],

@@ -1,7 +1,9 @@
 //! `du`: how much a bucket holds.
 
-use clap::Args;
-use futures_util::TryStreamExt;
+use std::cmp::Reverse;
+
+use clap::{Args, ValueEnum};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use k2v_client::{KeyRange, Partition};
 use serde::Serialize;
 
@@ -25,6 +27,28 @@ pub(crate) struct Du {
     /// Sizes in bytes instead of KiB and MiB
     #[arg(short, long)]
     bytes: bool,
+    /// List the partitions with the most of this first; the whole index is read into memory for it
+    #[arg(long, value_name = "WHAT", conflicts_with = "summarize")]
+    sort: Option<SortBy>,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum SortBy {
+    Bytes,
+    Items,
+    Values,
+    Conflicts,
+}
+
+impl SortBy {
+    fn of(self, partition: &Partition) -> u64 {
+        match self {
+            SortBy::Bytes => partition.bytes,
+            SortBy::Items => partition.entries,
+            SortBy::Values => partition.values,
+            SortBy::Conflicts => partition.conflicts,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Default, Serialize)]
@@ -54,7 +78,12 @@ impl Du {
         if format == Format::Json {
             out.text("{\"partitions\":[")?;
         }
-        let mut partitions = bucket.partitions().range(self.range());
+        let mut partitions = bucket.partitions().range(self.range()).boxed_local();
+        if let Some(sort) = self.sort {
+            let mut all: Vec<Partition> = partitions.try_collect().await?;
+            all.sort_by_key(|partition| Reverse(sort.of(partition)));
+            partitions = stream::iter(all).map(Ok).boxed_local();
+        }
         while let Some(partition) = partitions.try_next().await? {
             if self.pk.as_ref().is_some_and(|pk| *pk != partition.partition_key) {
                 break;

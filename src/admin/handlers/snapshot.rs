@@ -1,0 +1,50 @@
+//! `DownloadSnapshot`. It has a scope of its own, because a snapshot holds the node's items and all secret keys.
+
+use crate::admin::call::Call;
+use crate::admin::error::{AdminError, AdminResult};
+use crate::admin::limits::SNAPSHOT_PIECE_BYTES;
+use crate::admin::{Admin, SnapshotArchive, admit};
+use actix_web::HttpResponse;
+use actix_web::body::SizedStream;
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use std::io::{self, Read};
+use tokio::sync::mpsc;
+use troupe_actors::aside;
+use troupe_actors::clock::wall_now;
+
+pub(super) async fn download(admin: &Admin, call: &Call) -> AdminResult {
+    let view = admin.view.clone();
+    let archive = aside::run(move || view.archive_snapshot()).await.map_err(AdminError::Aside)?;
+    let SnapshotArchive { bytes, content } = archive.map_err(AdminError::NoSnapshot)?;
+    log::info!("a snapshot of {bytes} bytes is being downloaded");
+
+    // After any failure the body is shorter than announced, which the caller notices.
+    let (sender, mut pieces) = mpsc::channel(1);
+    actix_rt::spawn(async move {
+        let sent = aside::run(move || send(content, bytes, &sender)).await;
+        if let Err(error) = sent.map_err(io::Error::other).flatten() {
+            log::warn!("the download of a snapshot failed: {error}");
+        }
+    });
+    let (admin, head) = (admin.clone(), call.head.clone());
+    let pieces = stream::poll_fn(move |cx| pieces.poll_recv(cx)).map(move |piece| {
+        admit(&admin, head.method(), head.path(), head.headers(), wall_now()).map(|_| piece)
+    });
+    Ok(HttpResponse::Ok().content_type("application/x-tar").body(SizedStream::new(bytes, pieces)))
+}
+
+fn send(mut content: impl Read, mut bytes_left: u64, sender: &mpsc::Sender<Bytes>) -> io::Result<()> {
+    loop {
+        let mut piece = vec![0; bytes_left.min(SNAPSHOT_PIECE_BYTES) as usize];
+        content.read_exact(&mut piece)?;
+        bytes_left -= piece.len() as u64;
+        let send = || sender.blocking_send(piece.into()).map_err(|_| io::ErrorKind::ConnectionAborted.into());
+        if bytes_left == 0 {
+            // A caller that has the last byte may begin the next download at once.
+            drop(content);
+            return send();
+        }
+        send()?;
+    }
+}

@@ -1,0 +1,40 @@
+//! `GetTop`: a sample of the gateway's operations, with the names that operators know.
+
+use super::Admin;
+use super::call::Call;
+use super::error::AdminError;
+use super::model::{TopResp, TopRow};
+use crate::metrics::limits::{TOP_SECONDS_DEFAULT, TOP_SECONDS_MAX};
+use crate::metrics::top::{Operations, Sample, TooManySamples, partition_digest};
+use std::time::Duration;
+use troupe_actors::control::Bucket;
+
+/// The length of the sample that a call asks for.
+pub(super) fn seconds(call: &Call) -> Result<u8, AdminError> {
+    let Some(text) = call.parameter("seconds") else { return Ok(TOP_SECONDS_DEFAULT) };
+    let seconds = text.parse().ok().filter(|seconds| (1..=TOP_SECONDS_MAX).contains(seconds));
+    seconds.ok_or(AdminError::Field { field: "seconds", expected: "a number from 1 to 30" })
+}
+
+pub(super) async fn sample(admin: &Admin, seconds: u8) -> Result<TopResp, TooManySamples> {
+    let sampling = admin.view.top().begin()?;
+    tokio::time::sleep(Duration::from_secs(seconds.min(TOP_SECONDS_MAX).into())).await;
+    let Sample { partitions, buckets, keys } = sampling.finish();
+
+    let control = admin.control.snapshot();
+    let bucket_name = |id| control.bucket(id).map(Bucket::name).unwrap_or_default();
+    let key_name = |id| control.key_by_id(id).map(|key| key.name.to_string()).unwrap_or_default();
+    let row = |id, name, Operations { reads, writes, .. }| TopRow { id, name, reads, writes };
+    let partitions = partitions.busiest().map(|(partition, counted)| {
+        let name = format!("{}/{}", bucket_name(partition.bucket), partition.key.as_str());
+        row(partition_digest(&partition), name, counted)
+    });
+    Ok(TopResp {
+        partitions: partitions.collect(),
+        buckets: buckets
+            .busiest()
+            .map(|(id, counted)| row(id.to_string(), bucket_name(id), counted))
+            .collect(),
+        keys: keys.busiest().map(|(id, counted)| row(id.to_string(), key_name(id), counted)).collect(),
+    })
+}

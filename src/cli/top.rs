@@ -1,0 +1,57 @@
+//! `troupe top`: the samples of all nodes, added up.
+
+use super::client::Client;
+use super::each_node::{failure, nodes};
+use super::error::CliError;
+use super::report::Report;
+use super::table::table;
+use crate::admin::model::{MultiResponse, TopResp, TopRow};
+use crate::metrics::limits::{TOP_REPORTED_MAX, TOP_SECONDS_DEFAULT, TOP_SECONDS_MAX};
+use clap::{Args, value_parser};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+#[derive(Debug, Args)]
+pub(super) struct TopArgs {
+    /// How long to count
+    #[arg(short, long, default_value_t = TOP_SECONDS_DEFAULT)]
+    #[arg(value_parser = value_parser!(u8).range(1..=i64::from(TOP_SECONDS_MAX)))]
+    seconds: u8,
+    /// Rows of each table
+    #[arg(short = 'n', long, default_value_t = 10)]
+    #[arg(value_parser = value_parser!(u8).range(1..=TOP_REPORTED_MAX as i64))]
+    rows: u8,
+}
+
+pub(super) async fn run(client: &Client, args: &TopArgs) -> Result<Report, CliError> {
+    let seconds = args.seconds.to_string();
+    let answers: MultiResponse<TopResp> = client.get("GetTop", &[nodes(true), ("seconds", &seconds)]).await?;
+    let samples = || answers.success.values();
+    let text = if samples().all(|sample| sample.buckets.is_empty()) {
+        format!("No requests were counted in {seconds} s.")
+    } else {
+        format!(
+            "==== PARTITIONS ====\n{}\n\n==== BUCKETS ====\n{}\n\n==== ACCESS KEYS ====\n{}",
+            busiest(args, "Hash", samples().flat_map(|sample| &sample.partitions)),
+            busiest(args, "ID", samples().flat_map(|sample| &sample.buckets)),
+            busiest(args, "ID", samples().flat_map(|sample| &sample.keys)),
+        )
+    };
+    Ok(Report::new(&answers, text).failing(failure(&answers.error)))
+}
+
+fn busiest<'r>(args: &TopArgs, id_title: &str, rows: impl Iterator<Item = &'r TopRow>) -> String {
+    let mut sums: BTreeMap<&str, TopRow> = BTreeMap::new();
+    for row in rows {
+        let sum = sums.entry(&row.id).or_insert_with(|| TopRow { reads: 0, writes: 0, ..row.clone() });
+        sum.reads = sum.reads.saturating_add(row.reads);
+        sum.writes = sum.writes.saturating_add(row.writes);
+    }
+    let mut rows: Vec<TopRow> = sums.into_values().collect();
+    rows.sort_by_key(|row| Reverse(row.reads.saturating_add(row.writes)));
+    let rate = |count: u64| format!("{:.1}", count as f64 / f64::from(args.seconds));
+    // Tenants choose partition keys: their control characters must not reach the terminal.
+    let cells =
+        |row: TopRow| vec![rate(row.reads), rate(row.writes), row.id, row.name.escape_debug().to_string()];
+    table(&["Reads/s", "Writes/s", id_title, "Name"], rows.into_iter().take(args.rows.into()).map(cells))
+}

@@ -1,0 +1,142 @@
+//! The commands on another machine, which has nothing of the node but its admin port and a token.
+
+use crate::harness::cluster::wait_until;
+use crate::harness::node::{free_address, run, troupe};
+use crate::harness::{Connection, Home, Node, Request, bystander};
+use serde_json::json;
+use std::fs;
+use std::io::Read;
+use std::os::unix::fs::PermissionsExt;
+use std::process::Command;
+
+/// An operator's machine.
+pub(crate) struct Workstation {
+    pub(crate) home: Home,
+    pub(crate) endpoint: String,
+    pub(crate) token: String,
+}
+
+impl Workstation {
+    fn with_scope(node: &Node, scope: &str) -> Workstation {
+        let made =
+            node.admin().post("/v2/CreateAdminToken", &[], &json!({ "name": scope, "scope": [scope] }));
+        let token = made.expect(200).json()["secretToken"].as_str().unwrap().to_owned();
+        Workstation { home: Home::new(), endpoint: format!("http://{}", node.admin_addr()), token }
+    }
+
+    /// Runs a command that must exit with `code`, and returns everything that it printed.
+    #[track_caller]
+    pub(crate) fn run(&self, line: &str, code: i32) -> String {
+        let mut command = troupe();
+        command.current_dir(self.home.path()).env("TROUPE_ADMIN__ADMIN_TOKEN", &self.token);
+        command.args(["--endpoint", &self.endpoint]).args(line.split(' '));
+        let output = run(command);
+        let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert_eq!(output.status.code(), Some(code), "{line}: {printed}");
+        printed
+    }
+
+    #[track_caller]
+    pub(crate) fn check(&self, line: &str, code: i32, expected: &str) {
+        let printed = self.run(line, code);
+        assert!(printed.contains(expected), "{line}: {printed}");
+    }
+}
+
+#[test]
+fn commands_work_through_the_admin_port_or_say_why_not() {
+    let node = Node::dev();
+    node.client().put("pk", "sk", None, [7; 123]).expect(204);
+    let mut remote = Workstation::with_scope(&node, "*");
+    for line in [
+        "stats",
+        "healthcheck",
+        "worker list",
+        "layout show",
+        "repair tables",
+        "admin-token list",
+        "json-api ListKeys",
+    ] {
+        remote.run(line, 0);
+    }
+    remote.check("status", 0, &remote.run("node id -q", 0)[..16]);
+    remote.check("bucket list", 0, "123 B");
+    let metrics = node.admin().get("/metrics", &[]);
+    assert!(
+        metrics.text().contains(&format!("troupe_bucket_bytes{{bucket=\"{}\",", node.bucket)),
+        "{metrics}"
+    );
+
+    remote.check("key list --admin-token wrong", 1, "ListKeys: the token is unknown");
+    remote.check("meta new-cluster --yes", 2, "run it on the node's machine");
+    remote.endpoint = format!("http://{}", free_address());
+    remote.check("status", 3, "cannot be reached");
+    remote.token.clear();
+    remote.check("status", 2, "needs a token");
+    for endpoint in ["node:3903", "http://node:99999", "http://user:secret@node"] {
+        remote.endpoint = endpoint.to_owned();
+        remote.check("status", 2, "such as https://");
+    }
+}
+
+#[test]
+fn deleting_a_key_first_names_a_way_to_disable_it_that_can_be_undone() {
+    let node = Node::dev();
+    let (remote, key) = (Workstation::with_scope(&node, "*"), &node.credentials.key_id);
+    let asked = remote.run(&format!("key delete {key}"), 2);
+    remote.run(asked.lines().find_map(|line| line.trim().strip_prefix("troupe ")).unwrap(), 0);
+    let put = || node.client().put("pk", "sk", None, "value");
+    wait_until("the key is refused", || if put().status == 403 { Ok(()) } else { Err(String::new()) });
+    remote.run(&format!("key set {key} --never-expires"), 0);
+    put().expect(204);
+}
+
+#[test]
+fn a_node_starts_from_a_downloaded_snapshot() {
+    let node = Node::dev();
+    node.client().put("pk", "sk", None, "value").expect(204);
+    let weak = Workstation::with_scope(&node, "CreateMetadataSnapshot");
+    weak.check("meta snapshot --output copy.tar", 1, "scope");
+    assert_eq!(fs::read_dir(weak.home.path()).unwrap().count(), 0);
+
+    let remote = Workstation::with_scope(&node, "DownloadSnapshot");
+    remote.run("meta snapshot --output copy.tar", 0);
+    remote.check("meta snapshot --output copy.tar", 2, "exists");
+    bystander::during("a download", &node.client(), || remote.run("meta snapshot --output next.tar", 0));
+    assert_eq!(fs::read_dir(node.home.path().join("node/snapshots")).unwrap().count(), 0);
+    drop(node);
+
+    let (file, folder) = (remote.home.path().join("copy.tar"), remote.home.path().join("node"));
+    assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+    fs::create_dir(&folder).unwrap();
+    assert!(Command::new("tar").arg("-xf").arg(file).current_dir(folder).status().unwrap().success());
+    assert!(Node::dev_in(remote.home, &[]).client().read("pk", "sk").holds(&[Some("value")]));
+}
+
+#[test]
+fn a_download_excludes_others_and_ends_when_its_token_is_deleted() {
+    // Far more than the buffers on the way hold.
+    const STORED_MIB: usize = 24;
+    let node = Node::dev();
+    for at in 0..STORED_MIB {
+        node.client().put("pk", &at.to_string(), None, vec![7; 1 << 20]).expect(204);
+    }
+    let (operator, thief) =
+        (Workstation::with_scope(&node, "*"), Workstation::with_scope(&node, "DownloadSnapshot"));
+    let request = Request::new("POST", "/troupe/v1/DownloadSnapshot", "").with("host", "node");
+    let mut connection = Connection::open_narrow(node.admin_addr()).unwrap();
+    connection.send(&request.with("authorization", &format!("Bearer {}", thief.token)).to_bytes()).unwrap();
+    let (mut download, mut received) = (connection.into_stream(), vec![0; 12]);
+    download.read_exact(&mut received).unwrap();
+    assert_eq!(received, b"HTTP/1.1 200");
+
+    operator.check("meta snapshot --output copy.tar", 1, "one snapshot at a time");
+    operator.run("admin-token delete --yes DownloadSnapshot", 0);
+    // A reset is an end, too.
+    let _ = download.read_to_end(&mut received);
+    assert!(received.len() < STORED_MIB << 20, "all of it was sent");
+    wait_until("the node gives the download up", || {
+        if node.log().contains("download of a snapshot failed") { Ok(()) } else { Err(node.log()) }
+    });
+    operator.run("meta snapshot --output copy.tar", 0);
+}

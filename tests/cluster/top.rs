@@ -1,0 +1,69 @@
+//! One node shows an operator the load and the alarms of all.
+
+use crate::cluster::{Cluster, wait_until};
+use serde_json::json;
+
+#[test]
+fn top_and_the_slow_log_name_the_partition_that_makes_the_load() {
+    let mut cluster = Cluster::start_under(3, "", &[("TROUPE_SLOW_REQUEST_MS", "0")]);
+    let (writer, reader) = (cluster.client(1), cluster.client(2));
+    let item = |pk: &str, sk: &str| json!({ "pk": pk, "sk": sk, "v": "eA==" });
+    let batch = json!([item("hot\u{1b}", "a"), item("hot\u{1b}", "b"), item("warm", "a")]);
+    let mut hash = String::new();
+    wait_until("the busiest partition comes first", || {
+        let shown = std::thread::scope(|scope| {
+            let top = scope.spawn(|| cluster.command(0, &["top", "--seconds", "1"]));
+            while !top.is_finished() {
+                writer.insert_batch(&batch).expect(204);
+                reader.get("hot\u{1b}", "a").expect(200);
+            }
+            top.join().unwrap()
+        });
+        let first: Vec<&str> = shown.lines().nth(2).unwrap_or_default().split_whitespace().collect();
+        match first[..] {
+            [reads, writes, id, r"data/hot\u{1b}"] if reads != "0.0" && writes != "0.0" => {
+                id.clone_into(&mut hash);
+            }
+            _ => return Err(shown),
+        }
+        assert!(shown.contains("data/warm") && shown.contains(&cluster.credentials.key_id), "{shown}");
+        Ok(())
+    });
+
+    // With one replica away, every request needs the other one.
+    cluster.kill(2);
+    let (client, peer) = (cluster.client(0), format!("peer={}", &cluster.members[1].id[..16]));
+    for call in ["ReadItem", "InsertItem"] {
+        wait_until("a slow request names its partition and its peer", || {
+            match call {
+                "ReadItem" => client.get("hot\u{1b}", "a"),
+                _ => client.put("hot\u{1b}", "a", None, "x"),
+            };
+            let log = cluster.node(0).log();
+            let is_it = |line: &str| [call, &hash, &peer].iter().all(|part| line.contains(part));
+            if log.lines().any(is_it) { Ok(()) } else { Err(log) }
+        });
+    }
+}
+
+#[test]
+fn alarms_lists_what_only_another_node_knows_and_each_finding_once() {
+    let mut cluster = Cluster::start(3);
+    let wait_for = |cluster: &Cluster, code: i32, expected: &str| {
+        wait_until(expected, || {
+            let output = cluster.try_command(0, &["alarms"]);
+            let shown = String::from_utf8(output.stdout).unwrap();
+            let is_expected = output.status.code() == Some(code) && shown.matches(expected).count() == 1;
+            // The disk of the machine that runs the tests may really be low.
+            if is_expected || (code == 0 && shown.contains("disk_low")) { Ok(()) } else { Err(shown) }
+        });
+    };
+    wait_for(&cluster, 0, "No alarms");
+    let last = cluster.members[2].id[..16].to_owned();
+    cluster.stop(2);
+    wait_for(&cluster, 1, &format!("Node {last} did not report"));
+    cluster.start_node_configured(2, 2);
+    wait_for(&cluster, 1, &format!("warning, other_configuration, reported by {last}:"));
+    cluster.command(0, &["key", "create", "job", "--expires-in", "2d"]);
+    wait_for(&cluster, 1, "key_expires");
+}
