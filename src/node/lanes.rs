@@ -1,15 +1,16 @@
 //! The node's stores and the lanes that write to them.
 
 use super::{NodeError, vital};
-use crate::config::{self, StoreConfig};
+use crate::config::{self, Bytes, StoreConfig};
 use crate::watchdog::Beats;
 use actix::{Addr, Arbiter};
 use rand::Rng;
+use rustix::process::{Resource, getrlimit};
 use std::path::Path;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use troupe_actors::aside;
-use troupe_actors::limits::JOURNAL_BYTES_MAX;
+use troupe_actors::limits::{ADDRESS_SPACE_PARTS, JOURNAL_BYTES_MAX};
 use troupe_actors::store::journalled::{Durability, LanesOptions, NodeStore};
 use troupe_actors::store::lane::LaneHandle;
 use troupe_actors::store::lane::actor::{Drain, LaneActor, OnBroken};
@@ -45,7 +46,7 @@ impl Lanes {
         };
         let options = LanesOptions {
             lanes_if_new,
-            map_size: usize::try_from(config.map_size_bytes).unwrap_or(usize::MAX),
+            map_size: usize::try_from(fitting_map_bytes(config.map_size_bytes)).unwrap_or(usize::MAX),
             durability: match config.durability {
                 config::Durability::Commit => Durability::Commit,
                 config::Durability::Relaxed => Durability::Relaxed,
@@ -114,6 +115,26 @@ impl Lanes {
         let _ = joined.await;
         self.stores
     }
+}
+
+/// The configured size of the map, or a part of the address space where that cannot hold it.
+fn fitting_map_bytes(configured: u64) -> u64 {
+    // No system call returns the width of addresses (39 bits on many ARM kernels), but the stack lies at their upper end.
+    let stack = std::ptr::from_ref(&configured).addr() as u64;
+    let of_kernel = stack.checked_next_power_of_two().unwrap_or(u64::MAX);
+    let space = of_kernel.min(getrlimit(Resource::As).current.unwrap_or(u64::MAX));
+    if configured < space {
+        return configured;
+    }
+    let fitting = space / ADDRESS_SPACE_PARTS;
+    log::warn!(
+        "`lmdb_map_size` is {}, but this process has {} of address space: the store may grow to {}. If threads \
+         fail to start, set MALLOC_ARENA_MAX=1",
+        Bytes(configured),
+        Bytes(space),
+        Bytes(fitting)
+    );
+    fitting
 }
 
 fn in_background(

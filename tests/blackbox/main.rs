@@ -6,6 +6,7 @@
 mod harness;
 
 mod accept;
+mod address_space;
 mod addressing;
 mod cli;
 mod concurrent;

@@ -7,14 +7,14 @@ use std::time::{Duration, Instant};
 
 const VALUE: &str = "the value that the disk is going to damage";
 
-fn stop(mut node: Node) -> Home {
+pub(crate) fn stop(mut node: Node) -> Home {
     node.process().terminate();
     assert!(node.process().wait().success(), "{}", node.log());
     node.kill()
 }
 
 /// Runs a repair and gives what is said of it once it is over.
-fn repair(node: &Node, kind: &str, command: &str) -> String {
+pub(crate) fn repair(node: &Node, kind: &str, command: &str) -> String {
     let admin = node.admin();
     let started = admin.post("/v2/LaunchRepairOperation", &[], &json!({ "repairType": { kind: command } }));
     assert_eq!(started.expect(200).json()["error"], json!({}));

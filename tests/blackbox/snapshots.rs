@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 /// `troupe meta snapshot`: where the copy is.
-fn take(node: &Node) -> PathBuf {
+pub(crate) fn take(node: &Node) -> PathBuf {
     let mut command = troupe();
     command.arg("-c").arg(node.home.path().join("node/troupe.toml")).args(["meta", "snapshot"]);
     let output = run(command);
@@ -19,7 +19,7 @@ fn take(node: &Node) -> PathBuf {
 }
 
 /// Puts a copy in the place of what a node that is not running has.
-fn restore(home: &Home, snapshot: &Path) {
+pub(crate) fn restore(home: &Home, snapshot: &Path) {
     let (dir, old) = (home.path().join("node"), home.path().join("old"));
     fs::rename(&dir, &old).unwrap();
     fs::rename(old.join(snapshot.strip_prefix(&dir).unwrap()), &dir).unwrap();

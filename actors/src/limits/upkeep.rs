@@ -3,6 +3,16 @@
 /// What a copy of a store leaves free on the disk, in bytes: the store itself may need it.
 pub const COPY_FREE_BYTES_MIN: u64 = 64 << 20;
 
+/// The first map of a copy, and the least that a full one grows by, in bytes: room for about two transactions.
+pub const COPY_MAP_STEP_BYTES: usize = 16 << 20;
+
+/// A large copy's map grows by one part in this many. Each growth repeats one transaction.
+pub const COPY_MAP_GROWTH_PARTS: usize = 8;
+
+/// A store whose configured map exceeds the address space takes one part in this many of it. The others are for a
+/// snapshot, a compaction and the rest of the process. Beyond the map: 507.
+pub const ADDRESS_SPACE_PARTS: u64 = 4;
+
 /// Damaged items that are remembered until they are healed, for each store. The others are found again by their next reader.
 pub const DAMAGED_ITEMS_MAX: usize = 1000;
 

@@ -9,6 +9,7 @@
 
 mod compact;
 mod copy;
+mod destination;
 mod env;
 mod error;
 mod growth;

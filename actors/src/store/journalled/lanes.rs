@@ -3,7 +3,7 @@
 //! The number of lanes is chosen when the first one is made, and stays.
 
 use super::{Durability, JournalOptions, NodeStore};
-use crate::store::lmdb::{CopyError, LmdbOptions, OpenError, loss, witness};
+use crate::store::lmdb::{CopyError, LmdbOptions, LmdbStore, OpenError, loss, witness};
 use crate::store::set::StoreSet;
 use crate::store::{Epoch, LaneId, Store};
 use std::fs::{self, File};
@@ -100,11 +100,10 @@ impl StoreSet<NodeStore> {
         write_durably(&home.join(MADE), MADE_TEXT).map_err(failed)?;
         let lanes_and_stores: Vec<_> = (0..lanes).zip(self.iter()).collect();
         // The first lane last: it has the control plane, which then knows each bucket of which another lane holds an item.
-        let views =
-            lanes_and_stores.into_iter().rev().map(|(lane, store)| Ok((lane, store, store.snapshot()?)));
-        for (lane, store, view) in views.collect::<Result<Vec<_>, CopyError>>()? {
+        let views = lanes_and_stores.into_iter().rev().map(|(lane, store)| Ok((lane, store.snapshot()?)));
+        for (lane, view) in views.collect::<Result<Vec<_>, CopyError>>()? {
             let folder = dir.join(format!("lane-{lane}-of-{lanes}"));
-            store.tree().copy(&view, &folder, LaneId { lane, lanes }, go_on)?;
+            LmdbStore::copy(&view, &folder, LaneId { lane, lanes }, go_on)?;
         }
         witness::sync_dir(&dir).map_err(failed)
     }

@@ -12,20 +12,17 @@
 //! nobody reads or writes then. After anything else it is thrown away.
 
 use super::copy::CopyError;
-use super::env::{make_tables, open_environment};
-use super::growth::Growth;
-use super::stats::PageUse;
-use super::{LmdbOptions, LmdbStore, OpenError, Tables, witness};
+use super::destination::Destination;
+use super::{LmdbStore, OpenError, witness};
 use crate::limits::{CHECKPOINT_STEP_BYTES_MAX, COPY_FREE_BYTES_MIN};
-use crate::store::keys::environment::{self, CLEAN_KEY, LaneId};
+use crate::store::Store;
+use crate::store::keys::environment::{self, CLEAN_KEY};
 use crate::store::memtable::ordered_key;
 use crate::store::rows::{Keyspace, RowChange, RowView};
-use crate::store::{Epoch, Store};
-use heed::{Env, PutFlags, WithoutTls};
 use std::fs;
 use std::io::ErrorKind;
 use std::ops::Bound;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::{MutexGuard, PoisonError};
 
 const FOLDER: &str = "compact";
@@ -33,9 +30,7 @@ const FOLDER: &str = "compact";
 /// The new file.
 #[derive(Debug)]
 pub(super) struct Compaction {
-    env: Env<WithoutTls>,
-    tables: Tables,
-    dir: PathBuf,
+    file: Destination,
     /// The last row that was copied.
     last: Option<(Keyspace, Vec<u8>)>,
     is_whole: bool,
@@ -70,16 +65,16 @@ impl LmdbStore {
     /// [`CopyError`]; then there is no new file any more, and nothing else is lost.
     pub fn compact_step(&self) -> Result<Compacted, CopyError> {
         let mut compaction = self.compaction();
-        let step = self.step(&mut compaction);
-        if step.is_err() {
-            discard(&mut compaction);
-        }
-        step
+        let (advanced, bytes) = self.step(compaction.take()).inspect_err(|_| discard(&self.dir))?;
+        Ok(Compacted { bytes, is_whole: compaction.insert(advanced).is_whole })
     }
 
     /// Throws the new file away.
     pub fn stop_compaction(&self) {
-        discard(&mut self.compaction());
+        let mut compaction = self.compaction();
+        if compaction.take().is_some() {
+            discard(&self.dir);
+        }
     }
 
     /// Nothing is applied to the tree while this is held.
@@ -87,20 +82,17 @@ impl LmdbStore {
         self.compaction.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn step(&self, compaction: &mut Option<Compaction>) -> Result<Compacted, CopyError> {
-        let owned = PageUse::of(&self.env);
-        if compaction.is_none() {
-            let txn = self.env.read_txn().map_err(|error| OpenError::lmdb(&self.dir, error))?;
-            let used = owned.used_bytes(&self.tables, &txn);
-            self.has_room_for(used.map_err(|error| OpenError::lmdb(&self.dir, error))?)?;
-            let map_size = usize::try_from(owned.map_bytes).unwrap_or(usize::MAX);
-            *compaction = Some(Compaction::begin(&self.dir, map_size)?);
-        }
+    /// The compaction after one more step, and the bytes that it copied.
+    fn step(&self, compaction: Option<Compaction>) -> Result<(Compaction, usize), CopyError> {
+        let compaction = match compaction {
+            Some(compaction) => compaction,
+            None => {
+                self.has_room_for(self.stats()?.used_bytes)?;
+                Compaction::begin(&self.dir)?
+            }
+        };
         self.has_room_for(CHECKPOINT_STEP_BYTES_MAX as u64)?;
-        match compaction {
-            Some(compaction) if !compaction.is_whole => compaction.copy(&self.snapshot()?),
-            Some(_) | None => Ok(Compacted { bytes: 0, is_whole: true }),
-        }
+        if compaction.is_whole { Ok((compaction, 0)) } else { compaction.copy(&self.snapshot()?) }
     }
 
     fn has_room_for(&self, bytes: u64) -> Result<(), CopyError> {
@@ -112,21 +104,19 @@ impl LmdbStore {
     /// The process may end behind each step; all of them are taken unless a test ends it there.
     pub(super) fn place_compacted(&self, last: Placing) -> Result<(), OpenError> {
         let mut compaction = self.compaction();
-        let Some(whole) = compaction.take_if(|compaction| compaction.is_whole) else {
-            discard(&mut compaction);
+        let Some(whole) = compaction.take().filter(|compaction| compaction.is_whole) else {
+            discard(&self.dir);
             return Ok(());
         };
         let clean = environment::encode_u64(self.nonce);
         let clean = RowChange { keyspace: Keyspace::Environment, key: CLEAN_KEY, value: Some(&clean) };
-        let Compaction { env, tables, dir, .. } = whole;
-        let lmdb = |error| OpenError::lmdb(&dir, error);
+        let dir = self.dir.join(FOLDER);
         let io = |error| OpenError::io(&dir, error);
-        apply(&env, &tables, &[clean]).map_err(lmdb)?;
-        Growth::open(&dir).and_then(|file| file.cover(PageUse::of(&env).file_bytes)).map_err(io)?;
+        let file = whole.file.apply(&[clean])?;
         if last == Placing::Marked {
             return Ok(());
         }
-        env.prepare_for_closing().wait();
+        file.close()?;
         if last == Placing::Closed {
             return Ok(());
         }
@@ -141,26 +131,20 @@ impl LmdbStore {
 }
 
 impl Compaction {
-    fn begin(store: &Path, map_size: usize) -> Result<Compaction, OpenError> {
+    fn begin(store: &Path) -> Result<Compaction, OpenError> {
         let dir = store.join(FOLDER);
         remove_leftover(store).map_err(|error| OpenError::io(&dir, error))?;
         fs::create_dir_all(&dir).map_err(|error| OpenError::io(&dir, error))?;
-        let lane = LaneId { lane: 0, lanes: 1 };
-        let options = LmdbOptions { map_size, fresh_epoch: Epoch(0), lane };
-        let env = open_environment(&dir, &options).map_err(|error| OpenError::lmdb(&dir, error))?;
         // Every row comes from the store, those that it knows of itself by included.
-        let tables = make_tables(&env, |_, _| Ok(())).map_err(|refusal| refusal.at(&dir))?;
-        Ok(Compaction { env, tables, dir, last: None, is_whole: false })
+        Ok(Compaction { file: Destination::create(&dir)?, last: None, is_whole: false })
     }
 
-    fn copy(&mut self, view: &impl RowView) -> Result<Compacted, CopyError> {
-        let lmdb = |error| OpenError::lmdb(&self.dir, error);
-        let mut txn = self.env.write_txn().map_err(lmdb)?;
+    fn copy(self, view: &impl RowView) -> Result<(Compaction, usize), CopyError> {
         let (first, mut low) = match &self.last {
             Some((keyspace, key)) => (*keyspace, Bound::Excluded(key.clone())),
             None => (Keyspace::ALL[0], Bound::Unbounded),
         };
-        let (mut bytes, mut last) = (0, None);
+        let (mut rows, mut bytes) = (Vec::new(), 0);
         'rows: for keyspace in Keyspace::ALL.into_iter().filter(|keyspace| *keyspace >= first) {
             let bounds = (std::mem::replace(&mut low, Bound::Unbounded), Bound::Unbounded);
             for row in view.range(keyspace, bounds, false)? {
@@ -168,18 +152,13 @@ impl Compaction {
                     break 'rows;
                 }
                 let (key, value) = row?;
-                let table = self.tables.of(keyspace);
-                table.put_with_flags(&mut txn, PutFlags::APPEND, key, value).map_err(lmdb)?;
+                rows.push((keyspace, key, value));
                 bytes += key.len() + value.len();
-                last = Some((keyspace, key));
             }
         }
-        txn.commit().map_err(lmdb)?;
-        self.is_whole = bytes < CHECKPOINT_STEP_BYTES_MAX;
-        if let Some((keyspace, key)) = last {
-            self.last = Some((keyspace, key.to_vec()));
-        }
-        Ok(Compacted { bytes, is_whole: self.is_whole })
+        let file = self.file.append(&rows)?;
+        let last = rows.last().map(|(keyspace, key, _)| (*keyspace, key.to_vec())).or(self.last);
+        Ok((Compaction { file, last, is_whole: bytes < CHECKPOINT_STEP_BYTES_MAX }, bytes))
     }
 
     /// Whether the place of this row was copied already.
@@ -192,27 +171,21 @@ impl Compaction {
 }
 
 /// Has the new file follow the old one, or throws it away.
-pub(super) fn follow(compaction: &mut Option<Compaction>, changed: &[RowChange<'_>]) {
-    let Some(Compaction { env, tables, .. }) = compaction.as_ref().filter(|_| !changed.is_empty()) else {
-        return;
-    };
-    if let Err(error) = apply(env, tables, changed) {
-        log::warn!("the compaction is given up, as its file cannot be written: {error}");
-        discard(compaction);
+pub(super) fn follow(store: &Path, compaction: &mut Option<Compaction>, changed: &[RowChange<'_>]) {
+    let Some(before) = compaction.take_if(|_| !changed.is_empty()) else { return };
+    match before.file.apply(changed) {
+        Ok(file) => *compaction = Some(Compaction { file, ..before }),
+        Err(error) => {
+            log::warn!("the compaction is given up, as its file cannot be written: {error}");
+            discard(store);
+        }
     }
 }
 
-fn apply(env: &Env<WithoutTls>, tables: &Tables, rows: &[RowChange<'_>]) -> heed::Result<()> {
-    let mut txn = env.write_txn()?;
-    rows.iter().try_for_each(|row| tables.apply(&mut txn, row))?;
-    txn.commit()
-}
-
-fn discard(compaction: &mut Option<Compaction>) {
-    let Some(Compaction { env, dir, .. }) = compaction.take() else { return };
-    env.prepare_for_closing().wait();
-    if let Err(error) = fs::remove_dir_all(&dir) {
-        log::warn!("{}: {error}", dir.display());
+/// Removes the new file, which must be closed.
+fn discard(store: &Path) {
+    if let Err(error) = remove_leftover(store) {
+        log::warn!("{}: {error}", store.join(FOLDER).display());
     }
 }
 

@@ -3,15 +3,13 @@
 //! LMDB's own copy cannot tell of which moment it is, so that what the journal holds beyond it could not be added. Rows
 //! that come in order fill their pages, and what was freed in the original takes no room in the copy.
 
-use super::env::{lock, make_tables, open_environment};
-use super::growth::Growth;
-use super::stats::PageUse;
-use super::{LmdbOptions, LmdbStore, OpenError, witness};
+use super::destination::Destination;
+use super::env::lock;
+use super::{LmdbStore, OpenError, witness};
 use crate::limits::CHECKPOINT_STEP_BYTES_MAX;
+use crate::store::StoreError;
 use crate::store::keys::environment::{self, FORMAT, FORMAT_KEY, LANE_KEY, LaneId};
-use crate::store::rows::{Keyspace, RowView};
-use crate::store::{Store, StoreError};
-use heed::PutFlags;
+use crate::store::rows::{Keyspace, RowChange, RowView};
 use std::fs;
 use std::ops::{Bound, ControlFlow};
 use std::path::Path;
@@ -43,50 +41,44 @@ impl LmdbStore {
     /// Writes the rows of `view` into a new environment in `dir`. What an environment knows of itself is left out, so that
     /// whoever opens the copy begins a new epoch and a new journal.
     pub(in crate::store) fn copy(
-        &self,
         view: &impl RowView,
         dir: &Path,
         lane: LaneId,
         go_on: &mut dyn FnMut(usize) -> ControlFlow<()>,
     ) -> Result<(), CopyError> {
         let io = |source| OpenError::io(dir, source);
-        let lmdb = |source| OpenError::lmdb(dir, source);
         fs::create_dir_all(dir).map_err(io)?;
         let in_use = lock(dir)?;
-        let map_size = usize::try_from(PageUse::of(&self.env).map_bytes).unwrap_or(usize::MAX);
-        let options = LmdbOptions { map_size, fresh_epoch: Store::epoch(self), lane };
-        let env = open_environment(dir, &options).map_err(lmdb)?;
-        let begun = make_tables(&env, |txn, table| {
-            table.put(txn, FORMAT_KEY, &environment::encode_format(UNFINISHED))?;
-            Ok(table.put(txn, LANE_KEY, &environment::encode_lane(lane))?)
-        });
-        let tables = begun.map_err(|refusal| refusal.at(dir))?;
+        let mut copy = Destination::create(dir)?.apply(&[
+            environment_row(FORMAT_KEY, &environment::encode_format(UNFINISHED)),
+            environment_row(LANE_KEY, &environment::encode_lane(lane)),
+        ])?;
 
-        let (mut txn, mut bytes) = (env.write_txn().map_err(lmdb)?, 0);
+        let (mut rows, mut bytes) = (Vec::new(), 0);
         for keyspace in Keyspace::ALL.into_iter().filter(|keyspace| *keyspace != Keyspace::Environment) {
             for row in view.range(keyspace, (Bound::Unbounded, Bound::Unbounded), false)? {
                 let (key, value) = row?;
-                let table = tables.of(keyspace);
-                table.put_with_flags(&mut txn, PutFlags::APPEND, key, value).map_err(lmdb)?;
+                rows.push((keyspace, key, value));
                 bytes += key.len() + value.len();
                 if bytes >= CHECKPOINT_STEP_BYTES_MAX {
-                    txn.commit().map_err(lmdb)?;
+                    copy = copy.append(&rows)?;
+                    rows.clear();
                     if go_on(std::mem::take(&mut bytes)).is_break() {
                         return Err(CopyError::GivenUp);
                     }
-                    txn = env.write_txn().map_err(lmdb)?;
                 }
             }
         }
         let format = environment::encode_format(FORMAT);
-        tables.environment.put(&mut txn, FORMAT_KEY, &format).map_err(lmdb)?;
-        txn.commit().map_err(lmdb)?;
-        Growth::open(dir).and_then(|file| file.cover(PageUse::of(&env).file_bytes)).map_err(io)?;
-        env.prepare_for_closing().wait();
+        copy.append(&rows)?.apply(&[environment_row(FORMAT_KEY, &format)])?.close()?;
         // Locks of this process, which whoever opens the copy makes for itself.
         drop(in_use);
         ["lock.mdb", "in-use"].iter().try_for_each(|name| fs::remove_file(dir.join(name))).map_err(io)?;
         witness::sync_dir(dir).map_err(io)?;
         Ok(())
     }
+}
+
+fn environment_row<'r>(key: &'r [u8], value: &'r [u8]) -> RowChange<'r> {
+    RowChange { keyspace: Keyspace::Environment, key, value: Some(value) }
 }

@@ -9,6 +9,7 @@ use crate::store::keys::{items, names, partitions, shards, values};
 use heed::types::Bytes;
 use heed::{CommitOrAbort, Database, Env, EnvOpenOptions, RwTxn, WithoutTls};
 use std::fs::{File, TryLockError};
+use std::io::ErrorKind;
 use std::path::Path;
 
 pub(super) type RowTable<'e> = Database<'e, Bytes, Bytes>;
@@ -48,16 +49,22 @@ pub(super) fn lock(dir: &Path) -> Result<FolderLock, OpenError> {
 }
 
 #[expect(unsafe_code, reason = "LMDB maps a file into memory; the proof is at the block")]
-pub(super) fn open_environment(dir: &Path, options: &LmdbOptions) -> heed::Result<Env<WithoutTls>> {
+pub(super) fn open_environment(dir: &Path, map_size: usize) -> Result<Env<WithoutTls>, Refusal> {
     let page_bytes = 1 << 16; // A multiple of every page size in use.
     let mut open = EnvOpenOptions::new().read_txn_without_tls();
-    open.map_size(options.map_size.div_ceil(page_bytes).max(1).saturating_mul(page_bytes));
+    open.map_size(map_size.div_ceil(page_bytes).max(1).saturating_mul(page_bytes));
     open.max_dbs(Tables::COUNT).max_readers(STORE_READERS_MAX);
     // SAFETY: A memory map is sound as long as no other process changes the file behind it. This process holds the folder's lock
     // (`lock`, taken before), so that no other Troupe maps or writes `data.mdb`, and LMDB itself writes only pages that
     // no reader's root reaches, ordered by its own lock file, which is in use (`NO_LOCK` is never set). Within this
     // process heed refuses a second opening of the same folder.
-    unsafe { open.open(dir) }
+    let opened = unsafe { open.open(dir) };
+    opened.map_err(|error| match error {
+        heed::Error::Io(cause) if cause.kind() == ErrorKind::OutOfMemory => {
+            Refusal::Known(OpenError::AddressSpace { dir: dir.to_path_buf(), map_size })
+        }
+        error => Refusal::Lmdb(error),
+    })
 }
 
 /// Opens the tables, or makes them, in one transaction with what `prepare` does to that of the environment.

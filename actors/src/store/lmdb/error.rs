@@ -85,6 +85,18 @@ pub enum OpenError {
         /// What was in its way.
         source: CommitError,
     },
+    /// The system refused the memory map.
+    #[error(
+        "{}: a map of {map_size} bytes does not fit into the free address space of this process: lower `lmdb_map_size`, \
+         or raise the limit (`ulimit -v`, `LimitAS=`)",
+        dir.display()
+    )]
+    AddressSpace {
+        /// The environment's folder.
+        dir: PathBuf,
+        /// The size that was refused, in bytes.
+        map_size: usize,
+    },
     /// LMDB failed.
     #[error("{}: LMDB: {source}", dir.display())]
     Lmdb {

@@ -42,7 +42,7 @@ impl LmdbStore {
         let left_as = witness::testimony(dir).ok();
         let reserve = DiskReserve::find(dir).map_err(|source| OpenError::io(dir, source))?;
         let set_up = || {
-            let env = open_environment(dir, options)?;
+            let env = open_environment(dir, options.map_size)?;
             readers::clear(&env, dir);
             set_up(dir, &env, options, left_as).map(|(tables, epoch)| (env, tables, epoch))
         };

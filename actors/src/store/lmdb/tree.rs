@@ -39,7 +39,7 @@ impl Tree for LmdbStore {
             self.grow_ahead();
         }
         self.finish(txn)?;
-        compact::follow(&mut compaction, &also_there);
+        compact::follow(&self.dir, &mut compaction, &also_there);
         Ok(())
     }
 
