@@ -170,7 +170,7 @@ spec:
           # It reaches a quorum, and is not about to stop.
           readinessProbe:
             httpGet:
-              path: /readyz
+              path: /readyz?readOnly=true
               port: admin
             periodSeconds: 2
             timeoutSeconds: 2

@@ -8,7 +8,7 @@ use actix_web::http::header::{AUTHORIZATION, HeaderMap};
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 use troupe_actors::clock::WallMs;
-use troupe_actors::control::{AdminToken, ControlSnapshot};
+use troupe_actors::control::{AdminToken, AdminTokenId, ControlSnapshot};
 
 /// How a listener tells who is calling.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -36,7 +36,7 @@ pub(super) enum Caller {
     /// All permissions, without expiry: the socket, or the token of the configuration.
     Operator,
     /// A token of the control plane: may make these calls until it expires.
-    Token { scope: Vec<String>, expires_ms: Option<u64> },
+    Token { id: AdminTokenId, scope: Vec<String>, expires_ms: Option<u64> },
     /// No particular caller: the call is open to all, or to the token for `/metrics`.
     Reader,
 }
@@ -47,7 +47,7 @@ impl Caller {
     pub(super) fn check_within(&self, scope: &[String], expires_ms: Option<u64>) -> Result<(), AdminError> {
         let (own, own_expires_ms) = match self {
             Caller::Operator => return Ok(()),
-            Caller::Token { scope, expires_ms } => (scope.as_slice(), *expires_ms),
+            Caller::Token { scope, expires_ms, .. } => (scope.as_slice(), *expires_ms),
             Caller::Reader => (&[][..], None),
         };
         let is_in_scope = scope.iter().all(|name| allows(own, name));
@@ -89,11 +89,19 @@ impl PortTokens {
         if is(&self.admin) {
             return Ok(Caller::Operator);
         }
-        if is_metrics && is(&self.metrics) {
+        // Consoles log in with this call, so every token may make it.
+        let is_about_caller = endpoint == Endpoint::GetCurrentAdminTokenInfo;
+        if (is_metrics || is_about_caller) && is(&self.metrics) {
             return Ok(Caller::Reader);
         }
-        if let Some(token) = covering(snapshot, given, name, now) {
-            return Ok(Caller::Token { scope: token.scope.clone(), expires_ms: token.expires_ms });
+        if let Some(token) = live_token(snapshot, given, now)
+            && (is_about_caller || allows(&token.scope, name))
+        {
+            return Ok(Caller::Token {
+                id: token.id,
+                scope: token.scope.clone(),
+                expires_ms: token.expires_ms,
+            });
         }
         let none = self.admin.is_none() && snapshot.admin_tokens().next().is_none() && !is_metrics;
         Err(if none { AdminError::NoTokenConfigured } else { AdminError::TokenRefused })
@@ -110,17 +118,12 @@ fn same(expected: &str, given: &str) -> bool {
     Sha256::digest(expected).ct_eq(&Sha256::digest(given)).into()
 }
 
-/// The token of the control plane that allows the call. Only the part before the dot is looked up.
-fn covering<'s>(
-    snapshot: &'s ControlSnapshot,
-    given: &str,
-    name: &str,
-    now: WallMs,
-) -> Option<&'s AdminToken> {
+/// The token of the control plane with this secret, unless it has expired. Only the part before the dot is looked up.
+fn live_token<'s>(snapshot: &'s ControlSnapshot, given: &str, now: WallMs) -> Option<&'s AdminToken> {
     let (id, _) = given.split_once('.')?;
     let token = snapshot.admin_token(id.parse().ok()?)?;
     let is_right = bool::from(Sha256::digest(given).as_slice().ct_eq(&token.secret_sha256));
-    (is_right && !token.is_expired(now.0) && allows(&token.scope, name)).then_some(token)
+    (is_right && !token.is_expired(now.0)).then_some(token)
 }
 
 /// Whether a scope holds the name of a call, or `*`.

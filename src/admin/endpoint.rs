@@ -38,6 +38,7 @@ pub(crate) enum Endpoint {
     DeleteKey,
     ListAdminTokens,
     GetAdminTokenInfo,
+    GetCurrentAdminTokenInfo,
     CreateAdminToken,
     UpdateAdminToken,
     DeleteAdminToken,
@@ -67,7 +68,7 @@ pub(crate) enum Endpoint {
 const NO_OBJECTS: &str = "Troupe keeps K2V items, no objects and no blocks";
 
 /// Every call: its name, which scopes hold, and its method.
-pub(super) static CALLS: [(&str, Method, Endpoint); 60] = [
+pub(super) static CALLS: [(&str, Method, Endpoint); 61] = [
     ("GetClusterStatus", Method::GET, Endpoint::GetClusterStatus),
     ("GetClusterHealth", Method::GET, Endpoint::GetClusterHealth),
     ("GetClusterStatistics", Method::GET, Endpoint::GetClusterStatistics),
@@ -94,6 +95,7 @@ pub(super) static CALLS: [(&str, Method, Endpoint); 60] = [
     ("DeleteKey", Method::POST, Endpoint::DeleteKey),
     ("ListAdminTokens", Method::GET, Endpoint::ListAdminTokens),
     ("GetAdminTokenInfo", Method::GET, Endpoint::GetAdminTokenInfo),
+    ("GetCurrentAdminTokenInfo", Method::GET, Endpoint::GetCurrentAdminTokenInfo),
     ("CreateAdminToken", Method::POST, Endpoint::CreateAdminToken),
     ("UpdateAdminToken", Method::POST, Endpoint::UpdateAdminToken),
     ("DeleteAdminToken", Method::POST, Endpoint::DeleteAdminToken),
@@ -179,8 +181,8 @@ fn json_calls() -> impl Iterator<Item = &'static (&'static str, Method, Endpoint
         .filter(move |(_, _, endpoint)| !is_text(*endpoint) && *endpoint != Endpoint::DownloadSnapshot)
 }
 
-/// Whether a scope may hold this name.
-pub(super) fn is_scope(name: &str) -> bool {
+/// Whether this name in a scope allows any call.
+pub(crate) fn is_scope(name: &str) -> bool {
     name == "*" || CALLS.iter().any(|(known, _, _)| *known == name)
 }
 

@@ -152,7 +152,6 @@ fn control_kind(error: &ControlError) -> (StatusCode, &'static str) {
         | ControlError::Scope
         | ControlError::Role { .. }
         | ControlError::ReplicationFactor
-        | ControlError::NoSuchRole(_)
         | ControlError::WrongLayoutVersion { .. }
         | ControlError::NothingStaged
         | ControlError::NoSuchLayoutVersion { .. }

@@ -32,8 +32,8 @@ pub(crate) fn unlike_configured(layout: &LayoutVersion, configured: LayoutParame
     copies.into_iter().chain(differs("consistency_mode", "consistency-mode", modes.0, modes.1)).collect()
 }
 
-/// Why the node should be sent no requests; nothing if it should. Where reads go on without a replica and writes do not, it should.
-pub(super) async fn not_ready(admin: &Admin) -> Option<String> {
+/// Why a read through this node may fail now.
+pub(super) async fn not_readable(admin: &Admin) -> Option<String> {
     if let Some(reason) = not_open(admin) {
         return Some(reason);
     }
@@ -60,6 +60,7 @@ pub(super) async fn of(admin: &Admin) -> GetClusterHealthResponse {
     let this = admin.identity.node;
     let peers = admin.view.peers();
     let is_up = |node: &NodeId| *node == this || peers.get(node).is_some_and(|peer| peer.state.is_up());
+    let storage_nodes_up = storage.iter().filter(|(node, _)| is_up(node)).count();
     let status = match (by_quorum == SHARD_COUNT, by_all == SHARD_COUNT) {
         (true, true) => "healthy",
         (true, false) => "degraded",
@@ -74,7 +75,8 @@ pub(super) async fn of(admin: &Admin) -> GetClusterHealthResponse {
         known_nodes: roles.keys().chain(peers.keys()).copied().chain([this]).collect::<BTreeSet<_>>().len(),
         connected_nodes: 1 + peers.values().filter(|peer| peer.state.is_up()).count(),
         storage_nodes: storage.len(),
-        storage_nodes_ok: storage.iter().filter(|(node, _)| is_up(node)).count(),
+        storage_nodes_ok: storage_nodes_up,
+        storage_nodes_up,
         partitions: SHARD_COUNT,
         partitions_quorum: by_quorum,
         partitions_all_ok: by_all,

@@ -1,8 +1,13 @@
 //! Finding what people name: whole names first, then the beginnings of ids. What is ambiguous is refused.
 
 use super::error::AdminError;
-use troupe_actors::control::{AccessKey, AdminToken, Bucket, ControlSnapshot};
+use troupe_actors::control::{AccessKey, AdminToken, Bucket, ControlSnapshot, KeyId};
 use troupe_actors::ids::NodeId;
+
+/// The id of an access key that should exist. A malformed id names no key.
+pub(super) fn key_id(id: &str) -> Result<KeyId, AdminError> {
+    id.parse().map_err(|_| AdminError::NoKeyFound(id.to_owned()))
+}
 
 /// The bucket that is meant by a global alias, a whole id, a local alias, or the beginning of an id.
 pub(super) fn bucket<'s>(snapshot: &'s ControlSnapshot, search: &str) -> Result<&'s Bucket, AdminError> {

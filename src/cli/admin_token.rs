@@ -5,6 +5,7 @@ use super::expiration::{Expiration, NewExpiration, expiration_text};
 use super::expired::delete_all;
 use super::report::Report;
 use super::table::{fields, table};
+use crate::admin::endpoint::is_scope;
 use crate::admin::model::{CreateAdminTokenResponse, GetAdminTokenInfoResponse, UpdateAdminTokenRequestBody};
 use clap::{Args, Subcommand};
 use serde_json::json;
@@ -146,7 +147,7 @@ fn described(token: &GetAdminTokenInfoResponse) -> String {
         ("Name", token.name.clone()),
         ("Created", token.created.clone().unwrap_or_default()),
         ("Expiration", expiration_of(token)),
-        ("Scope", token.scope.join(", ")),
+        ("Scope", scope_text(&token.scope)),
     ])
 }
 
@@ -156,4 +157,10 @@ fn id_of(token: &GetAdminTokenInfoResponse) -> String {
 
 fn expiration_of(token: &GetAdminTokenInfoResponse) -> String {
     expiration_text(token.expiration.as_deref(), token.expired)
+}
+
+/// The API accepts unknown names, which tools for newer servers send. Here they are marked, as they may be typing errors.
+fn scope_text(scope: &[String]) -> String {
+    let marked = |name: &String| if is_scope(name) { name.clone() } else { format!("{name} (no such call)") };
+    scope.iter().map(marked).collect::<Vec<_>>().join(", ")
 }

@@ -58,5 +58,6 @@ async fn is_whole(client: &Client) -> Result<Report, CliError> {
     if layout.min_ack < layout.current_version {
         return Err(CliError::Moving { version: layout.current_version });
     }
-    Ok(Report::new(&health, ""))
+    // The replicas may be ready a moment before this node's port opens.
+    serves(client).await
 }

@@ -160,6 +160,9 @@ fn next_role(
 
 async fn stage(client: &Client, changes: UpdateClusterLayoutRequest) -> Result<Report, CliError> {
     let layout: GetClusterLayoutResponse = client.post("UpdateClusterLayout", &[], &changes).await?;
+    if layout.staged_role_changes.is_empty() && layout.staged_parameters.is_none() {
+        return Ok(Report::new(&layout, "Nothing is staged: the layout is already as requested."));
+    }
     let next = layout.version.saturating_add(1);
     let text = format!(
         "The change is staged. Look at it with `troupe layout show`, then make it with\n\n    troupe layout apply \
@@ -186,7 +189,7 @@ async fn show(client: &Client) -> Result<Report, CliError> {
     });
     let mut text = format!("==== CURRENT LAYOUT, VERSION {} ====\n", layout.version);
     text += &match layout.roles.is_empty() {
-        true => "No node has a role.".to_owned(),
+        true => "No nodes currently have a role in the cluster.".to_owned(),
         false => table(&head, rows),
     };
     text += &format!("\n\n{}\n", described(layout.parameters));

@@ -89,13 +89,13 @@ impl Closed {
     }
 }
 
-/// Returns once every shard can be read, or there is nothing to be served yet.
+/// Returns once every shard can be read and written, or there is nothing to be served yet.
 async fn until_served(prober: Prober) {
     let mut looks = interval(LOOK_INTERVAL);
     loop {
         looks.tick().await;
         let is_empty = !prober.control.snapshot().layout.is_assigned();
-        if prober.control.serves() && (is_empty || prober.clone().ask().await.readable == SHARD_COUNT) {
+        if prober.control.serves() && (is_empty || prober.clone().ask().await.by_quorum == SHARD_COUNT) {
             return;
         }
     }

@@ -107,6 +107,11 @@ fn with_two_copies_reads_go_on_without_a_node_and_writes_do_not() {
         }
     }
     assert!(!refused.is_empty(), "some partitions have a copy at the node that is away");
+    cluster.admin(0).get("/readyz", &[]).expect(503);
+    wait_until("the node is ready for reads", || {
+        let ready = cluster.admin(0).get("/readyz", &[("readOnly", "true")]);
+        if ready.status == 200 { Ok(()) } else { Err(ready.to_string()) }
+    });
     for pk in &refused {
         // Reads go on with the one copy that would show it.
         cluster.client(0).get(pk, "more").expect(404);

@@ -253,9 +253,6 @@ pub enum ControlError {
     /// A number of copies that no layout can have.
     #[error("the replication factor is a number from 1 to {REPLICATION_FACTOR_MAX}")]
     ReplicationFactor,
-    /// There is no role to remove.
-    #[error("node {0} has no role that could be removed")]
-    NoSuchRole(NodeId),
     /// The number is not the next one.
     #[error("version {given} cannot be applied: the layout is at version {current}, so the next one is {}", .current.saturating_add(1))]
     WrongLayoutVersion {

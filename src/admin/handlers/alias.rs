@@ -1,8 +1,8 @@
 use super::bucket::{existing, info};
-use crate::admin::Admin;
 use crate::admin::call::Call;
 use crate::admin::error::{AdminError, AdminResult};
 use crate::admin::model::BucketAliasRequest;
+use crate::admin::{Admin, search};
 use troupe_actors::control::{Alias, Command, KeyId};
 use troupe_actors::ids::BucketId;
 
@@ -38,7 +38,7 @@ fn read(admin: &Admin, call: &Call) -> Result<(BucketId, Name), AdminError> {
     let id = existing(&admin.control.snapshot(), &asked.bucket_id)?.id;
     let name = match (asked.global_alias, asked.local_alias, asked.access_key_id) {
         (Some(alias), None, None) => Name::Global(alias.parse()?),
-        (None, Some(alias), Some(key)) => Name::Local(key.parse()?, alias.parse()?),
+        (None, Some(alias), Some(key)) => Name::Local(search::key_id(&key)?, alias.parse()?),
         _ => return Err(AdminError::OneOf("`globalAlias`, and `localAlias` with `accessKeyId`")),
     };
     Ok((id, name))

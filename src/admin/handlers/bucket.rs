@@ -54,7 +54,11 @@ pub(super) async fn create(admin: &Admin, call: &Call) -> AdminResult {
     let local_alias = asked
         .local_alias
         .map(|local| {
-            Ok::<_, AdminError>((local.access_key_id.parse()?, local.alias.parse()?, local.allow.into()))
+            Ok::<_, AdminError>((
+                search::key_id(&local.access_key_id)?,
+                local.alias.parse()?,
+                local.allow.into(),
+            ))
         })
         .transpose()?;
     admin.control.change(Command::CreateBucket { id, global_alias, local_alias }).await?;

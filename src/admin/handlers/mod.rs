@@ -24,7 +24,7 @@ pub(super) async fn run(admin: &Admin, name: &str, endpoint: Endpoint, call: &Ca
     match endpoint {
         Endpoint::Health => Ok(node::health(admin).await),
         Endpoint::Live => Ok(node::live()),
-        Endpoint::Ready => Ok(node::ready(admin).await),
+        Endpoint::Ready => node::ready(admin, call).await,
         Endpoint::Metrics => Ok(node::metrics(admin).await),
         Endpoint::OpenApi => json(&openapi::document()),
         Endpoint::CheckDomain => {
@@ -57,6 +57,7 @@ pub(super) async fn run(admin: &Admin, name: &str, endpoint: Endpoint, call: &Ca
         Endpoint::DeleteKey => key::delete(admin, call).await,
         Endpoint::ListAdminTokens => token::list(admin, call),
         Endpoint::GetAdminTokenInfo => token::get(admin, call),
+        Endpoint::GetCurrentAdminTokenInfo => token::current(admin, call),
         Endpoint::CreateAdminToken => token::create(admin, call).await,
         Endpoint::UpdateAdminToken => token::update(admin, call).await,
         Endpoint::DeleteAdminToken => token::delete(admin, call).await,

@@ -1,4 +1,4 @@
-use crate::admin::call::json;
+use crate::admin::call::{Call, json};
 use crate::admin::error::AdminResult;
 use crate::admin::model::AcceptDataLossResponse;
 use crate::admin::{Admin, expiry, findings, health};
@@ -21,13 +21,18 @@ pub(super) fn live() -> HttpResponse {
     HttpResponse::Ok().content_type(ContentType::plaintext()).body("live\n")
 }
 
-/// For load balancers: 200 while requests that come here can be served.
-pub(super) async fn ready(admin: &Admin) -> HttpResponse {
-    let (mut answer, text) = match health::not_ready(admin).await {
+/// For load balancers: 200 while a read and a write through this node would succeed; with `readOnly`, a read.
+pub(super) async fn ready(admin: &Admin, call: &Call) -> AdminResult {
+    let not_ready = if call.flag("readOnly")? {
+        health::not_readable(admin).await
+    } else {
+        health::of(admin).await.not_ready
+    };
+    let (mut answer, text) = match not_ready {
         None => (HttpResponse::Ok(), "ready\n".to_owned()),
         Some(reason) => (HttpResponse::ServiceUnavailable(), format!("not ready: {reason}\n")),
     };
-    answer.content_type(ContentType::plaintext()).body(text)
+    Ok(answer.content_type(ContentType::plaintext()).body(text))
 }
 
 /// Prometheus' text format. What concerns the cluster is as this node sees it, under Garage's names.

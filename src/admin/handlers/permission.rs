@@ -1,8 +1,8 @@
 use super::bucket::{existing, info};
-use crate::admin::Admin;
 use crate::admin::call::Call;
 use crate::admin::error::{AdminError, AdminResult};
 use crate::admin::model::BucketKeyPermChangeRequest;
+use crate::admin::{Admin, search};
 use troupe_actors::control::{Command, KeyId, Permissions};
 use troupe_actors::ids::BucketId;
 
@@ -23,7 +23,7 @@ pub(super) async fn deny(admin: &Admin, call: &Call) -> AdminResult {
 fn read(admin: &Admin, call: &Call) -> Result<(KeyId, BucketId, Permissions), AdminError> {
     let asked: BucketKeyPermChangeRequest = call.body()?;
     let id = existing(&admin.control.snapshot(), &asked.bucket_id)?.id;
-    Ok((asked.access_key_id.parse()?, id, asked.permissions.into()))
+    Ok((search::key_id(&asked.access_key_id)?, id, asked.permissions.into()))
 }
 
 fn words(permissions: Permissions) -> String {

@@ -1,6 +1,6 @@
+use crate::admin::access::{Access, Caller};
 use crate::admin::call::{Call, json};
 use crate::admin::dates::{expiration, rfc3339};
-use crate::admin::endpoint::is_scope;
 use crate::admin::error::{AdminError, AdminResult};
 use crate::admin::model::{CreateAdminTokenResponse, GetAdminTokenInfoResponse, UpdateAdminTokenRequestBody};
 use crate::admin::{Admin, search};
@@ -31,12 +31,21 @@ pub(super) fn get(admin: &Admin, call: &Call) -> AdminResult {
     json(&info(token, call.now))
 }
 
+pub(super) fn current(admin: &Admin, call: &Call) -> AdminResult {
+    json(&match (&call.caller, admin.access) {
+        (Caller::Token { id, .. }, _) => info_by_id(admin, *id, call.now)?,
+        (Caller::Operator, Access::Port) => configured_info("admin_token", "*"),
+        (Caller::Operator, Access::Socket) => configured_info("admin.sock", "*"),
+        (Caller::Reader, _) => configured_info("metrics_token", "Metrics"),
+    })
+}
+
 pub(super) async fn create(admin: &Admin, call: &Call) -> AdminResult {
     let asked: UpdateAdminTokenRequestBody = call.body_or_default()?;
     let id = AdminTokenId(rand::random());
     let secret_token = format!("{id}.{}", URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>()));
     let expires_ms = expiration(asked.expiration.as_deref(), asked.never_expires)?.flatten();
-    let scope = scope(asked.scope)?.unwrap_or_else(|| vec!["*".to_owned()]);
+    let scope = asked.scope.unwrap_or_else(|| vec!["*".to_owned()]);
     call.caller.check_within(&scope, expires_ms)?;
     let command = Command::CreateAdminToken {
         id,
@@ -51,11 +60,11 @@ pub(super) async fn create(admin: &Admin, call: &Call) -> AdminResult {
 }
 
 pub(super) async fn update(admin: &Admin, call: &Call) -> AdminResult {
-    let id = call.needed("id")?.parse()?;
+    let id = token_id(call)?;
     let asked: UpdateAdminTokenRequestBody = call.body()?;
     let name = asked.name.map(|name| name.parse()).transpose()?;
     let expires_ms = expiration(asked.expiration.as_deref(), asked.never_expires)?;
-    let scope = scope(asked.scope)?;
+    let scope = asked.scope;
     let snapshot = admin.control.snapshot();
     let before = snapshot.admin_token(id).ok_or_else(|| AdminError::NoTokenFound(id.to_string()))?;
     let (scope_after, expires_after) =
@@ -67,35 +76,34 @@ pub(super) async fn update(admin: &Admin, call: &Call) -> AdminResult {
 }
 
 pub(super) async fn delete(admin: &Admin, call: &Call) -> AdminResult {
-    let id = call.needed("id")?.parse()?;
+    let id = token_id(call)?;
     admin.control.change(Command::DeleteAdminToken { id }).await?;
     log::info!("admin token {id} deleted");
     json(&())
 }
 
-/// A scope of names that mean something.
-fn scope(names: Option<Vec<String>>) -> Result<Option<Vec<String>>, AdminError> {
-    match names {
-        Some(names) if !names.iter().all(|name| is_scope(name)) => {
-            Err(AdminError::Field { field: "scope", expected: "a list of names of calls, or [\"*\"]" })
-        }
-        names => Ok(names),
-    }
+/// A malformed id names no token.
+fn token_id(call: &Call) -> Result<AdminTokenId, AdminError> {
+    let id = call.needed("id")?;
+    id.parse().map_err(|_| AdminError::NoTokenFound(id.to_owned()))
 }
 
 /// The tokens of the configuration file have no id and cannot be changed here.
 fn configured(admin: &Admin) -> Vec<GetAdminTokenInfoResponse> {
     let tokens = &admin.tokens;
-    let token = |name: &str, scope: &str| GetAdminTokenInfoResponse {
+    let of_admin = tokens.admin.iter().map(|_| configured_info("admin_token", "*"));
+    of_admin.chain(tokens.metrics.iter().map(|_| configured_info("metrics_token", "Metrics"))).collect()
+}
+
+fn configured_info(name: &str, scope: &str) -> GetAdminTokenInfoResponse {
+    GetAdminTokenInfoResponse {
         id: None,
         created: None,
         name: format!("{name} (from the configuration)"),
         expiration: None,
         expired: false,
         scope: vec![scope.to_owned()],
-    };
-    let of_admin = tokens.admin.iter().map(|_| token("admin_token", "*"));
-    of_admin.chain(tokens.metrics.iter().map(|_| token("metrics_token", "Metrics"))).collect()
+    }
 }
 
 fn info_by_id(admin: &Admin, id: AdminTokenId, now: WallMs) -> Result<GetAdminTokenInfoResponse, AdminError> {

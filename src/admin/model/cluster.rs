@@ -101,6 +101,8 @@ pub struct GetClusterHealthResponse {
     pub storage_nodes: usize,
     /// How many of them are up.
     pub storage_nodes_ok: usize,
+    /// The same number, under its name since Garage 2.2.
+    pub storage_nodes_up: usize,
     /// Shards.
     pub partitions: usize,
     /// Shards for which enough replicas answer, vote in reads and take writes.

@@ -55,6 +55,7 @@ const fn one_of(name: &'static str, meaning: &'static str) -> Parameter {
 
 const ID: &[Parameter] = &[needed("id", "The whole id")];
 const CONFLICTS: &[Parameter] = &[ID[0], one_of("after", "A partition key: the list begins behind it")];
+const READY: &[Parameter] = &[one_of("readOnly", "`true` to ask about reads alone")];
 const NODE: &[Parameter] =
     &[one_of("node", "The nodes that answer: an id, `*` for all, or `self`, which is also meant without it")];
 const FIND: &[Parameter] = &[
@@ -105,7 +106,7 @@ pub(super) fn operation(endpoint: Endpoint) -> Operation {
     match endpoint {
         Endpoint::Health => Operation::text("Whether every shard can be read and written; 503 if not"),
         Endpoint::Live => Operation::text("Whether the process answers"),
-        Endpoint::Ready => Operation::text("Whether this node can serve what it is sent; 503 if not"),
+        Endpoint::Ready => Operation::text("Whether this node can serve reads and writes; 503 if not").with(READY),
         Endpoint::Metrics => {
             Operation { is_open: false, ..Operation::text("The node's numbers, for Prometheus") }
         }
@@ -191,6 +192,9 @@ pub(super) fn operation(endpoint: Endpoint) -> Operation {
         }
         Endpoint::GetAdminTokenInfo => {
             Operation::json::<GetAdminTokenInfoResponse>("A token, without its secret").with(FIND)
+        }
+        Endpoint::GetCurrentAdminTokenInfo => {
+            Operation::json::<GetAdminTokenInfoResponse>("The caller's own token, whatever its scope")
         }
         Endpoint::CreateAdminToken => {
             Operation::json::<CreateAdminTokenResponse>("Make a token within the scope of the one that asks")

@@ -21,6 +21,23 @@ async fn a_port_wants_the_admin_token_for_everything_but_health() {
 }
 
 #[actix_web::test]
+async fn every_live_token_can_ask_what_it_is() {
+    const PATH: &str = "/v2/GetCurrentAdminTokenInfo";
+    let api = Api::new(Access::Port, tokens()).await;
+    let (id, narrow) = made(&api, json!({ "scope": ["ListBuckets"] })).await;
+    for (token, id, scope) in
+        [(&*narrow, Some(&*id), "ListBuckets"), ("root", None, "*"), ("numbers", None, "Metrics")]
+    {
+        let info: Value = serde_json::from_str(&api.raw("GET", PATH, Some(token), "").await.1).unwrap();
+        assert_eq!((info["id"].as_str(), &info["scope"]), (id, &json!([scope])), "{info}");
+    }
+    let (_, expired) = made(&api, json!({ "expiration": "2020-01-01T00:00:00Z" })).await;
+    for token in [None, Some(&*expired), Some(&*format!("{id}.guessed"))] {
+        assert_eq!(status(&api, PATH, token).await, 403, "{token:?}");
+    }
+}
+
+#[actix_web::test]
 async fn metrics_have_a_token_of_their_own() {
     let api = Api::new(Access::Port, tokens()).await;
     assert_eq!(status(&api, "/metrics", Some("numbers")).await, 200);

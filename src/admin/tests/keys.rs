@@ -95,10 +95,29 @@ async fn admin_tokens_are_made_listed_changed_and_deleted() {
     for query in [format!("id={id}"), "search=ci".to_owned()] {
         assert_eq!(api.get(&format!("/v2/GetAdminTokenInfo?{query}")).await, changed);
     }
-    let (status, _, message) = api
-        .refused("POST", &format!("/v2/UpdateAdminToken?id={id}"), json!({ "scope": ["ListBukkets"] }))
-        .await;
-    assert_eq!((status, message.as_str()), (400, "`scope` must be a list of names of calls, or [\"*\"]"));
+    let newer = json!({ "scope": ["ListBuckets", "CallOfANewerServer"] });
+    assert_eq!(
+        api.post(&format!("/v2/UpdateAdminToken?id={id}"), newer.clone()).await["scope"],
+        newer["scope"]
+    );
     api.post(&format!("/v2/DeleteAdminToken?id={id}"), json!({})).await;
     assert_eq!(api.get("/v2/ListAdminTokens").await.as_array().unwrap().len(), 2);
+}
+
+#[actix_web::test]
+async fn a_malformed_id_is_not_found() {
+    let api = Api::on_socket().await;
+    let bucket = api.post("/v2/CreateBucket", json!({ "globalAlias": "data" })).await["id"].clone();
+    let grant = json!({ "bucketId": bucket, "accessKeyId": "x", "permissions": { "read": true } });
+    for (call, body) in [
+        ("AllowBucketKey", grant.clone()),
+        ("DenyBucketKey", grant),
+        ("DenyBucketKey", json!({ "bucketId": "x", "accessKeyId": "x", "permissions": { "read": true } })),
+        ("AddBucketAlias", json!({ "bucketId": bucket, "accessKeyId": "x", "localAlias": "mine" })),
+        ("DeleteKey?id=x", json!({})),
+        ("DeleteAdminToken?id=x", json!({})),
+    ] {
+        let (status, code, _) = api.refused("POST", &format!("/v2/{call}"), body).await;
+        assert!(status == 404 && code.starts_with("NoSuch"), "{call}: {status} {code}");
+    }
 }

@@ -131,3 +131,10 @@ async fn only_nodes_that_are_down_and_meant_are_skipped() {
     let no_id = skip(&json!(["aaaa"]));
     assert_eq!(api.refused("POST", "/v2/ClusterLayoutSkipDeadNodes", no_id).await.0, 400);
 }
+
+#[actix_web::test]
+async fn removing_a_node_without_a_role_succeeds_and_stages_nothing() {
+    let api = Api::on_socket().await;
+    let remove = json!({ "roles": [{ "id": "ee".repeat(32), "remove": true }] });
+    assert_eq!(api.post("/v2/UpdateClusterLayout", remove).await["stagedRoleChanges"], json!([]));
+}

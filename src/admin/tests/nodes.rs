@@ -16,6 +16,7 @@ async fn status_and_health_follow_the_layout() {
         "status",
         "storageNodes",
         "storageNodesOk",
+        "storageNodesUp",
     ];
     check_fields(&health, &fields, &[]);
     assert_eq!((&health["status"], &health["partitionsQuorum"]), (&json!("unavailable"), &json!(0)));

@@ -19,7 +19,7 @@ pub(super) fn stage(
     let current = state.current_layout();
     let mut delta = ControlState::default();
     for (node, change) in roles {
-        let change = simplify(&current.roles, node, change, state)?;
+        let change = simplify(&current.roles, node, change)?;
         stage_role(state, &mut delta, stamp, node, change);
     }
     if let Some(parameters) = parameters {
@@ -43,7 +43,6 @@ fn simplify(
     roles: &BTreeMap<NodeId, NodeRole>,
     node: NodeId,
     change: StagedRole,
-    state: &ControlState,
 ) -> Result<StagedRole, ControlError> {
     match change {
         StagedRole::Assign(role) => {
@@ -52,9 +51,7 @@ fn simplify(
             Ok(if is_current { StagedRole::Unchanged } else { StagedRole::Assign(role) })
         }
         StagedRole::Remove if roles.contains_key(&node) => Ok(StagedRole::Remove),
-        StagedRole::Remove if state.staged_roles.contains_key(&node) => Ok(StagedRole::Unchanged),
-        StagedRole::Remove => Err(ControlError::NoSuchRole(node)),
-        StagedRole::Unchanged => Ok(StagedRole::Unchanged),
+        StagedRole::Remove | StagedRole::Unchanged => Ok(StagedRole::Unchanged),
     }
 }
 

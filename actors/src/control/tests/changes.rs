@@ -218,10 +218,8 @@ fn a_layout_that_cannot_be_assigned_is_refused_and_stays_staged() {
     assert!(refusal.starts_with("the replication factor is 3, but 1 node(s) have a capacity"), "{refusal}");
     assert_eq!(plane.snapshot.staged_roles.len(), 1);
     let other = NodeId([0xbb; 32]);
-    plane.refuses(
-        stage_role(other, StagedRole::Remove),
-        &format!("node {other} has no role that could be removed"),
-    );
+    plane.run(stage_role(other, StagedRole::Remove)).unwrap();
+    assert_eq!(plane.snapshot.staged_roles.len(), 1, "there is no role to remove");
     plane.refuses(
         stage_role(other, storage(1)),
         &format!("node {other}: a capacity is at least 1 KB; a node without capacity is a gateway"),
