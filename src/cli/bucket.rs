@@ -315,7 +315,7 @@ enum CorsFile {
 
 fn read_rules(path: &Path) -> Result<Vec<ApiCorsRule>, CliError> {
     let text = std::fs::read(path).map_err(|source| CliError::ReadFile { path: path.to_owned(), source })?;
-    let rules = serde_json::from_slice(&text);
+    let rules = serde_json::from_slice(text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text));
     match rules.map_err(|source| CliError::CorsFile { path: path.to_owned(), source })? {
         CorsFile::List(rules) | CorsFile::S3 { rules } => Ok(rules),
     }

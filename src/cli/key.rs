@@ -9,6 +9,7 @@ use super::table::{fields, table};
 use crate::admin::model::{
     GetKeyInfoResponse, ImportKeyRequest, KeyPerm, ListKeysResponseItem, UpdateKeyRequestBody,
 };
+use crate::config::cleaned;
 use clap::{ArgGroup, Args, Subcommand};
 use serde_json::json;
 use std::io;
@@ -208,10 +209,14 @@ async fn import(client: &Client, args: ImportArgs) -> Result<Report, CliError> {
         "-" => {
             let mut line = String::new();
             io::stdin().read_line(&mut line).map_err(CliError::Input)?;
-            line.trim().to_owned()
+            line
         }
         _ => args.secret_key,
     };
-    let request = ImportKeyRequest { access_key_id: args.key_id, secret_access_key, name: Some(args.name) };
+    let request = ImportKeyRequest {
+        access_key_id: cleaned(&args.key_id).to_owned(),
+        secret_access_key: cleaned(&secret_access_key).to_owned(),
+        name: Some(args.name),
+    };
     Ok(show(&client.post("ImportKey", &[], &request).await?))
 }

@@ -36,7 +36,7 @@ mod table;
 mod top;
 mod worker;
 
-use crate::config::Config;
+use crate::config::{Config, cleaned};
 use crate::edge::check_descriptors;
 use crate::node::NodeError;
 use clap::{Arg, ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand, value_parser};
@@ -169,7 +169,8 @@ pub fn main() -> ExitCode {
 
 async fn run(cli: Cli) -> Result<(), CliError> {
     let from_garage = || std::env::var_os("GARAGE_CONFIG_FILE").map(PathBuf::from);
-    let file = cli.config.or_else(from_garage).filter(|file| !file.as_os_str().is_empty());
+    let clean = |file: PathBuf| file.to_str().map(|text| cleaned(text).into()).unwrap_or(file);
+    let file = cli.config.or_else(from_garage).map(clean).filter(|file| !file.as_os_str().is_empty());
     let remote = cli.remote.resolve()?;
     let load = || match remote {
         None => Ok(Config::load(file.as_deref())?),

@@ -1,6 +1,7 @@
 //! The admin port of a node on another machine: `--endpoint`, the token, and TLS.
 
 use super::limits::{CONNECT_TIMEOUT, KEEPALIVE_INTERVAL};
+use crate::config::cleaned;
 use clap::Args;
 use hyper::Uri;
 use hyper::header::HeaderValue;
@@ -90,8 +91,8 @@ impl RemoteArgs {
         };
         let (host, name, port) = address_of(&url, default_port).ok_or(RemoteError::Url)?;
         let token = self.admin_token.or_else(|| std::env::var(TOKEN_VARIABLE).ok());
-        let token = token.filter(|token| !token.trim().is_empty()).ok_or(RemoteError::NoToken)?;
-        let authorization = format!("Bearer {}", token.trim()).parse().map_err(|_| RemoteError::Token)?;
+        let token = token.filter(|token| !cleaned(token).is_empty()).ok_or(RemoteError::NoToken)?;
+        let authorization = format!("Bearer {}", cleaned(&token)).parse().map_err(|_| RemoteError::Token)?;
         Ok(Some(Remote { url, host, authorization, name, port, tls }))
     }
 }

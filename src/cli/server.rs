@@ -1,12 +1,11 @@
 use super::error::CliError;
 use crate::bootstrap;
-use crate::config::{Config, Secret};
+use crate::config::{Config, Secret, cleaned, variable};
 use crate::logging;
 use crate::node::{Node, NodeError};
 use crate::provision::{self, Credentials, Defaults};
 use crate::watchdog::{self, Notify};
 use clap::Args;
-use std::env;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::sync::Arc;
@@ -36,7 +35,7 @@ struct KeyPair(Option<Credentials>);
 
 impl KeyPair {
     fn read(text: &str) -> KeyPair {
-        KeyPair(text.split_once(':').and_then(|(id, secret)| {
+        KeyPair(cleaned(text).split_once(':').and_then(|(id, secret)| {
             Some(Credentials { id: id.parse().ok()?, secret: secret.parse().ok()? })
         }))
     }
@@ -106,7 +105,7 @@ fn default_bucket(argument: Option<String>) -> Result<Option<Alias>, CliError> {
         Some(name) if name.is_empty() => from_environment().or_else(|| Some(BUCKET_DEFAULT.to_owned())),
         Some(name) => Some(name),
     };
-    Ok(name.map(|name| name.parse()).transpose()?)
+    Ok(name.map(|name| cleaned(&name).parse()).transpose()?)
 }
 
 /// The argument, in place or as a file, or a variable, likewise, or a pair of variables of ours or Garage's.
@@ -135,11 +134,6 @@ fn default_key(
         }
     }
     Ok(None)
-}
-
-/// An environment variable. Compose files set to nothing what they leave open.
-fn variable(name: &str) -> Option<String> {
-    env::var(name).ok().filter(|value| !value.is_empty())
 }
 
 /// What a node by itself is given before it serves. `false`: the rest is up to the cluster, once it has a layout.

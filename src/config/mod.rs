@@ -9,6 +9,7 @@
 //! environment ──▲
 //! ```
 
+mod clean;
 #[cfg(test)]
 mod documentation;
 mod error;
@@ -22,6 +23,7 @@ mod size;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use clean::{cleaned, variable};
 pub use error::{ConfigError, Origin};
 pub use listen::{ListenAddr, NotAListenAddr};
 pub use secret::{Secret, SecretFileError};

@@ -1,3 +1,4 @@
+use super::cleaned;
 use super::error::{ConfigError, Origin};
 use super::settings::Settings;
 use std::fmt;
@@ -46,7 +47,7 @@ pub enum SecretFileError {
 }
 
 impl Secret {
-    /// Reads a file, without the newline that editors leave.
+    /// Reads a file, and cleans its text like that of any other setting.
     ///
     /// # Errors
     /// [`SecretFileError::Open`] for a file that others may read, unless `open_files_are_allowed`.
@@ -58,7 +59,7 @@ impl Secret {
         }
         let mut text = String::new();
         file.take(SECRET_FILE_BYTES_MAX).read_to_string(&mut text)?;
-        Ok(Secret(text.trim_end().to_owned()))
+        Ok(Secret(cleaned(&text).to_owned()))
     }
 }
 

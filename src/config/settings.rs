@@ -1,5 +1,6 @@
 //! What was written, and where: the file's keys and the environment's, before anything is made of them.
 
+use super::cleaned;
 use super::error::{ConfigError, Origin};
 use super::keys::{self, KEYS, Key, Use};
 use serde::de::DeserializeOwned;
@@ -68,7 +69,7 @@ impl Settings {
                     (section, key)
                 }
             };
-            table.insert(key.to_owned(), value.clone());
+            table.insert(key.to_owned(), cleaned_value(value));
         }
         serde_path_to_error::deserialize(tree).map_err(|error| {
             let path = error.path().to_string();
@@ -155,7 +156,9 @@ impl Settings {
             // The strongest variable is looked at last and stays.
             for variable in key.variables().collect::<Vec<_>>().into_iter().rev() {
                 // Compose files set to nothing what they leave open.
-                let Some(text) = environment.get(&variable).filter(|text| !text.is_empty()) else { continue };
+                let Some(text) = environment.get(&variable).filter(|text| !cleaned(text).is_empty()) else {
+                    continue;
+                };
                 match key.used {
                     Use::Ignored => self.ignored.push(variable),
                     Use::Obeyed => {
@@ -199,5 +202,13 @@ impl Settings {
             let hint = meant.map_or(String::new(), |(_, variable)| format!(" (did you mean {variable}?)"));
             self.notices.push(format!("environment variable {name} means nothing to Troupe{hint}"));
         }
+    }
+}
+
+fn cleaned_value(value: &toml::Value) -> toml::Value {
+    match value {
+        toml::Value::String(text) => cleaned(text).into(),
+        toml::Value::Array(values) => toml::Value::Array(values.iter().map(cleaned_value).collect()),
+        other => other.clone(),
     }
 }

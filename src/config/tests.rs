@@ -247,6 +247,21 @@ fn every_type_of_key_can_come_from_the_environment_which_wins_over_the_file() {
 }
 
 #[test]
+fn settings_are_cleaned_alike_wherever_they_come_from() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let path = format!("{}\n", file.path().display());
+    for text in ["hush\n", " hush\r\n", "\u{feff}hush", "\"hush\"", "'hush'\n"] {
+        std::fs::write(&file, text).unwrap();
+        let inline = toml::Value::from(text);
+        let inline = format!("\u{feff}metadata_dir = '/m'\nreplication_factor = 1\nrpc_secret = {inline}");
+        let variable = minimal(&[("TROUPE_RPC_SECRET", text), ("TROUPE_LANES", "\r")]);
+        for config in [parse(&inline, &[]), variable, minimal(&[("TROUPE_RPC_SECRET_FILE", &path)])] {
+            assert_eq!(config.unwrap().rpc.secret.unwrap().reveal(), "hush", "{text:?}");
+        }
+    }
+}
+
+#[test]
 fn our_variable_wins_over_garages_and_a_bad_one_is_named() {
     let config = minimal(&[("GARAGE_ADMIN_TOKEN", "theirs"), ("TROUPE_ADMIN__ADMIN_TOKEN", "ours")]).unwrap();
     assert_eq!(config.admin.admin_token, Some(Secret::new("ours")));
