@@ -9,24 +9,33 @@
 //! Under journald a line carries its priority instead of a time, which journald notes itself. `TROUPE_LOG_FORMAT=json` asks for
 //! the last form, there as well.
 
-use env_logger::{Builder, Env, Target};
+mod limiter;
+mod limits;
+
+use crate::config::variable;
+use env_logger::{Builder, Env, Logger, Target};
+use limiter::{Limiter, Site, Suppressed};
 use log::kv::{Error, Key, Value, VisitSource};
-use log::{Level, Record};
+use log::{Level, Log, Metadata, Record};
 use serde_json::{Map, json};
 use std::fmt::Write as _;
 use std::io::Write;
 use std::os::fd::AsFd;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use troupe_actors::clock::wall_now;
 
 /// What is logged by default: our own lines, and what the HTTP server warns of. Malformed HTTP from clients is no
 /// news: anybody could fill the log with it.
 const FILTER_DEFAULT: &str = "info,actix_server=warn,actix_http=off";
 
-/// Starts logging, once.
+/// The modules that log what operators changed. That record has no limit, or a flood could hide a change.
+const AUDIT_MODULES: &str = "troupe::admin::handlers";
+
+/// Starts logging, once. Needs a runtime, which ends the windows of the rate limit.
 pub(crate) fn start() {
-    let filter = std::env::var("RUST_LOG").or_else(|_| std::env::var("TROUPE_LOG"));
-    let filter = filter.unwrap_or_else(|_| FILTER_DEFAULT.to_owned());
-    let format = std::env::var("TROUPE_LOG_FORMAT").unwrap_or_default();
+    let filter = variable("RUST_LOG").or_else(|| variable("TROUPE_LOG"));
+    let filter = filter.unwrap_or_else(|| FILTER_DEFAULT.to_owned());
+    let format = variable("TROUPE_LOG_FORMAT").unwrap_or_default();
     let mut builder = Builder::from_env(Env::default());
     builder.parse_filters(&filter).target(Target::Stderr);
     if format == "json" {
@@ -37,10 +46,60 @@ pub(crate) fn start() {
             writeln!(out, "<{priority}>{target}: {}{}", record.args(), Fields::of(record).text)
         });
     }
-    // A second start, as tests may ask for, changes nothing.
-    let _ = builder.try_init();
+    let output = builder.build();
+    log::set_max_level(output.filter());
+    if log::set_boxed_logger(Box::new(LimitedLogger { output, limiter: Mutex::default() })).is_ok() {
+        actix_rt::spawn(async {
+            loop {
+                tokio::time::sleep(limits::WINDOW).await;
+                log::logger().flush();
+            }
+        });
+    }
     if !["", "text", "json"].contains(&format.as_str()) {
         log::warn!("TROUPE_LOG_FORMAT is `{format}`: it can be `text` or `json`");
+    }
+}
+
+/// Limits the lines at `info` and above. An operator who asks for `debug` gets all of those.
+struct LimitedLogger {
+    output: Logger,
+    limiter: Mutex<Limiter>,
+}
+
+impl LimitedLogger {
+    fn limiter(&self) -> MutexGuard<'_, Limiter> {
+        self.limiter.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn admit(&self, record: &Record<'_>) -> bool {
+        let (module, level) = (record.module_path_static().unwrap_or_default(), record.level());
+        if level > Level::Info || module.starts_with(AUDIT_MODULES) {
+            return true;
+        }
+        let text = format!("{}{}", record.args(), Fields::of(record).text);
+        self.limiter().admit(Site { module, line: record.line().unwrap_or(0), level }, text)
+    }
+}
+
+impl Log for LimitedLogger {
+    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+        self.output.enabled(metadata)
+    }
+
+    fn log(&self, record: &Record<'_>) {
+        if self.output.matches(record) && self.admit(record) {
+            self.output.log(record);
+        }
+    }
+
+    /// Ends the window, and writes how many lines it left out.
+    fn flush(&self) {
+        let suppressed = self.limiter().end_window();
+        for (site, Suppressed { count, last }) in suppressed {
+            let message = format_args!("{count} similar lines were left out, the last one: {last}");
+            self.output.log(&Record::builder().level(site.level).target(site.module).args(message).build());
+        }
     }
 }
 

@@ -385,6 +385,7 @@ impl Node {
             return Err(failure);
         }
         stores.close_clean()?;
+        log::logger().flush();
         log::info!("node {id} stopped");
         Ok(())
     }

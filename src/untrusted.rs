@@ -6,7 +6,8 @@
 use crate::config::Config;
 use crate::http::k2v::doors as k2v;
 use crate::http::sigv4::{
-    AccessKey, Authentication, HeaderSource, RequestHead, VerifierConfig, authenticate,
+    AccessKey, Authentication, HeaderSource, RequestHead, VerifierConfig, authenticate, claimed_key_id,
+    diagnose,
 };
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -66,6 +67,7 @@ pub fn signature(input: &[u8]) {
         Ok(Authentication::Unproven(unproven)) => unproven.prove(input).is_ok(),
         Err(_) => false,
     };
+    let _ = (claimed_key_id(&head), diagnose(&head, input, &config, |_| Some(Key)));
     assert!(!is_let_in, "a forged signature was accepted");
 }
 

@@ -69,6 +69,8 @@ impl K2vClient {
         let inner = &self.inner;
         let mut headers = HeaderMap::new();
         headers.insert(HOST, endpoint.host.clone());
+        // With this copy a server can name both hosts if a proxy replaces the first.
+        headers.insert("x-signed-host", endpoint.host.clone());
         headers.insert(USER_AGENT, inner.user_agent.clone());
         for (name, value) in
             [(ACCEPT, &call.accept), (CONTENT_TYPE, &call.content_type), (CAUSALITY_TOKEN, &call.token)]

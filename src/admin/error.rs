@@ -127,6 +127,9 @@ impl AdminError {
         if let AdminError::Store(error) = self {
             log::error!("admin: the store cannot be read: {error}");
         }
+        if status == StatusCode::FORBIDDEN {
+            log::warn!("admin: a call of {path} was denied: {self}");
+        }
         HttpResponse::build(status).json(ErrorBody {
             code: code.to_owned(),
             message: self.to_string(),

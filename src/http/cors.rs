@@ -1,6 +1,7 @@
 //! Cross-origin requests: what a bucket's CORS rules let browsers do, by the semantics of S3.
 
 use super::error::ApiError;
+use super::k2v::TOKEN_HEADER;
 use actix_web::HttpResponse;
 use actix_web::http::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
@@ -46,9 +47,12 @@ pub(crate) fn decorate(rules: &[CorsRule], origin: &str, method: &str, response:
 fn push_common(headers: &mut HeaderMap, rule: &CorsRule, origin: &str) {
     let is_for_all = rule.allowed_origins.iter().any(|allowed| allowed == "*");
     push(headers, ACCESS_CONTROL_ALLOW_ORIGIN, if is_for_all { "*" } else { origin });
-    if !rule.expose_headers.is_empty() {
-        push(headers, ACCESS_CONTROL_EXPOSE_HEADERS, &rule.expose_headers.join(", "));
+    // A script that cannot read the token can neither replace nor delete a value.
+    let mut exposed = rule.expose_headers.clone();
+    if !exposed.iter().any(|name| name.eq_ignore_ascii_case(TOKEN_HEADER.as_str())) {
+        exposed.push(TOKEN_HEADER.to_string());
     }
+    push(headers, ACCESS_CONTROL_EXPOSE_HEADERS, &exposed.join(", "));
     headers.append(VARY, HeaderValue::from_static("Origin"));
 }
 

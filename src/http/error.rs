@@ -5,7 +5,7 @@ use super::k2v::accept::NotAcceptable;
 use super::k2v::listing::ListingError;
 use super::query::QueryError;
 use super::route::{Access, RouteError};
-use super::sigv4::SigV4Error;
+use super::sigv4::{Mismatch, SigV4Error};
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use actix_web::http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
@@ -25,6 +25,9 @@ pub(crate) enum ApiError {
     /// The signature was not accepted.
     #[error(transparent)]
     Signature(#[from] SigV4Error),
+    /// The signature does not match, and what is known of the cause.
+    #[error(transparent)]
+    Mismatch(Mismatch),
     /// The access key may not do this.
     #[error("the access key may not {} this bucket", access_verb(*.needed))]
     Forbidden { needed: Access },
@@ -156,7 +159,10 @@ impl ApiError {
         const UNAVAILABLE: (StatusCode, &str) = (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable");
         match self {
             E::Signature(error) => signature_status(error),
-            E::Forbidden { .. } | E::CorsForbidden => (StatusCode::FORBIDDEN, "AccessDenied"),
+            E::Mismatch(Mismatch::Host { .. }) => (StatusCode::FORBIDDEN, "HostRewritten"),
+            E::Mismatch(_) | E::Forbidden { .. } | E::CorsForbidden => {
+                (StatusCode::FORBIDDEN, "AccessDenied")
+            }
             E::NoSuchBucket => (StatusCode::NOT_FOUND, "NoSuchBucket"),
             E::NoSuchKey => (StatusCode::NOT_FOUND, "NoSuchKey"),
             E::Route(error) => match error {
@@ -214,6 +220,11 @@ impl ApiError {
             | E::Poll(PollError::TooMany | PollError::Stopping) => UNAVAILABLE,
             E::Store(_) => (StatusCode::INTERNAL_SERVER_ERROR, "InternalError"),
         }
+    }
+
+    /// The status of its answer.
+    pub(crate) fn status(&self) -> StatusCode {
+        self.status_and_code().0
     }
 
     /// The code in the body of its answer.

@@ -10,6 +10,7 @@
 
 use super::body::{Body, UnreadBody, announced_length};
 use super::cors;
+use super::denial;
 use super::error::ApiError;
 use super::grant::{Grant, live_key};
 use super::held::hold;
@@ -19,10 +20,10 @@ use super::preconditions;
 use super::query::Query;
 use super::request_log::Asked;
 use super::route::{Call, Target, route};
-use super::sigv4::{self, Authentication, RequestHead, VerifierConfig, authenticate};
+use super::sigv4::{self, Authentication, RequestHead, SigV4Error, VerifierConfig, authenticate, diagnose};
 use crate::budget::limits::UNCOUNTED_BYTES_MAX;
 use crate::budget::{Budget, NoRoom, Owner, Share};
-use crate::metrics::{CallKind, Top};
+use crate::metrics::{CallKind, Denials, Top};
 use actix_http::{Request, Response};
 use actix_web::HttpMessage;
 use actix_web::body::BoxBody;
@@ -45,6 +46,8 @@ pub(crate) struct Gateway<S: Store> {
     pub(crate) service: Service<S>,
     /// Where operations are counted for `troupe top`.
     pub(crate) top: Arc<Top>,
+    /// Where 403s are counted.
+    pub(crate) denials: Arc<Denials>,
     /// Region and clock window.
     pub(crate) verifier: VerifierConfig,
     /// Longest body in bytes.
@@ -58,6 +61,7 @@ impl<S: Store> Clone for Gateway<S> {
         Gateway {
             service: self.service.clone(),
             top: Arc::clone(&self.top),
+            denials: Arc::clone(&self.denials),
             verifier: self.verifier.clone(),
             body_bytes_max: self.body_bytes_max,
             requests: Arc::clone(&self.requests),
@@ -122,8 +126,8 @@ impl<S: Store> Gateway<S> {
             Err(error) => Err(error),
         };
         let refusal = outcome.as_ref().err().map(ApiError::code);
-        let mut response =
-            outcome.unwrap_or_else(|error| error.response(&self.verifier.region, request.uri().path()));
+        let mut response = outcome
+            .unwrap_or_else(|error| self.refuse(&RequestHead::of(request.request()), trail.key, &error));
         if let Some(origin) = origin.as_ref().and_then(|origin| origin.to_str().ok())
             && request.method() != Method::OPTIONS
         {
@@ -169,7 +173,9 @@ impl<S: Store> Gateway<S> {
             Authentication::Unproven(unproven) => {
                 let call = routed.as_ref().ok().map(|routed| routed.call);
                 let mut body = self.read_body(body, call, Owner::Anonymous).await?;
-                let key = unproven.prove(&body.bytes)?;
+                let key = unproven
+                    .prove(&body.bytes)
+                    .map_err(|error| self.explain(error, &head, &body.bytes, &control))?;
                 body.share.belongs_to(Owner::Key(key.id));
                 trail.key = Some(key.id);
                 let routed = routed?;
@@ -201,8 +207,17 @@ impl<S: Store> Gateway<S> {
 
     /// Whether a client that asks before it sends its body should send it.
     pub(crate) fn judge(&self, request: &Request) -> Result<(), Response<BoxBody>> {
-        let region = &self.verifier.region;
-        self.check_head(request).map_err(|error| error.response(region, request.path()).into())
+        self.check_head(request).map_err(|error| self.refuse(&head_of(request), None, &error).into())
+    }
+
+    fn refuse(
+        &self,
+        head: &RequestHead<'_, HeaderMap>,
+        signer: Option<KeyId>,
+        error: &ApiError,
+    ) -> HttpResponse {
+        denial::record(&self.denials, &self.service.control.snapshot(), head, signer, error);
+        error.response(&self.verifier.region, head.raw_path)
     }
 
     /// What can be said of a request before its body is read: it is refused for the same reasons afterwards.
@@ -212,12 +227,7 @@ impl<S: Store> Gateway<S> {
         }
         self.check_standing()?;
         let control = self.service.control.snapshot();
-        let head = RequestHead {
-            method: request.method().as_str(),
-            raw_path: request.uri().path(),
-            raw_query: request.uri().query().unwrap_or_default(),
-            headers: request.headers(),
-        };
+        let head = head_of(request);
         let routed = Routed::parse(&head);
         let call = match self.authenticate(&head, &control)? {
             Authentication::Proven(signed) => {
@@ -247,7 +257,23 @@ impl<S: Store> Gateway<S> {
         let now = wall_now();
         let now_s = i64::try_from(now.0 / 1000).unwrap_or(i64::MAX);
         let find_key = |id: &str| live_key(control, id.parse().ok()?, now);
-        Ok(authenticate(head, now_s, &self.verifier, find_key)?)
+        authenticate(head, now_s, &self.verifier, find_key)
+            .map_err(|error| self.explain(error, head, b"", control))
+    }
+
+    /// Adds the cause to the error of a signature that does not match. `body` is empty unless it was read.
+    fn explain(
+        &self,
+        error: SigV4Error,
+        head: &RequestHead<'_, HeaderMap>,
+        body: &[u8],
+        control: &ControlSnapshot,
+    ) -> ApiError {
+        if error != SigV4Error::AccessDenied {
+            return error.into();
+        }
+        let find_key = |id: &str| live_key(control, id.parse().ok()?, wall_now());
+        diagnose(head, body, &self.verifier, find_key).map_or_else(ApiError::Signature, ApiError::Mismatch)
     }
 
     async fn read_body(
@@ -295,6 +321,15 @@ impl<S: Store> Gateway<S> {
         if let Some(bucket) = bucket {
             cors::decorate(&bucket.cors_rules, origin, request.method().as_str(), response.headers_mut());
         }
+    }
+}
+
+fn head_of(request: &Request) -> RequestHead<'_, HeaderMap> {
+    RequestHead {
+        method: request.method().as_str(),
+        raw_path: request.uri().path(),
+        raw_query: request.uri().query().unwrap_or_default(),
+        headers: request.headers(),
     }
 }
 

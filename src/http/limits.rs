@@ -6,6 +6,12 @@ use std::time::Duration;
 /// Beyond it: 413 `EntityTooLarge`.
 pub(crate) const UNUSED_BODY_BYTES_MAX: usize = 64 << 10;
 
+/// Combinations of reason, key and bucket by which 403s are counted. Further ones are counted by reason alone.
+pub(crate) const DENIAL_SERIES_MAX: usize = 500;
+
+/// Characters of a key id in the log and the metrics of 403s: enough for `troupe key info`, too few to sign with.
+pub(crate) const DENIAL_KEY_CHARS: usize = 10;
+
 /// A refused request whose body is at most this long has it read and thrown away, so that the connection lives on.
 /// Beyond it: the connection is closed after the answer.
 pub(crate) const DRAINED_BODY_BYTES_MAX: u64 = 64 << 10;

@@ -3,13 +3,14 @@
 mod base64;
 mod body;
 mod cors;
+mod denial;
 mod error;
 mod gateway;
 mod grant;
 mod held;
 mod json;
 pub(crate) mod k2v;
-mod limits;
+pub(crate) mod limits;
 mod percent;
 mod preconditions;
 mod query;

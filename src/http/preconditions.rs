@@ -22,10 +22,8 @@ pub(super) fn check(call: Call, headers: &HeaderMap) -> Result<(), ApiError> {
         return Err(ApiError::Condition { name: name.clone() });
     }
     let is_plain = |value: &str| value.is_empty() || value.eq_ignore_ascii_case("identity");
-    match headers.get(CONTENT_ENCODING) {
-        Some(encoding) if !encoding.to_str().is_ok_and(is_plain) => Err(ApiError::ContentEncoding),
-        Some(_) | None => Ok(()),
-    }
+    let are_plain = headers.get_all(CONTENT_ENCODING).all(|encoding| encoding.to_str().is_ok_and(is_plain));
+    if are_plain { Ok(()) } else { Err(ApiError::ContentEncoding) }
 }
 
 #[cfg(test)]

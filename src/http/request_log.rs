@@ -2,16 +2,11 @@
 
 use crate::metrics::CallKind;
 use crate::metrics::top::partition_digest;
-use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use troupe_actors::control::KeyId;
 use troupe_actors::ids::{BucketId, Partition};
 use troupe_actors::waits::Waits;
-
-/// Of refusals for the same reason one is logged in this time, and how many there were since.
-const REFUSAL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Who asked for what, as far as it is known.
 #[derive(Clone, Copy, Debug)]
@@ -69,65 +64,15 @@ impl SlowLog {
     }
 }
 
-/// The refusals of a node, by their codes.
-#[derive(Debug, Default)]
-pub(super) struct Refusals(Mutex<BTreeMap<&'static str, Refused>>);
-
-#[derive(Debug)]
-struct Refused {
-    logged: Instant,
-    /// Since it was logged.
-    more: u64,
-}
-
-impl Refusals {
-    /// A request was refused, or failed.
-    pub(super) fn note(&self, now: Instant, asked: Asked, status: u16, code: &'static str) {
-        // Whoever reads an item that does not exist was not refused anything.
-        if code == "NoSuchKey" {
-            return;
-        }
-        if let Some(unlogged) = self.count(now, code) {
-            log::warn!(
-                target: "troupe::http",
-                code, call = asked.call.name(), bucket:% = OrDash(asked.bucket), key:% = OrDash(asked.key), status,
-                unlogged;
-                "a request was refused"
-            );
-        }
+/// A request was refused, or failed.
+pub(super) fn refused(asked: Asked, status: u16, code: &'static str) {
+    // A missing item is an ordinary answer, and a 403 has a line of its own (`denial.rs`).
+    if code == "NoSuchKey" || status == 403 {
+        return;
     }
-
-    /// If it is to be logged, how many there were since the last one that was.
-    fn count(&self, now: Instant, code: &'static str) -> Option<u64> {
-        let mut by_code = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(refused) = by_code.get_mut(code) else {
-            by_code.insert(code, Refused { logged: now, more: 0 });
-            return Some(0);
-        };
-        if now.saturating_duration_since(refused.logged) < REFUSAL_INTERVAL {
-            refused.more += 1;
-            return None;
-        }
-        refused.logged = now;
-        Some(std::mem::take(&mut refused.more))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use troupe_actors::clock::monotonic_now;
-
-    #[test]
-    fn of_many_refusals_for_one_reason_one_is_logged_with_their_number() {
-        let (refusals, start) = (Refusals::default(), monotonic_now());
-        let second = Duration::from_secs(1);
-        assert_eq!(refusals.count(start, "AccessDenied"), Some(0));
-        for at in 1..5 {
-            assert_eq!(refusals.count(start + at * second, "AccessDenied"), None);
-        }
-        assert_eq!(refusals.count(start + second, "InsufficientStorage"), Some(0), "another reason");
-        assert_eq!(refusals.count(start + 10 * second, "AccessDenied"), Some(4));
-        assert_eq!(refusals.count(start + 11 * second, "AccessDenied"), None);
-    }
+    log::warn!(
+        target: "troupe::http",
+        code, call = asked.call.name(), bucket:% = OrDash(asked.bucket), key:% = OrDash(asked.key), status;
+        "a request was refused"
+    );
 }

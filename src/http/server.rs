@@ -3,7 +3,7 @@
 use super::gateway::{Gateway, Served};
 use super::k2v::Service;
 use super::limits::{ACCEPT_PAUSED, DRAIN_S, HANDSHAKE, LEAVE};
-use super::request_log::{Refusals, SlowLog};
+use super::request_log::{self, SlowLog};
 use super::sigv4::VerifierConfig;
 use super::stop::{StopSignal, stop_signal};
 use crate::budget::Memory;
@@ -109,6 +109,7 @@ pub(crate) fn bind<S: Store>(
             answers: memory.answers,
         },
         top: parts.top,
+        denials: Arc::clone(&parts.metrics.denials),
         verifier: VerifierConfig {
             region: config.k2v.region.clone(),
             clock_window: config.requests.clock_window,
@@ -124,15 +125,15 @@ pub(crate) fn bind<S: Store>(
         let gateway = gateway.clone();
         move |request: &Request| gateway.judge(request)
     };
-    let (metrics, refusals) = (parts.metrics, Arc::new(Refusals::default()));
+    let metrics = parts.metrics;
     let app = move || {
         // One gateway per worker: what it shares with the others is behind it, not in front of every request.
-        let shared = Rc::new((gateway.clone(), Arc::clone(&metrics), Arc::clone(&refusals)));
+        let shared = Rc::new((gateway.clone(), Arc::clone(&metrics)));
         let serve = move |request: ServiceRequest| {
             let shared = Rc::clone(&shared);
             async move {
-                let (gateway, metrics, refusals) = &*shared;
-                Ok::<_, actix_web::Error>(serve(gateway, request, slow, metrics, refusals).await)
+                let (gateway, metrics) = &*shared;
+                Ok::<_, actix_web::Error>(serve(gateway, request, slow, metrics).await)
             }
         };
         App::new().default_service(fn_service(serve))
@@ -159,7 +160,6 @@ async fn serve<S: Store>(
     mut request: ServiceRequest,
     slow: SlowLog,
     metrics: &CallMetrics,
-    refusals: &Refusals,
 ) -> ServiceResponse {
     let started = monotonic_now();
     let (in_flight, waits) = (metrics.begin(), Waits::default());
@@ -176,7 +176,7 @@ async fn serve<S: Store>(
         slow.write(asked, partition.as_ref(), status, took, &waits);
     }
     if let Some(code) = refusal {
-        refusals.note(monotonic_now(), asked, status, code);
+        request_log::refused(asked, status, code);
     }
     log::debug!("{} {} {status} {} µs", request.method(), request.uri().path(), took.as_micros());
     ServiceResponse::new(request.into_parts().0, response)

@@ -1,6 +1,7 @@
 use super::histogram::Histogram;
-use super::{Exposition, Kind};
+use super::{Denials, Exposition, Kind};
 use crate::http::route::Call;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -57,9 +58,11 @@ impl CallKind {
 const ERROR_FIRST: u16 = 400;
 const ERROR_STATUSES: usize = 200;
 
-/// Requests to the K2V API: how many, how they failed, how long they took. Shared by all workers, without a lock.
+/// Requests to the K2V API: how many, how they failed, how long they took. Shared by all workers; only a 403 takes a lock.
 #[derive(Debug, Default)]
 pub(crate) struct CallMetrics {
+    /// The 403s among them.
+    pub(crate) denials: Arc<Denials>,
     kinds: [OfKind; NAMES.len()],
     in_flight: AtomicU64,
 }
@@ -129,6 +132,7 @@ impl CallMetrics {
                 }
             }
         }
+        self.denials.write(out);
         let took = "api_k2v_request_duration";
         out.family(took, "Seconds until the head of the answer.", Kind::Histogram);
         for (name, kind) in kinds() {

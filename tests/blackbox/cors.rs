@@ -90,3 +90,19 @@ fn a_wildcard_origin_is_for_everybody() {
     let origin = answer.header("access-control-allow-origin");
     assert!(matches!(origin, Some("*" | "https://whoever.example")), "{answer}");
 }
+
+#[test]
+fn the_documented_rule_allows_every_call_and_exposes_the_token() {
+    let page = include_str!("../../docs/k2v-api.md").split_once("## OPTIONS and CORS").unwrap().1;
+    let rules = page.split_once("```json").unwrap().1.split_once("```").unwrap().0;
+    let node = shared_node();
+    let (client, admin) = (in_own_bucket(&node, "documented"), node.admin());
+    admin.set_cors(&admin.bucket_id(&client.bucket), &serde_json::from_str(rules).unwrap());
+    let headers = "authorization,content-type,x-amz-content-sha256,x-amz-date,x-garage-causality-token";
+    for method in ["GET", "HEAD", "PUT", "DELETE", "POST", "SEARCH"] {
+        preflight(&client, &format!("/{}/pk", client.bucket), "https://app.example", method, headers)
+            .expect(200);
+    }
+    let answer = client.call(client.request("GET", None, &[]).with("origin", "https://app.example"));
+    assert_eq!(answer.header("access-control-expose-headers"), Some("x-garage-causality-token"), "{answer}");
+}

@@ -1,6 +1,6 @@
 //! The log: what operators need, and nothing that is nobody's business.
 
-use crate::harness::{Home, Node, Request};
+use crate::harness::{Credentials, Home, Node, Request};
 use serde_json::Value;
 
 #[test]
@@ -70,17 +70,49 @@ fn the_log_for_programs_says_who_was_slow_and_where_the_time_went() {
 }
 
 #[test]
-fn of_many_refusals_one_is_logged_for_each_reason() {
-    let node = Node::dev_in(Home::new(), &[("TROUPE_LOG_FORMAT", "json")]);
-    let client = node.client();
-    for _ in 0..50 {
-        client.exchange(&Request::new("GET", "/bucket/pk", "sort_key=sk").with("host", "node")).expect(403);
+fn a_repeated_line_is_counted_instead_of_logged_and_every_change_is_logged() {
+    let mut node = Node::dev();
+    let (client, admin) = (node.client(), node.admin());
+    for _ in 0..200 {
         client.call(client.raw("GET", "/no-such-bucket/pk", "sort_key=sk")).expect(404);
-        client.get("pk", "never written").expect(404);
     }
-    let mut refused: Vec<Value> = lines_for_programs(&node);
-    refused.retain(|line| line["message"] == "a request was refused");
-    let codes: Vec<_> = refused.iter().map(|line| line["code"].as_str().unwrap()).collect();
-    assert_eq!(codes, ["AccessDenied", "NoSuchBucket"]);
-    assert_eq!(refused[1]["key"], client.credentials.key_id);
+    client.get("pk", "never written").expect(404);
+    for _ in 0..7 {
+        admin.set_cors(&admin.bucket_id(&node.bucket), &Value::Array(Vec::new()));
+    }
+    node.process().terminate();
+    node.process().wait();
+    let log = node.log();
+    let refusals = log.lines().filter(|line| line.contains("a request was refused"));
+    let count = |line: &str| line.split_once(" similar lines")?.0.rsplit(' ').next()?.parse::<u32>().ok();
+    assert!(refusals.clone().count() < 30, "{log}");
+    assert_eq!(refusals.map(|line| count(line).unwrap_or(1)).sum::<u32>(), 200, "{log}");
+    assert_eq!(log.matches("CORS rules changed").count(), 7, "{log}");
+}
+
+#[test]
+fn a_403_is_traced_by_reason_key_and_bucket_in_log_and_metrics() {
+    let node = Node::dev();
+    let (client, own) = (node.client(), &node.credentials);
+    let put = || client.put_request("pk", "sk", None, "x");
+    let check = |request: Request, reason: &str, logged: &str, counted: &str| {
+        node.client().exchange(&request).expect(403);
+        let (bucket, log) = (&node.bucket, node.log());
+        assert!(log.contains(&format!("reason={reason} key={logged} bucket={bucket}\n")), "{reason}: {log}");
+        let metrics = node.admin().get("/metrics", &[]);
+        let series = format!(r#"{{reason="{reason}",key="{counted}",bucket="{bucket}"}} 1"#);
+        assert!(metrics.text().contains(&series), "{series}: {}", metrics.text());
+    };
+    check(put(), "unsigned", "-", "-");
+    let unknown = Credentials { key_id: format!("GK{}", "1".repeat(24)), ..own.clone() };
+    check(unknown.presign(put()), "unknown_key", "GK11111111", "-");
+    let guessed = Credentials { secret: "guessed".to_owned(), ..own.clone() };
+    let asks_first = guessed.sign(put()).with("expect", "100-continue");
+    check(asks_first, "wrong_signature", &own.key_id[..10], &own.key_id[..10]);
+    let other = node.admin().create_key("other", &own.region);
+    let short = &other.key_id[..10];
+    check(other.sign(put()), "no_write_permission", short, short);
+    let expire = serde_json::json!({ "expiration": "2020-01-01T00:00:00Z" });
+    node.admin().post("/v2/UpdateKey", &[("id", &other.key_id)], &expire).expect(200);
+    check(other.sign(put()), "expired_key", short, short);
 }

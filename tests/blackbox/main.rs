@@ -24,6 +24,7 @@ mod guide;
 mod held;
 mod hostile;
 mod http2;
+mod http_semantics;
 mod index;
 mod insert_batch;
 mod items;

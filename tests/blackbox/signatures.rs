@@ -44,6 +44,41 @@ fn an_unknown_key_and_a_wrong_secret_are_told_the_same() {
 }
 
 #[test]
+fn a_rewritten_host_is_named_to_the_holder_of_the_secret_alone() {
+    let node = shared_node();
+    let client = node.client();
+    let proxied = |key: &Credentials, states_payload| {
+        let put = client.put_request("pk", "sk", None, "x").without("host").with("host", "front.example");
+        let signed = key.sign_as(put, &Signing { states_payload, ..Signing::default() });
+        signed.without("host").with("host", "back:3904").with("x-forwarded-host", "front.example, middle")
+    };
+    let guessed = Credentials { secret: "0".repeat(64), ..client.credentials.clone() };
+    let unknown = Credentials { key_id: format!("GK{}", "0".repeat(24)), ..guessed.clone() };
+    for states_payload in [true, false] {
+        let message = check(&client, &proxied(&client.credentials, states_payload), 403, "HostRewritten");
+        assert!(message.contains("'front.example'") && message.contains("'back:3904'"), "{message}");
+        for key in [&guessed, &unknown] {
+            let message = check(&client, &proxied(key, states_payload), 403, "AccessDenied");
+            assert!(!message.contains("front") && message.contains("'back:3904'"), "{message}");
+        }
+    }
+}
+
+#[test]
+fn common_mistakes_of_signers_are_named() {
+    let node = shared_node();
+    let client = node.client();
+    // The canonical form of `a:b` is `a%3Ab`, which is also what a signer for S3 makes of `a%3Ab`.
+    let mut once =
+        client.credentials.sign(client.raw("GET", &format!("/{}/a:b", client.bucket), "sort_key=sk"));
+    once.path = once.path.replace(':', "%3A");
+    assert!(check(&client, &once, 403, "AccessDenied").contains("encoded once"));
+    let presigned = Signing { presigned_for: Some(Duration::from_secs(300)), ..Signing::default() };
+    let upload = client.credentials.sign_as(client.put_request("pk", "sk", None, ""), &presigned);
+    assert!(check(&client, &upload.with_body("x"), 403, "AccessDenied").contains("UNSIGNED-PAYLOAD"));
+}
+
+#[test]
 fn what_was_changed_after_signing_is_denied() {
     let node = shared_node();
     let client = node.client();

@@ -22,7 +22,7 @@ mod request;
 mod service;
 mod sources;
 
-pub(crate) use service::{Admitted, Outcome, Service};
+pub(crate) use service::{Admitted, Outcome, Service, TOKEN_HEADER};
 
 use super::error::ApiError;
 use super::route::Call;

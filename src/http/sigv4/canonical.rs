@@ -39,8 +39,10 @@ impl CanonicalParts<'_> {
 /// Refuses a request whose signature leaves out a header that decides about authentication: a relay could change
 /// or add it without breaking the signature. `x-garage-*` headers may be left out, as generic signers do: a causality
 /// token is sealed, so a relay can only remove one or put an older one of the same item in its place.
+/// So may `x-amz-content-sha256`: its value ends the canonical request in any case.
 pub(super) fn check_all_signed(headers: &Headers<'_>) -> Result<(), SigV4Error> {
-    let must_be_signed = |name: &str| name == "host" || name.starts_with("x-amz-");
+    let must_be_signed =
+        |name: &str| name == "host" || (name.starts_with("x-amz-") && name != "x-amz-content-sha256");
     match headers.fields.iter().find(|field| !field.is_signed && must_be_signed(field.name)) {
         Some(field) => Err(SigV4Error::UnsignedHeader { name: field.name.to_owned() }),
         None => Ok(()),

@@ -3,6 +3,7 @@
 use super::date::AmzDate;
 use super::encode::hex_32;
 use super::error::{MalformedPart, SigV4Error};
+use super::head::Headers;
 use super::limits::PRESIGNED_EXPIRES_S_MAX;
 use super::query::{CanonicalQuery, parameter};
 use std::borrow::Cow;
@@ -26,6 +27,16 @@ pub(super) struct Claim<'a> {
 }
 
 impl<'a> Claim<'a> {
+    /// Reads the form that the request has.
+    pub(super) fn read(headers: &Headers<'a>, query: &CanonicalQuery) -> Result<Self, SigV4Error> {
+        match (headers.authorization, query.is_presigned()) {
+            (Some(authorization), false) => Self::from_header(authorization, headers.date),
+            (None, true) => Self::from_query(query),
+            (Some(_), true) => Err(SigV4Error::CredentialsTwice),
+            (None, false) => Err(SigV4Error::NoCredentials),
+        }
+    }
+
     /// Reads the header form: `AWS4-HMAC-SHA256 Credential=…, SignedHeaders=…, Signature=…`.
     pub(super) fn from_header(authorization: &'a [u8], date: Option<&[u8]>) -> Result<Self, SigV4Error> {
         let fields = AuthorizationFields::parse(authorization)?;

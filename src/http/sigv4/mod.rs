@@ -20,6 +20,7 @@
 mod canonical;
 mod credentials;
 mod date;
+mod diagnosis;
 mod encode;
 mod error;
 mod head;
@@ -31,6 +32,7 @@ mod signing_key;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use diagnosis::{Mismatch, claimed_key_id, diagnose};
 pub use error::{MalformedPart, SigV4Error};
 pub use head::{HeaderSource, RequestHead};
 pub use payload::PayloadCheck;
@@ -118,12 +120,7 @@ fn verify<'a, H: HeaderSource + ?Sized, K: AccessKey>(
 ) -> Result<Authentication<'a, K>, SigV4Error> {
     let mut headers = Headers::collect(head.headers)?;
     scratch.query.read(head.raw_query)?;
-    let claim = match (headers.authorization, scratch.query.is_presigned()) {
-        (Some(authorization), false) => Claim::from_header(authorization, headers.date)?,
-        (None, true) => Claim::from_query(&scratch.query)?,
-        (Some(_), true) => return Err(SigV4Error::CredentialsTwice),
-        (None, false) => return Err(SigV4Error::NoCredentials),
-    };
+    let claim = Claim::read(&headers, &scratch.query)?;
     let key_id = claim.key_id_in_scope(&config.region)?;
     claim.check_clock(now_unix_s, config.clock_window)?;
     let stated = headers.payload_hash.map(PayloadCheck::parse).transpose()?;

@@ -61,15 +61,16 @@ fn what_can_be_refused_without_the_body_does_not_wait_for_it() {
 }
 
 #[test]
-fn taking_the_stated_hash_away_or_adding_one_breaks_the_signature() {
+fn a_stated_hash_is_covered_whether_or_not_it_is_among_the_signed_headers() {
+    let name = "x-amz-content-sha256";
     let stated = Request::insert().signed(&Signing::RIGHT);
-    let name = "x-amz-content-sha256".to_owned();
-    check_refused(
-        &stated.without("x-amz-content-sha256"),
-        SigV4Error::AbsentSignedHeader { name: name.clone() },
-    );
-    let added = Request::insert().signed(&UNSTATED).with(&name, &hex_of_the_value());
-    check_refused(&added, SigV4Error::UnsignedHeader { name });
+    check_refused(&stated.without(name), SigV4Error::AbsentSignedHeader { name: name.into() });
+    let with = |hash: &str| Request::insert().signed(&UNSTATED).with(name, hash);
+    let payload = with(&hex_of_the_value()).verify().expect("a right signature").payload;
+    assert_eq!(payload.check(b"the value"), Ok(()));
+    assert_eq!(payload.check(b"another"), Err(SigV4Error::PayloadMismatch));
+    check_denied(&with("UNSIGNED-PAYLOAD"));
+    check_denied(&with(&"0".repeat(64)));
 }
 
 fn hex_of_the_value() -> String {

@@ -22,6 +22,10 @@ pub(crate) fn hint_of(error: &Error, act: Act) -> Option<&'static str> {
         (Error::NoSuchBucket(_), _) => {
             "Check --bucket or K2V_BUCKET; on the server, `bucket list` shows the buckets, `bucket create` makes one."
         }
+        (Error::AccessDenied(remote), _) if remote.code == "HostRewritten" => {
+            "The key and its secret are right. In nginx, set `proxy_set_header Host $http_host;`. Troupe's \
+             docs/operating.md has recipes for other proxies."
+        }
         (Error::AccessDenied(_), Act::Read) => {
             "Check the key id and the secret, and that the key may read this bucket \
              (on the server: `bucket allow BUCKET --read --key KEY`). `k2v-cli doctor` finds out which."

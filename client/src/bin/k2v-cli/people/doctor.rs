@@ -17,7 +17,7 @@ use crate::session::Session;
 
 /// Check server, key and bucket, and explain what does not work
 ///
-/// Checked are the endpoint (each node of a list), the clock, the access key, the bucket, the permissions and a round trip. The round trip writes one item in the partition k2v-cli-doctor, reads it, and deletes it.
+/// Checked are the endpoint (each node of a list), the clock, a proxy on the way, the access key, the bucket, the permissions and a round trip. The round trip writes one item in the partition k2v-cli-doctor, reads it, and deletes it.
 #[derive(Debug, Args)]
 pub(crate) struct Doctor {
     /// Change nothing: leave out the round trip
@@ -68,11 +68,19 @@ impl Finding {
     }
 
     fn bad(check: &'static str, failure: &Failure) -> Self {
+        let advice = match failure {
+            // The usual hint recommends this very command.
+            Failure::K2v { error: Error::AccessDenied(_), .. } if check != "proxy" => Some(
+                "The server's log names the reason. There, `key info KEY` shows the key and its permissions, and \
+                 `bucket allow` adds one.".to_owned(),
+            ),
+            _ => failure.hint(),
+        };
         Self {
             check,
             verdict: Verdict::Bad,
             message: failure.to_string(),
-            advice: failure.hint(),
+            advice,
             exit: Some(failure.exit()),
         }
     }
@@ -201,6 +209,9 @@ async fn check_reading(bucket: &Bucket) -> Result<Finding, (&'static str, Failur
     match listed {
         Ok(_) => Ok(Finding::good("reading", "the key is known, the bucket exists, and the key may read it")),
         Err(error @ Error::NoSuchBucket(_)) => Err(("bucket", error.into())),
+        Err(Error::AccessDenied(remote)) if remote.code == "HostRewritten" => {
+            Err(("proxy", Error::AccessDenied(remote).into()))
+        }
         Err(error @ (Error::AccessDenied(_) | Error::WrongRegion(_) | Error::ClockSkew(_))) => {
             Err(("credentials", error.into()))
         }

@@ -1,0 +1,44 @@
+//! What generic HTTP tools expect: HEAD beside every GET, and no header that is silently ignored.
+
+use crate::harness::{Connection, Home, Node, Request, check_error, shared_node, unique};
+
+#[test]
+fn every_get_of_every_port_has_its_head() {
+    let node = Node::dev_in(Home::new(), &[("TROUPE_ADMIN__ADMIN_TOKEN", "root")]);
+    // HEAD goes first on each connection: a body behind its answer would spoil the next one.
+    let mut port = Connection::open(node.admin_addr()).unwrap();
+    let description = node.admin().get("/openapi.json", &[]).json();
+    let gets = description["paths"].as_object().unwrap().iter().filter(|(_, call)| call["get"].is_object());
+    assert!(gets.clone().count() > 15);
+    for (path, _) in gets {
+        let [head, get] = ["HEAD", "GET"].map(|method| {
+            let request =
+                Request::new(method, path, "").with("host", "node").with("authorization", "Bearer root");
+            port.call(&request).unwrap().status
+        });
+        assert!(head == get && get != 403, "{path}: HEAD {head}, GET {get}");
+    }
+    let client = node.client();
+    let old = client.write("pk", "sk", None, "old").token;
+    client.write("pk", "sk", Some(&old), "new");
+    let poll = [("sort_key", "sk"), ("causality_token", old.as_str())];
+    for (pk, query) in [(None, &poll[..0]), (Some("pk"), &poll[..1]), (Some("pk"), &poll[..])] {
+        for method in ["HEAD", "GET"] {
+            client.call(client.request(method, pk, query)).expect(200);
+        }
+    }
+}
+
+#[test]
+fn a_write_with_a_condition_or_an_encoding_is_refused_and_stores_nothing() {
+    let node = shared_node();
+    let (client, pk) = (node.client(), unique("conditions"));
+    let put = || client.put_request(&pk, "sk", None, "x");
+    for name in ["if-none-match", "if-match"] {
+        check_error(&client.call(put().with(name, "*")), 501, "NotImplemented");
+    }
+    for put in [put(), put().with("content-encoding", "identity")] {
+        check_error(&client.call(put.with("content-encoding", "gzip")), 415, "UnsupportedMediaType");
+    }
+    client.get(&pk, "sk").expect(404);
+}

@@ -1,0 +1,117 @@
+#!/usr/bin/env bash
+# Runs the recipes of "Behind a proxy" in docs/operating.md on loopback. Of their two nodes, the second is down.
+#
+#   tests/proxies/check.sh TROUPE K2V-CLI PROXY...    the programs' paths; a proxy is nginx, caddy, haproxy or traefik
+set -euo pipefail
+page=$(realpath "$(dirname "${BASH_SOURCE[0]}")/../../docs/operating.md")
+mapfile -t programs < <(realpath --no-symlinks "$@")
+troupe=${programs[0]} cli=${programs[1]}
+scratch=$(mktemp -d)
+trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$scratch"' EXIT
+trap 'exit 130' INT TERM
+cd "$scratch"
+export XDG_CONFIG_HOME=$scratch XDG_DATA_HOME=$scratch
+
+fail() { # WHY
+    echo "error: $1" >&2
+    tail -n 20 ./*.log >&2
+    exit 1
+}
+
+await() { # COMMAND...
+    local deadline=$((SECONDS + 60))
+    until "$@"; do
+        [ "$SECONDS" -lt "$deadline" ] || fail "\`$*\` did not succeed within a minute"
+        sleep 0.1
+    done
+}
+
+# The page's block in this language, with the addresses of this run.
+recipe() { # LANGUAGE
+    sed -n '/^## Behind a proxy/,/^## /p' "$page" | sed -n "/^\`\`\`$1\$/,/^\`\`\`\$/p" \
+        | sed -E "/^\`\`\`/d; s/10\.0\.0\./127.0.0./g; s/\b3904\b/$k2v_port/g; s/\b3903\b/$admin_port/
+                  s/^:8080 \{/:$port {\nbind 127.0.0.1/; s/:?\b8080\b/127.0.0.1:$port/"
+}
+
+run_nginx() { # PROGRAM [SED-SCRIPT]
+    {
+        echo "daemon off; master_process off; pid nginx.pid; events {} http { access_log off;"
+        printf '%s_temp_path temp;\n' client_body proxy fastcgi uwsgi scgi
+        recipe nginx | sed "${2:-}"
+        echo "}"
+    } >nginx.conf
+    exec "$1" -p "$scratch" -c nginx.conf -e stderr
+}
+
+run_caddy() { # PROGRAM
+    { printf '{\nadmin off\n}\n' && recipe caddyfile; } >Caddyfile
+    exec "$1" run
+}
+
+run_haproxy() { # PROGRAM
+    recipe haproxy >haproxy.cfg
+    exec "$1" -db -n 100 -f haproxy.cfg
+}
+
+run_traefik() { # PROGRAM
+    { echo "global: {checkNewVersion: false}" && recipe yaml; } >traefik.yml
+    exec "$1" --configFile=traefik.yml
+}
+
+# Whether several requests in a row reach the node that runs.
+reaches_node() {
+    [ "$(curl --silent "$K2V_ENDPOINT/[1-6]" | grep -o AccessDenied | wc -l)" -eq 6 ]
+}
+
+start_proxy() { # PROGRAM [ARGUMENT]
+    port=$(python3 -c 'import socket; s = socket.socket(); s.bind(("127.0.0.1", 0)); print(s.getsockname()[1])')
+    K2V_ENDPOINT=http://127.0.0.1:$port
+    "run_${1##*/}" "$@" >proxy.log 2>&1 &
+    proxy=$!
+    await reaches_node
+}
+
+stop_proxy() {
+    kill "$proxy"
+    wait "$proxy" || true
+}
+
+check_calls() { # NAME
+    local key="$1//b/../c d;é?#%2F+" watch
+    "$cli" doctor >doctor.log || fail "$1: doctor"
+    "$cli" put "$key" "$key" --file value
+    "$cli" get "$key" "$key" | cmp - value
+    curl --silent --show-error --fail-with-body --path-as-is --aws-sigv4 "aws:amz:$AWS_REGION:k2v" \
+        --user "$AWS_ACCESS_KEY_ID:$AWS_SECRET_ACCESS_KEY" --request PUT --data-binary @value \
+        "$K2V_ENDPOINT/$K2V_BUCKET/$1//a/../b?sort_key=raw"
+    "$cli" get "$1//a/../b" raw | cmp - value
+    "$cli" watch "$1" >watch.log &
+    watch=$!
+    await is_watched "$1"
+    kill "$watch"
+}
+
+is_watched() { # PARTITION
+    "$cli" put "$1" news "$RANDOM" && [ "$(grep -c news watch.log)" -gt 1 ]
+}
+
+"$troupe" dev --k2v-addr 127.0.0.1:0 --admin-addr 127.0.0.1:0 --rpc-addr 127.0.0.1:0 >exports 2>node.log &
+await grep -qs '^export K2V_BUCKET=' exports
+eval "$(grep '^export ' exports)"
+k2v_port=${K2V_ENDPOINT##*:}
+admin_port=$(sed -nE 's,^# Admin API: http://[^:]+:([0-9]+).*,\1,p' exports)
+head -c 1048576 /dev/urandom >value
+
+for program in "${programs[@]:2}"; do
+    name=${program##*/}
+    start_proxy "$program"
+    check_calls "$name"
+    stop_proxy
+    echo "$name: the recipe works"
+    [ "$name" = nginx ] || continue
+    start_proxy "$program" '/proxy_set_header Host/d'
+    ! "$cli" doctor -o jsonl >doctor.log 2>&1 || fail "doctor accepts a replaced Host header"
+    grep -q "\"proxy\".*'127.0.0.1:$port'.*'troupe'" doctor.log || fail "doctor does not name both hosts"
+    stop_proxy
+    echo "nginx: doctor finds the replaced Host header"
+done
