@@ -166,7 +166,7 @@ impl Node {
         let watching = disk.watch(dir, &lanes);
         let mut rpc = Rpc::bind(config, &identity, None, &lanes.stores, disk.clone())?;
         let opened = Memory::open(dir, &rpc)?;
-        let control = control::start(config, id, &lanes).await?;
+        let control = control::start(config, &identity, &lanes).await?;
         let configured = first_layout::parameters(config)?;
         for warning in unlike_configured(control.snapshot().layout.version(), configured) {
             log::warn!("{warning}");
@@ -180,7 +180,9 @@ impl Node {
         let (replicas, replica_service) = replicas::start(id, &shards, &control, rpc.peers());
         let (entropy_service, entropy_inbox) = antientropy::inbox();
         let operator = OperatorService::default();
+        let roles = control.clone();
         let services = Services::default()
+            .trusting(move |peer| roles.trusts(peer))
             .with(Subsystem::Control, control.service())
             .with(Subsystem::Replication, Arc::new(replica_service))
             .with(Subsystem::Membership, membership_service)

@@ -12,9 +12,15 @@ use crate::http::sigv4::{
 use std::collections::BTreeMap;
 use std::path::Path;
 use troupe_actors::causality::{Item, TokenKey};
-use troupe_actors::control::ControlState;
-use troupe_actors::ids::{BucketId, PartitionHash};
-use troupe_actors::transport::take_bytes_of_a_peer;
+use troupe_actors::clock::WallMs;
+use troupe_actors::control::{
+    Command, ControlCore, ControlMessage, ControlState, Effect, Envelope, Event, RequestId,
+};
+use troupe_actors::ids::{BucketId, NodeId, PartitionHash};
+use troupe_actors::layout::{LayoutParameters, NodeRole, StagedRole};
+use troupe_actors::shard::message::MergeRequest;
+use troupe_actors::transport::{admits_first_bytes, take_bytes_of_a_peer};
+use troupe_actors::{antientropy, membership, replication};
 
 #[cfg(test)]
 mod tests;
@@ -118,9 +124,60 @@ pub fn config(input: &[u8]) {
     let _ = outcome.map(|config| format!("{config:?}")).map_err(|error| error.to_string());
 }
 
-/// What another node sends over a link after its hello.
+/// What another node sends over a link before and after its proof of `rpc_secret`.
+///
+/// # Panics
+/// If a peer is admitted: that takes the secret.
 pub fn frames(input: &[u8]) {
+    assert!(!admits_first_bytes(input), "a forged proof was accepted");
     take_bytes_of_a_peer(input);
+}
+
+/// The body of a peer's message to any subsystem: a merge, a repair, a read, gossip, a change of the control plane.
+///
+/// # Panics
+/// If a node without a role changes the control plane, or learns more than the layout.
+pub fn peer_message(input: &[u8]) {
+    let merges = MergeRequest::decode(&input.to_vec().into()).unwrap_or_default();
+    let mut states: Vec<_> = merges.into_iter().flat_map(|merge| merge.states.items).collect();
+    if let Ok(antientropy::Question::Push(_, pushed)) = antientropy::Question::decode(input) {
+        states.extend(pushed.items);
+    }
+    states.iter().for_each(|state| item(state.encoded()));
+    let _ = (replication::message::Message::decode(input), membership::Message::decode(input));
+    Envelope::decode(input).into_iter().for_each(tell_control_plane);
+}
+
+/// Sends a message to a cluster of one node and one bucket, as a node of that cluster without a role.
+fn tell_control_plane(mut envelope: Envelope) {
+    let (node, now) = (NodeId([1; 32]), WallMs(1));
+    let mut core = ControlCore::load(node, LayoutParameters::replicated(1), &[]).expect("there are no rows");
+    let role = NodeRole { zone: "z".to_owned(), capacity_bytes: Some(1 << 30), tags: Vec::new() };
+    for command in [
+        Command::StageLayout { roles: vec![(node, StagedRole::Assign(role))], parameters: None },
+        Command::ApplyLayout { version: 1 },
+        Command::CreateBucket { id: BUCKET, global_alias: None, local_alias: None },
+    ] {
+        // The node's own rows may follow those of the command.
+        for event in [Event::Command { request: RequestId(0), command }, Event::Persisted, Event::Persisted] {
+            if let Some(Effect::Publish(snapshot)) = core.step(now, event).first() {
+                envelope.cluster = snapshot.cluster;
+            }
+        }
+    }
+    assert!(envelope.cluster.is_some(), "the cluster was not founded");
+    for effect in core.step(now, Event::Received { from: NodeId([2; 32]), envelope }) {
+        assert!(!matches!(effect, Effect::Persist { .. }), "a node without a role made a change");
+        if let Effect::Send {
+            envelope: Envelope { message: ControlMessage::Rows { rows, .. }, .. }, ..
+        } = effect
+        {
+            assert!(
+                ControlState::from_peer(&rows).buckets.is_empty(),
+                "a node without a role was sent a bucket"
+            );
+        }
+    }
 }
 
 /// Rows of the control tables: keys and values by turns, a line each.

@@ -1,5 +1,6 @@
 //! Time, read in one place. Cores take it as an argument.
 
+use crate::limits::WALL_MS_MAX;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// Milliseconds since the Unix epoch by this machine's wall clock.
@@ -10,7 +11,7 @@ pub struct WallMs(pub u64);
 #[expect(clippy::disallowed_methods, reason = "the one place that reads the wall clock")]
 pub fn wall_now() -> WallMs {
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
-    WallMs(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX))
+    WallMs(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX).min(WALL_MS_MAX))
 }
 
 /// Reads the monotone clock, for durations.

@@ -182,11 +182,12 @@ pub const MEND_TIMEOUT_MS: u64 = 2_000;
 /// live at a node that is cut off after it was deleted. Beyond it: 503 to everything.
 pub const CUT_OFF_AFTER_MS: u64 = 60_000;
 
-/// How far a stamp of a peer may pull this node's clock ahead of its own wall clock, in milliseconds. What is stamped later
+/// How far a stamp of a peer may pull this node's clock ahead of the cluster's time, in milliseconds. What is stamped later
 /// than that is taken in all the same, and changed by later stamps of its own.
 pub const CLOCK_PULL_MAX_MS: u64 = 60_000;
 
-/// How far a peer's wall clock may be off before the log and `status` name it, in milliseconds.
+/// How far a peer's wall clock may be off before the log and `status` name it, in milliseconds. A node whose own clock is
+/// further from the cluster's time stamps by the latter.
 pub const CLOCK_OFF_MS: u64 = 60_000;
 
 /// Keys of causality tokens that a cluster keeps: one for each node that was started before it met the others. Beyond it,

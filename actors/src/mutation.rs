@@ -193,6 +193,12 @@ mutations! {
     RecallWithoutANewBallot,
     /// A replica says that rows are dead which its disk lost.
     MissingRowsVouchedFor,
+    /// The control plane takes changes from a node without a role.
+    NodeWithoutRoleObeyed,
+    /// The control plane sends all rows to a node without a role.
+    SecretsSentToNodeWithoutRole,
+    /// The control plane takes a stamp that no later one can exceed.
+    EveryStampTaken,
     /// A node that agrees with one that lost its memory takes itself for up to date.
     ForgetfulNodeConfirms,
 }
@@ -223,6 +229,9 @@ impl Mutation {
         Mutation::BallotUsedAgain,
         Mutation::AmnesiacAcceptorPromises,
         Mutation::RecallWithoutANewBallot,
+        Mutation::NodeWithoutRoleObeyed,
+        Mutation::SecretsSentToNodeWithoutRole,
+        Mutation::EveryStampTaken,
         Mutation::ForgetfulNodeConfirms,
     ];
 

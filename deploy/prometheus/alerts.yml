@@ -4,7 +4,7 @@ groups:
     rules:
       - alert: TroupeUnavailable
         # Nodes that were removed, or are not part of it yet, see no cluster.
-        expr: min(cluster_available unless on (instance) (troupe_findings{finding=~"removed|no_layout"} > 0)) == 0
+        expr: min(cluster_available unless on (instance) (troupe_findings{finding=~"removed|no_layout|no_role"} > 0)) == 0
         for: 30s
         labels: {severity: critical}
         annotations:

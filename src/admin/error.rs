@@ -163,6 +163,7 @@ fn control_kind(error: &ControlError) -> (StatusCode, &'static str) {
         ControlError::OtherSecret(_) => (StatusCode::CONFLICT, "KeyAlreadyExists"),
         ControlError::NoMajority { .. }
         | ControlError::NoLayout
+        | ControlError::NoRole
         | ControlError::Unacquainted
         | ControlError::Undecided { .. }
         | ControlError::Unconfirmed { .. }

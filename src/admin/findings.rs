@@ -202,6 +202,12 @@ pub(crate) enum Finding {
         "No nodes currently have a role in the cluster: give them one with `troupe layout assign`, then `troupe layout apply`"
     )]
     NoLayout,
+    /// There is a layout, and this node is not in it.
+    #[error(
+        "this node has no role, so it knows no buckets or keys and serves no clients: on a node that has a role, run `troupe layout \
+         assign {0}` with a zone and a capacity, then `troupe layout apply`"
+    )]
+    NoRole(NodeId),
 }
 
 fn of(node: &Option<Named>) -> String {
@@ -209,7 +215,7 @@ fn of(node: &Option<Named>) -> String {
 }
 
 /// Every kind of finding, as metrics name it: alerts can rely on a series for each.
-const KINDS: [(&str, Severity); 21] = [
+const KINDS: [(&str, Severity); 22] = [
     ("duplicate", Severity::Critical),
     ("not_served", Severity::Critical),
     ("cut_off", Severity::Critical),
@@ -231,6 +237,7 @@ const KINDS: [(&str, Severity); 21] = [
     ("certificate_expired", Severity::Critical),
     ("certificate_expires", Severity::Warning),
     ("key_expires", Severity::Warning),
+    ("no_role", Severity::Notice),
 ];
 
 impl Finding {
@@ -258,6 +265,7 @@ impl Finding {
             Finding::CertificateExpired { .. } => 18,
             Finding::CertificateExpires { .. } => 19,
             Finding::KeyExpires(_) => 20,
+            Finding::NoRole(_) => 21,
         }]
     }
 
@@ -344,6 +352,9 @@ fn is_removed(admin: &Admin) -> bool {
 /// Whether this node serves, and if not, the one reason that explains the others.
 fn of_standing(admin: &Admin, served: usize) -> Option<Finding> {
     let snapshot = admin.control.snapshot();
+    if snapshot.lacks_role(admin.identity.node) {
+        return Some(Finding::NoRole(admin.identity.node));
+    }
     if !admin.control.serves() {
         let has_agreed = matches!(admin.control.status().standing, Standing::AgreedAt(_));
         return Some(if has_agreed { Finding::CutOff } else { Finding::Joining });

@@ -29,6 +29,14 @@ pub(crate) fn are_weaker(before: LayoutParameters, after: LayoutParameters) -> b
     after.replication_factor < before.replication_factor || after.consistency > before.consistency
 }
 
+/// What an operator has to consider when `node` loses its role.
+pub(crate) fn rotation_advice(node: &str) -> String {
+    format!(
+        "Node {node} still knows `rpc_secret` and the present access keys. Unless you erase its disk and its configuration, rotate \
+         them once it has handed over its shards: see docs/security.md."
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

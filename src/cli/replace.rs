@@ -14,6 +14,7 @@ use super::error::CliError;
 use super::layout::{known_nodes, pick_node, what_is_down};
 use super::report::Report;
 use super::status::{capacity, duration};
+use crate::admin::guarantees::rotation_advice;
 use crate::admin::model::{
     ApplyClusterLayoutRequest, ApplyClusterLayoutResponse, ClusterLayoutSkipDeadNodesRequest,
     ClusterLayoutSkipDeadNodesResponse, GetClusterLayoutHistoryResponse, GetClusterLayoutResponse,
@@ -331,7 +332,8 @@ impl Replacement {
         let (old, new) = (named(seen, &self.old), named(seen, &self.new));
         let text = match left {
             [] => format!(
-                "Node {new} has taken the place of node {old}, and holds everything that it is to hold."
+                "Node {new} has taken the place of node {old}, and holds everything that it is to hold.\n{}",
+                rotation_advice(&old)
             ),
             left => format!(
                 "Node {new} takes the place of node {old}. What is left:\n{}\nThis waits for it:\n\n    {command}",

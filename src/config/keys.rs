@@ -38,6 +38,8 @@ pub(super) const KEYS: &[Key] = &[
     obeyed("metadata_auto_snapshot_interval"),
     from_garage("rpc_secret", "GARAGE_RPC_SECRET"),
     from_garage("rpc_secret_file", "GARAGE_RPC_SECRET_FILE"),
+    obeyed("rpc_secret_previous"),
+    obeyed("rpc_secret_previous_file"),
     obeyed("rpc_bind_addr"),
     obeyed("rpc_public_addr"),
     obeyed("bootstrap_peers"),

@@ -26,6 +26,11 @@ pub(super) fn config_of(settings: &Settings, mode: Option<u32>) -> Result<Config
     };
     let rpc_secret = secret("rpc_secret", shape.rpc_secret, "rpc_secret_file", shape.rpc_secret_file)?;
     let mut notices = notices(settings, rpc_secret.as_ref(), shape.db_engine);
+    let (inline, file) = (shape.rpc_secret_previous, shape.rpc_secret_previous_file);
+    let previous = secret("rpc_secret_previous", inline, "rpc_secret_previous_file", file)?;
+    if let Some((key, _)) = previous {
+        notices.push(rotation_notice(settings, key, rpc_secret.is_some())?);
+    }
     if rpc_secret.is_none() && !shape.bootstrap_peers.0.is_empty() {
         notices.push(
             "`bootstrap_peers` has no effect without `rpc_secret`: nodes with the same one speak".to_owned(),
@@ -38,6 +43,7 @@ pub(super) fn config_of(settings: &Settings, mode: Option<u32>) -> Result<Config
         bind_addr: shape.rpc_bind_addr.unwrap_or(default.rpc.bind_addr),
         public_addr: shape.rpc_public_addr.map(|addr| addr.0),
         secret: rpc_secret.map(|(_, secret)| secret),
+        previous_secret: previous.map(|(_, secret)| secret),
         bootstrap_peers: shape.bootstrap_peers.0,
     };
     let region = shape.k2v_api.s3_region.or(shape.s3_api.s3_region);
@@ -91,6 +97,14 @@ pub(super) fn config_of(settings: &Settings, mode: Option<u32>) -> Result<Config
         stop_delay: own.stop_delay_seconds.map_or(default.stop_delay, |delay| delay.0),
         notices,
     })
+}
+
+/// The reminder that a rotation of `rpc_secret` is not finished.
+fn rotation_notice(settings: &Settings, key: &'static str, has_secret: bool) -> Result<String, ConfigError> {
+    if !has_secret {
+        return Err(settings.refuse(key, "set together with `rpc_secret`"));
+    }
+    Ok(format!("`{key}` still admits nodes: remove it once every node runs with the new `rpc_secret`"))
 }
 
 fn absent(settings: &Settings, key: &'static str) -> ConfigError {

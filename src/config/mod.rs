@@ -111,6 +111,8 @@ pub struct RpcConfig {
     pub public_addr: Option<String>,
     /// What a node must know to join: 64 hex digits, if well chosen.
     pub secret: Option<Secret>,
+    /// A second secret that is valid while the first one is rotated.
+    pub previous_secret: Option<Secret>,
     /// Nodes to connect to at first.
     pub bootstrap_peers: Vec<PeerAddr>,
 }
@@ -261,6 +263,7 @@ impl Config {
                 bind_addr: ListenAddr::Tcp(RPC_ADDR_DEFAULT.to_owned()),
                 public_addr: None,
                 secret: None,
+                previous_secret: None,
                 bootstrap_peers: Vec::new(),
             },
             bootstrap: BootstrapConfig::default(),

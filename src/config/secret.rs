@@ -79,7 +79,8 @@ pub(super) fn read_secret_file(
 }
 
 /// The keys that hold a secret in place.
-const INLINE_SECRETS: [&str; 3] = ["rpc_secret", "admin.admin_token", "admin.metrics_token"];
+const INLINE_SECRETS: [&str; 4] =
+    ["rpc_secret", "rpc_secret_previous", "admin.admin_token", "admin.metrics_token"];
 
 /// What the log should say about a configuration file of this `mode`: that everybody on the machine can read its secrets.
 /// The group may, as orchestrators and packages give it to the service's group.

@@ -23,6 +23,8 @@ pub(super) struct Shape {
     pub(super) metadata_auto_snapshot_interval: Option<Interval>,
     pub(super) rpc_secret: Option<Secret>,
     pub(super) rpc_secret_file: Option<Text>,
+    pub(super) rpc_secret_previous: Option<Secret>,
+    pub(super) rpc_secret_previous_file: Option<Text>,
     pub(super) rpc_bind_addr: Option<ListenAddr>,
     pub(super) rpc_public_addr: Option<HostAndPort>,
     #[serde(default)]

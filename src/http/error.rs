@@ -116,7 +116,7 @@ pub(crate) enum ApiError {
     CorsForbidden,
     /// The node knows too little of the cluster to let anybody in.
     #[error(
-        "this node has not heard from a majority of the cluster's nodes lately: nothing was done, ask another node"
+        "this node has not heard from a majority of the cluster's nodes lately, or has no role: nothing was done, ask another node"
     )]
     CutOff,
     /// The bucket takes no writes any more.

@@ -198,6 +198,8 @@ impl NodeView for StoreView {
     fn not_serving(&self) -> Option<&'static str> {
         if self.is_leaving.load(Ordering::Relaxed) {
             Some("the node is stopping")
+        } else if self.control.snapshot().lacks_role(self.prober.node) {
+            Some("the node has no role: give it one with `troupe layout assign` on a node that has one")
         } else if !self.control.serves() {
             Some("the node has not heard of a majority of the nodes with a role for too long, or never yet")
         } else if !self.is_open.load(Ordering::Relaxed) {

@@ -1,21 +1,22 @@
 //! The start of the control plane, on what the first store holds of it.
 
+use super::identity::Identity;
 use super::lanes::Lanes;
 use super::{NodeError, first_layout};
 use crate::config::Config;
 use rand::Rng;
 use sha2::{Digest, Sha256};
 use troupe_actors::control::{Control, ControlOptions, Row};
-use troupe_actors::ids::NodeId;
 use troupe_actors::layout::Incarnation;
 use troupe_actors::store::{Snapshot, Store};
 
-pub(super) async fn start(config: &Config, node: NodeId, lanes: &Lanes) -> Result<Control, NodeError> {
+pub(super) async fn start(config: &Config, identity: &Identity, lanes: &Lanes) -> Result<Control, NodeError> {
     let mut token_key = [0; 32];
     rand::rng().fill_bytes(&mut token_key);
     let rows = rows(lanes)?;
     let options = ControlOptions {
-        node,
+        node: identity.node,
+        node_key: identity.key,
         first_parameters: first_layout::parameters(config)?,
         token_key,
         incarnation: incarnation(lanes),

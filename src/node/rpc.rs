@@ -63,7 +63,7 @@ impl Rpc {
         let options = TcpOptions {
             node: identity.node,
             key: identity.key,
-            secret: cluster_secret(config.rpc.secret.as_ref()),
+            secret: cluster_secret(&config.rpc),
             cluster,
             boot,
             run: rand::rng().next_u64(),
@@ -219,19 +219,16 @@ fn public_addr(config: &RpcConfig, bound: SocketAddr) -> Option<String> {
     config.public_addr.clone().or_else(|| is_one_address.then(|| bound.to_string()))
 }
 
-/// 64 hex digits are 32 bytes; any other text is hashed. Without one the node has a secret that nobody else knows: it speaks
-/// to nobody.
-fn cluster_secret(secret: Option<&Secret>) -> ClusterSecret {
-    let mut bytes = [0; 32];
-    match secret {
-        None => rand::rng().fill_bytes(&mut bytes),
-        Some(secret) => {
-            if hex::decode_to_slice(secret.reveal(), &mut bytes).is_err() {
-                bytes = Sha256::digest(secret.reveal().as_bytes()).into();
-            }
-        }
-    }
-    ClusterSecret::new(bytes)
+/// Without an `rpc_secret` the node draws one that no other node knows.
+fn cluster_secret(config: &RpcConfig) -> ClusterSecret {
+    let current = config.secret.as_ref().map_or_else(rand::random, secret_bytes);
+    ClusterSecret::new(current).with_previous(config.previous_secret.as_ref().map(secret_bytes))
+}
+
+/// 64 hex digits are 32 bytes; any other text is hashed.
+fn secret_bytes(secret: &Secret) -> [u8; 32] {
+    hex::FromHex::from_hex(secret.reveal())
+        .unwrap_or_else(|_| Sha256::digest(secret.reveal().as_bytes()).into())
 }
 
 fn look_at(stores: &StoreSet<NodeStore>) -> Vec<Environment> {

@@ -49,8 +49,20 @@ proptest! {
     }
 
     #[test]
-    fn bytes_of_a_peer_are_frames_or_end_the_link(input in near(&[seed!("frames/each")])) {
+    fn bytes_of_a_peer_are_frames_or_end_the_link(input in near(&[seed!("frames/each"), seed!("frames/hello")])) {
         frames(&input);
+    }
+
+    #[test]
+    fn a_message_of_a_peer_is_read_or_refused(
+        input in near(&[
+            seed!("peer_message/merge"),
+            seed!("peer_message/repair"),
+            seed!("peer_message/rows"),
+            seed!("peer_message/wanted"),
+        ]),
+    ) {
+        peer_message(&input);
     }
 
     #[test]
@@ -87,6 +99,13 @@ proptest! {
 fn the_seeds_are_what_they_stand_for() {
     assert!(Item::decode(seed!("item/siblings")).is_some_and(|item| item.sibling_count() == 3));
     assert_eq!(seed!("frames/each")[..4], [0, 0, 0, 8], "frames begin with their length");
+    assert!(MergeRequest::decode(&seed!("peer_message/merge").to_vec().into()).is_ok());
+    assert!(antientropy::Question::decode(seed!("peer_message/repair")).is_ok());
+    assert!(
+        Envelope::decode(seed!("peer_message/rows"))
+            .and(Envelope::decode(seed!("peer_message/wanted")))
+            .is_some()
+    );
     let text = std::str::from_utf8(seed!("config/garage")).unwrap();
     assert!(Config::parse(Path::new("troupe.toml"), text, &BTreeMap::new()).is_ok());
 }

@@ -62,6 +62,10 @@ fn what_one_node_holds_lies_on_three_and_then_on_one_again() {
         let on = if place == OTHERS { others } else { std::slice::from_ref(first) };
         // An operator waits for an hour, and this story for its own patience.
         let script = script.replace("--wait 1h", "--wait 5m");
+        let script = match script.contains("ID2") {
+            true => script.replace("ID2", &others[0].id()).replace("ID3", &others[1].id()),
+            false => script,
+        };
         on.iter().for_each(|machine| _ = machine.run(&script));
     };
 
@@ -77,7 +81,6 @@ fn what_one_node_holds_lies_on_three_and_then_on_one_again() {
         }
     });
     reads(first, &key, "apple", "red");
-    follow(OTHERS);
     follow(MACHINE_1);
     machines.iter().for_each(serves);
     machines.iter().for_each(|machine| reads(machine, &key, "apple", "red"));

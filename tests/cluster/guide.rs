@@ -174,17 +174,23 @@ fn the_guide_leads_from_empty_machines_to_a_cluster_and_keeps_it_running() {
     let mut machines: Vec<Machine> = (1..=3).map(|number| Machine::new(Site::Operating, number)).collect();
     let (mut snapshot, mut dead) = (String::new(), String::new());
     for Step { place, script } in steps() {
-        if place == "machine 4" {
+        if script.contains("layout replace DEAD NEW") {
             let new = Machine::new(Site::Operating, 4);
             set_up(&new);
             dead = machines[2].id();
             machines[2] = new;
-            wait_within(PATIENCE, "the new node knows the others", || {
-                let shown = machines[2].run("troupe status || true");
-                if shown.contains("layout version 1,") { Ok(()) } else { Err(shown) }
+            wait_within(PATIENCE, "the first node sees the new one", || {
+                let shown = machines[0].run("troupe status || true");
+                if shown.lines().any(|line| line.contains(&machines[2].id()) && line.contains(" up")) {
+                    Ok(())
+                } else {
+                    Err(shown)
+                }
             });
         }
         let script = script.replace("20300131T120000Z", &snapshot).replace("DEAD", &dead);
+        let replaces = script.contains(" NEW ");
+        let script = if replaces { script.replace("NEW", &machines[2].id()) } else { script };
         let script = if script.contains("ID@HOST:PORT") {
             script.replace("ID@HOST:PORT", machines[1].run("troupe node id | head -1").trim())
         } else {
@@ -203,8 +209,8 @@ fn the_guide_leads_from_empty_machines_to_a_cluster_and_keeps_it_running() {
                     machines.iter().for_each(serves);
                 }
             }
-            "machine 4" => {
-                machines[2].run(&script);
+            _ if replaces => {
+                machines[0].run(&script);
                 machines.iter().for_each(serves);
             }
             _ => {

@@ -7,6 +7,7 @@
 #[expect(dead_code, unused_imports, reason = "the other test binaries use the rest")]
 mod harness;
 
+mod intruder;
 mod load;
 mod replicas;
 mod stranger;
@@ -35,6 +36,7 @@ mod repairs;
 mod replacement;
 mod snapshots;
 mod top;
+mod trust;
 mod workers;
 
 use harness::cluster;

@@ -68,9 +68,10 @@ fn a_machine_that_starts_anew_takes_no_bucket_name_or_grant() {
         assert_eq!(statuses(&cluster, at), BTreeMap::from([(200, ITEMS)]), "through node {at}");
     }
     wait_until("the new machine knows the cluster", || {
-        let shown = buckets(&cluster, stranger);
-        if shown.lines().count() == before.lines().count() + 1 { Ok(()) } else { Err(shown) }
+        let shown = cluster.command(stranger, &["status"]);
+        if shown.contains("this node has no role") { Ok(()) } else { Err(shown) }
     });
+    assert_eq!(buckets(&cluster, 0).lines().count(), before.lines().count() + 1);
     let granted = cluster.command(0, &["bucket", "info", DEFAULT]);
     let grant = granted.lines().find(|line| line.contains(KEY)).unwrap_or_default();
     assert!(!grant.contains("owner") && !grant.contains("RWO"), "{granted}");

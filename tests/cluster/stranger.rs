@@ -52,6 +52,11 @@ pub(crate) struct Stranger {
 impl Stranger {
     /// Connects with a key that a number stands for.
     pub(crate) fn connect(addr: SocketAddr, number: u8) -> Stranger {
+        Stranger::try_connect(addr, number).expect("nodes speak TLS with anybody")
+    }
+
+    /// The same with a node that may be down.
+    pub(crate) fn try_connect(addr: SocketAddr, number: u8) -> io::Result<Stranger> {
         let seed = [number; 32];
         let der = |prefix: &str, key: &[u8]| [&hex::decode(prefix).expect("hex digits")[..], key].concat();
         let shown = der(PUBLIC_KEY_PREFIX, SigningKey::from_bytes(&seed).verifying_key().as_bytes());
@@ -66,11 +71,12 @@ impl Stranger {
             .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(Arc::new(certified))));
         let name = ServerName::try_from("node.invalid").expect("a name");
         let mut session = ClientConnection::new(Arc::new(config), name).expect("a session");
-        let mut tcp = connect(addr);
+        let mut tcp = TcpStream::connect(addr)?;
+        tcp.set_read_timeout(Some(PATIENCE))?;
         while session.is_handshaking() {
-            session.complete_io(&mut tcp).expect("nodes speak TLS with anybody");
+            session.complete_io(&mut tcp)?;
         }
-        Stranger { stream: StreamOwned::new(session, tcp) }
+        Ok(Stranger { stream: StreamOwned::new(session, tcp) })
     }
 
     /// Says hello as a node of a cluster that knows the secret.
@@ -86,11 +92,11 @@ impl Stranger {
             Some(cluster) => hello.extend([&[1][..], &cluster].concat()),
             None => hello.push(0),
         }
-        // Its first start, a process that has just begun, a link for requests, its address, no stores, no word of a copy.
+        // Its first start, a process that has just begun, a link for requests, its address, no stores, no word of a copy, one secret.
         let addr = free_address().to_string();
         hello.extend([1, 9, 0, 0, 1, u8::try_from(addr.len()).expect("it is short")]);
         hello.extend_from_slice(addr.as_bytes());
-        hello.extend([0, 0]);
+        hello.extend([0, 0, 0]);
         self.say(&hello);
     }
 

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 pub(crate) const BUCKET: &str = "data";
 pub(crate) const K2V_PORT: u16 = 3904;
-const RPC_PORT: u16 = 3901;
+pub(crate) const RPC_PORT: u16 = 3901;
 pub(crate) const REPLICAS: usize = 3;
 
 /// What every node is started with, as a deployment has it.
@@ -27,7 +27,7 @@ pub(crate) const PROVISIONED_KEY: &str = "GK0123456789abcdef01234567";
 /// Longer than anything takes that a cluster does by itself, in an unoptimised build on a loaded machine.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(180);
 
-const RPC_SECRET: &str = "51f0e0b3c2d4a5968778695a4b3c2d1e0f00112233445566778899aabbccdde6";
+pub(crate) const RPC_SECRET: &str = "51f0e0b3c2d4a5968778695a4b3c2d1e0f00112233445566778899aabbccdde6";
 
 pub(crate) struct Member {
     pub(crate) id: String,
@@ -318,7 +318,7 @@ impl Arena {
         }
     }
 
-    fn must(&self, at: usize, arguments: &[&str]) {
+    pub(crate) fn must(&self, at: usize, arguments: &[&str]) {
         self.command(at, arguments).unwrap_or_else(|error| panic!("{error}"));
     }
 

@@ -32,7 +32,7 @@ impl Arena {
                 if left != Some(0.0) {
                     return Err(format!("node {at} is not whole: {left:?} shards"));
                 }
-                if gauges.get("shards_ok") != Some(&1024.0) {
+                if arena.members[at].has_role && gauges.get("shards_ok") != Some(&1024.0) {
                     return Err(format!("node {at} serves {:?} shards", gauges.get("shards_ok")));
                 }
                 if arena.members[at].is_amnesiac || arena.members[at].has_role {

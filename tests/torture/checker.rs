@@ -29,7 +29,7 @@ pub(crate) fn check(arena: &mut Arena, mut books: Books, at_rest: &Holdings) -> 
         findings.add(error.clone());
     }
     arena.say("the books of the clients are compared with what each node shows");
-    let addrs: Vec<IpAddr> = arena.insiders().iter().map(|&at| arena.members[at].addr).collect();
+    let addrs: Vec<IpAddr> = arena.replicas().iter().map(|&at| arena.members[at].addr).collect();
     books.check(&addrs, arena.lost_memory, &findings);
     drop(books);
     arena.say("the index is compared with a full count");

@@ -1,6 +1,7 @@
 //! What is done to a cluster. Each fault has a name, a beginning, and an end that takes it back.
 
 mod disks;
+mod hostile;
 mod links;
 mod machines;
 mod operators;
@@ -67,6 +68,7 @@ pub(crate) const ALL: &[Fault] = &[
     fault("re-zone", Kind::Operator, operators::rezone, operators::settle),
     fault("applies", Kind::Operator, operators::apply_at_once, operators::settle),
     fault("revoke", Kind::Operator, operators::revoke, nothing),
+    fault("intruder", Kind::Operator, hostile::intrude, nothing),
 ];
 
 pub(crate) fn named(name: &str) -> Option<&'static Fault> {

@@ -15,8 +15,8 @@ const CALLS: usize = 400;
 const KINDS: [(&str, &str, usize, &str, u16); 4] = [
     ("insert", "a replica", 0, "PUT", 204),
     ("read", "a replica", 0, "GET", 200),
-    ("insert", "a node without a role", NODES, "PUT", 204),
-    ("read", "a node without a role", NODES, "GET", 200),
+    ("insert", "a node without shards", NODES, "PUT", 204),
+    ("read", "a node without shards", NODES, "GET", 200),
 ];
 
 /// Half of the time and the 99th percentile of one kind of call, in milliseconds.
@@ -32,7 +32,11 @@ pub(crate) fn run() {
     let plan =
         Plan { nodes: NODES, seed: 0, has_small_disks: false, fakes_clocks: false, extra: String::new() };
     let findings = Findings::default();
-    let arena = Arena::start(&plan, Arc::new(Service::new()), &findings);
+    let mut arena = Arena::start(&plan, Arc::new(Service::new()), &findings);
+    arena.must(0, &["layout", "assign", "-z", "edge", "-g", &arena.members[NODES].id]);
+    arena.must(0, &["layout", "apply", "--version", "2"]);
+    arena.members[NODES].has_role = true;
+    arena.wait_until_whole().expect("the gateway serves");
     let near = KINDS.map(|kind| measure(&arena, &findings, kind));
     for (from, to) in (0..=NODES).flat_map(|from| (0..=NODES).map(move |to| (from, to))) {
         arena.network.change(from, to, |link| link.delay = one_way);

@@ -14,6 +14,12 @@
 #[expect(dead_code, unused_imports, reason = "the other test binaries use the rest")]
 mod harness;
 
+#[path = "../cluster/intruder.rs"]
+mod intruder;
+#[path = "../cluster/stranger.rs"]
+#[expect(dead_code, reason = "the stories of clusters use the rest")]
+mod stranger;
+
 mod arena;
 mod caller;
 mod calm;

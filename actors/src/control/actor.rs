@@ -90,8 +90,8 @@ impl Control {
         lane: LaneHandle,
         options: ControlOptions,
     ) -> Result<Control, StartError> {
-        let ControlOptions { node, first_parameters, token_key, incarnation, has_peers } = options;
-        let core = ControlCore::load(node, first_parameters, rows)?;
+        let ControlOptions { node, node_key, first_parameters, token_key, incarnation, has_peers } = options;
+        let core = ControlCore::load(node, first_parameters, rows)?.signing_with(&node_key);
         let status = ControlStatus {
             standing: Standing::Joining,
             clocks_off: BTreeMap::new(),
@@ -128,6 +128,11 @@ impl Control {
     /// of the layout waits for requests that hold an older one.
     pub fn snapshot(&self) -> Arc<ControlSnapshot> {
         self.shared.snapshot.load_full()
+    }
+
+    /// Whether `node` may read and write items and make operators' calls: see [`Trusted`](super::Trusted).
+    pub fn trusts(&self, node: NodeId) -> bool {
+        self.shared.snapshot.load().trusted.contains(node)
     }
 
     /// Hears of every snapshot from now on that has another layout than the one before, or one that came further.
@@ -212,6 +217,11 @@ impl Serve for Service {
         if let Some(envelope) = Envelope::decode(&body) {
             let _ = self.actor.try_send(Happened(Event::Received { from, envelope }));
         }
+    }
+
+    fn told_by_untrusted(&self, from: NodeId, body: Bytes) {
+        // The core decides what counts of it.
+        self.told(from, body);
     }
 
     fn link(&self, _: NodeId, _: bool) {

@@ -283,6 +283,11 @@ pub enum ControlError {
          then `troupe layout apply`"
     )]
     NoLayout,
+    /// The node that was asked has no role, or is losing it.
+    #[error(
+        "this node has no role in the current layout, and only nodes with a role make changes: run the command on one of them"
+    )]
+    NoRole,
     /// The node has been told of others and has not reached any.
     #[error(
         "this node knows of other nodes and has not reached any of them: they may have a layout already. Start them, or remove \

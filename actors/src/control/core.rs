@@ -5,25 +5,29 @@ mod heard;
 mod meeting;
 mod own;
 mod recalling;
+mod stamps;
+mod trust;
 
 use super::command::{Command, ControlError};
 use super::decree::{Acceptor, Decree, DecreeMessage, Recall};
 use super::digests::Digests;
 use super::event::{Effect, Event, RequestId};
-use super::merge::{Merge, Stamp};
+use super::merge::Merge;
 use super::message::{ControlMessage, Envelope};
 use super::place::Place;
 use super::rows::{Row, RowError, acceptor_row, is_local, place_row, read_acceptor, read_place};
 use super::snapshot::ControlSnapshot;
 use super::state::ControlState;
+use super::trusted::Trusted;
 use crate::clock::WallMs;
 use crate::ids::{ClusterId, NodeId};
 use crate::layout::{Held, Incarnation, Layout, LayoutParameters};
-use crate::limits::{CLOCK_PULL_MAX_MS, CONTROL_INBOX_MAX, CONTROL_QUEUE_MAX, CONTROL_TAKEN_TOGETHER_MAX};
+use crate::limits::{CONTROL_INBOX_MAX, CONTROL_QUEUE_MAX, CONTROL_TAKEN_TOGETHER_MAX};
 use crate::mutation::{Mutation, is_on};
 use crate::store::lane::PersistError;
 use confirm::Confirming;
 use deciding::{Asked, Deciding, Recent};
+use ed25519_dalek::SigningKey;
 use exchange::Summaries;
 use heard::Heard;
 use own::Own;
@@ -38,6 +42,8 @@ enum Job {
         /// Who waits for an answer.
         sender: Option<NodeId>,
         state: Box<ControlState>,
+        /// The cluster that the sender belonged to.
+        cluster: Option<ClusterId>,
     },
     /// A decree that was chosen. A peer that has a change of its own confirmed waits for an answer.
     Hold { decree: Box<Decree>, sender: Option<(NodeId, u64)> },
@@ -96,6 +102,16 @@ pub struct ControlCore {
     row_bytes: BTreeMap<Vec<u8>, usize>,
     acceptor: Acceptor,
     clock_ms: u64,
+    /// The last reading of each trusted peer's wall clock, while it is linked.
+    peer_clocks_ms: BTreeMap<NodeId, u64>,
+    /// What the last proposal's ballot was made of. Unlike stamps, it never steps back while the node runs.
+    attempt_ms: u64,
+    signing_key: Option<SigningKey>,
+    trusted: Trusted,
+    /// The oldest layout version whose nodes are trusted because they vote, or did so until a moment ago.
+    trusted_electorate: u64,
+    /// The peers that were sent the layout in this tick.
+    layout_sent: BTreeSet<NodeId>,
     uptime_ms: u64,
     token_key: [u8; 32],
     incarnation: Incarnation,
@@ -130,7 +146,7 @@ impl ControlCore {
         rows: &[Row],
     ) -> Result<ControlCore, RowError> {
         let state = ControlState::from_rows(rows)?;
-        Ok(ControlCore {
+        let mut core = ControlCore {
             node,
             first_parameters,
             layout: state.layout(),
@@ -139,6 +155,12 @@ impl ControlCore {
             row_bytes: rows.iter().map(|(key, value)| (key.clone(), value.len())).collect(),
             acceptor: read_acceptor(rows)?,
             clock_ms: state.newest_ms(),
+            peer_clocks_ms: BTreeMap::new(),
+            attempt_ms: state.newest_ms(),
+            signing_key: None,
+            trusted: Trusted::Anyone,
+            trusted_electorate: 0,
+            layout_sent: BTreeSet::new(),
             state,
             uptime_ms: 0,
             token_key: [0; 32],
@@ -157,14 +179,23 @@ impl ControlCore {
             heard: Heard::default(),
             exchanged: (node, 0),
             summaries: Summaries::default(),
-        })
+        };
+        core.update_trusted(true);
+        Ok(core)
+    }
+
+    /// Signs the layout versions that are applied here with the node's secret key. Peers take unsigned versions only from nodes
+    /// that they trust already.
+    #[must_use]
+    pub fn signing_with(self, node_key: &[u8; 32]) -> ControlCore {
+        ControlCore { signing_key: Some(SigningKey::from_bytes(node_key)), ..self }
     }
 
     /// Takes one event in.
     pub fn step(&mut self, now: WallMs, event: Event) -> Vec<Effect> {
         let mut effects = match event {
             Event::Start { token_key, incarnation, has_peers } => {
-                self.start(now, token_key, incarnation, has_peers)
+                self.start(token_key, incarnation, has_peers)
             }
             Event::Command { request, command } => self.enqueue(request, command),
             Event::Persisted => self.finish(now),
@@ -182,17 +213,10 @@ impl ControlCore {
         };
         effects.extend(self.advance(now));
         effects.extend(self.report());
-        effects
+        effects.into_iter().filter_map(|effect| self.restrict(effect)).collect()
     }
 
-    fn start(
-        &mut self,
-        now: WallMs,
-        token_key: [u8; 32],
-        incarnation: Incarnation,
-        has_peers: bool,
-    ) -> Vec<Effect> {
-        self.clock_ms = self.clock_ms.min(now.0.saturating_add(CLOCK_PULL_MAX_MS));
+    fn start(&mut self, token_key: [u8; 32], incarnation: Incarnation, has_peers: bool) -> Vec<Effect> {
         self.token_key = token_key;
         self.incarnation = incarnation;
         let is_new = self.state.secrets.oldest().is_none();
@@ -245,14 +269,23 @@ impl ControlCore {
             self.state = ControlState::from_peer(&kept);
             self.digests = Digests::of(&kept);
         }
-        if delta != ControlState::default() || !dropped.is_empty() {
-            self.pull_clock(now, delta.newest_ms());
+        let has_changed = delta != ControlState::default() || !dropped.is_empty();
+        if has_changed {
+            self.clock_ms = self.clock_ms.max(delta.newest_ms());
             self.state.merge_with(&delta);
             self.digests.put(&rows);
             effects.extend(self.follow_layout(&delta, &dropped));
+        }
+        let trusted_before = self.update_trusted(place.is_some());
+        if has_changed || trusted_before.is_some() {
             effects.push(self.publish());
         }
+        if trusted_before == Some(Trusted::Anyone) {
+            // These rows were admitted from any peer.
+            self.waiting.retain(|job| !matches!(job, Job::Take { cluster: None, .. }));
+        }
         effects.extend(self.follow(now, then, &rows));
+        effects.extend(trusted_before.iter().flat_map(|before| self.greet_newly_trusted(now, before)));
         effects
     }
 
@@ -331,7 +364,7 @@ impl ControlCore {
 
     fn work_off(&mut self, now: WallMs, job: Job) -> Vec<Effect> {
         match job {
-            Job::Take { sender, state } => {
+            Job::Take { sender, state, .. } => {
                 let (state, senders) = self.take_together(*state, sender);
                 self.persist(now, &state, Then::Compare(senders))
             }
@@ -361,7 +394,7 @@ impl ControlCore {
     ) -> (ControlState, Vec<NodeId>) {
         let mut senders: Vec<NodeId> = first.into_iter().collect();
         for _ in 1..CONTROL_TAKEN_TOGETHER_MAX {
-            let Some(Job::Take { sender, state: next }) =
+            let Some(Job::Take { sender, state: next, .. }) =
                 self.waiting.pop_front_if(|job| matches!(job, Job::Take { .. }))
             else {
                 break;
@@ -400,6 +433,7 @@ impl ControlCore {
             self.place.cluster,
             &self.token_key,
             &self.layout,
+            self.trusted.clone(),
         )))
     }
 
@@ -408,18 +442,5 @@ impl ControlCore {
         let envelope =
             Envelope { cluster, decided, decreed: self.digests.decreed(), wall_ms: now.0, message };
         Effect::Send { to, envelope }
-    }
-
-    /// A stamp above every stamp seen so far, near the wall clock otherwise (a hybrid logical clock).
-    fn next_stamp(&mut self, now: WallMs) -> Stamp {
-        self.clock_ms = now.0.max(self.clock_ms.saturating_add(1));
-        Stamp { time_ms: self.clock_ms, node: self.node }
-    }
-
-    /// A stamp was seen. One that is far ahead pulls the clock along only so far: what it stamps is changed by stamps of
-    /// its own ([`Latest::after`](super::merge::Latest::after)).
-    fn pull_clock(&mut self, now: WallMs, seen_ms: u64) {
-        let bound_ms = now.0.saturating_add(CLOCK_PULL_MAX_MS);
-        self.clock_ms = self.clock_ms.max(seen_ms.min(bound_ms));
     }
 }

@@ -21,6 +21,7 @@ impl ControlState {
             permissions: gained(&self.permissions, &other.permissions),
             admin_tokens: gained(&self.admin_tokens, &other.admin_tokens),
             layouts: gained(&self.layouts, &other.layouts),
+            layout_signatures: gained(&self.layout_signatures, &other.layout_signatures),
             staged_roles: gained(&self.staged_roles, &other.staged_roles),
             staged_parameters: staged_parameters
                 .filter(|merged| Some(merged) != self.staged_parameters.as_ref()),

@@ -64,6 +64,7 @@ impl<T: Clone + Ord> Latest<T> {
     /// `value`, set at `stamp` in the place of `before`: newer than that, whatever the clock of who set it says. It is
     /// stamped even where it was so already, as somebody elsewhere may have set something else meanwhile.
     pub fn after(before: Option<&Latest<T>>, stamp: Stamp, value: T) -> Latest<T> {
+        // This never saturates: no stamp near the end of 64 bits is made or taken (`core/stamps.rs`).
         let above_ms = before.map_or(0, |before| before.stamp.time_ms.saturating_add(1));
         Latest { stamp: Stamp { time_ms: stamp.time_ms.max(above_ms), ..stamp }, value }
     }

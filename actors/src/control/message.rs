@@ -76,6 +76,25 @@ pub enum ControlMessage {
     },
     /// About the next decree.
     Decree(DecreeMessage),
+    /// Asks for the layout, which is public. Takes the place of a summary if either node has no role.
+    LayoutWanted {
+        /// The newest version that the sender holds.
+        after: u64,
+    },
+}
+
+impl ControlMessage {
+    /// The decree that the message carries.
+    pub(super) fn decree(&self) -> Option<&Decree> {
+        match self {
+            ControlMessage::Decided { decree, .. } => Some(decree),
+            ControlMessage::Decree(DecreeMessage::Accept { decree, .. }) => Some(decree),
+            ControlMessage::Decree(DecreeMessage::Promise { accepted, .. }) => {
+                Some(&accepted.as_ref()?.decree)
+            }
+            _ => None,
+        }
+    }
 }
 
 impl Envelope {

@@ -23,6 +23,7 @@ mod digests;
 mod entities;
 mod event;
 mod gain;
+mod lineage;
 mod merge;
 mod message;
 mod names;
@@ -36,6 +37,7 @@ mod state;
 mod status;
 #[cfg(test)]
 mod tests;
+mod trusted;
 
 pub use actor::{Control, OnCluster};
 pub use command::{Command, ControlError};
@@ -43,6 +45,7 @@ pub use core::ControlCore;
 pub use cors::{CorsError, CorsRule, check_cors_rules};
 pub use entities::{AdminTokenState, BucketState, ClusterSecret, KeyState, PermissionState, Quotas, Secrets};
 pub use event::{Effect, Event, RequestId};
+pub use lineage::LayoutSignature;
 pub use merge::{Latest, Lifetime, Merge, Stamp};
 pub use message::{ControlMessage, Envelope};
 pub use names::{AdminTokenId, Alias, FreeText, KeyId, NameError, SecretKey};
@@ -53,3 +56,4 @@ pub use shown::ShownLayouts;
 pub use snapshot::{AccessKey, AdminToken, Bucket, ControlSnapshot, Permissions};
 pub use state::ControlState;
 pub use status::{ControlStatus, Standing};
+pub use trusted::Trusted;

@@ -61,6 +61,7 @@ impl NewCluster {
         let after = ControlState {
             electorate: layout.number,
             layouts: [(layout.number, Arc::new(layout))].into(),
+            layout_signatures: Default::default(),
             staged_roles: Default::default(),
             staged_parameters: None,
             incarnations: Default::default(),

@@ -6,10 +6,12 @@ use crate::layout::{Incarnation, LayoutParameters};
 use crate::store::lane::PersistError;
 
 /// The node that the control plane runs on.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy)]
 pub struct ControlOptions {
     /// This node.
     pub node: NodeId,
+    /// The secret key to its id, which signs the layout versions that are applied here.
+    pub node_key: [u8; 32],
     /// As configured: the first layout version is made under them. Each later one keeps those of the version before.
     pub first_parameters: LayoutParameters,
     /// Freshly drawn; becomes the cluster's token key if there is none yet.

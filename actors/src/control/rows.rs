@@ -20,6 +20,7 @@
 //! 10 ‖ bucket id[32]                 Latest<Quotas>
 //! 11 ‖ text                          nothing: this was provisioned once
 //! 12                                 the number u64 of the layout version whose storage nodes vote
+//! 13 ‖ number u64 BE                 LayoutSignature
 //! 80                                 Acceptor: of this node alone, never sent
 //! 81                                 cluster id[32] or zeros ‖ u64 BE: whose decrees this node holds, and up to which number
 //! ```
@@ -83,9 +84,10 @@ const CLOSING: u8 = 15;
 const QUOTAS: u8 = 16;
 const PROVISIONED: u8 = 17;
 const ELECTORATE: u8 = 18;
+const LAYOUT_SIGNATURE: u8 = 19;
 
 /// The last kind that this version knows.
-const KIND_MAX: u8 = ELECTORATE;
+const KIND_MAX: u8 = LAYOUT_SIGNATURE;
 
 /// Rows from here on are of this node alone.
 const LOCAL: u8 = 0x80;
@@ -112,6 +114,18 @@ pub(super) fn is_decreed(key: &[u8]) -> bool {
     !matches!(key.first(), None | Some(&(FIRST_SECRET | CLUSTER_SECRET | INCARNATION | TRACKER | LOCAL..)))
 }
 
+/// Whether nodes without a role may see a row: the layout, and how far its changes are.
+pub(super) fn is_public(key: &[u8]) -> bool {
+    const PUBLIC: [u8; 8] =
+        [LAYOUT, LAYOUT_SIGNATURE, STAGED_ROLE, STAGED_PARAMETERS, INCARNATION, TRACKER, SKIPPED, ELECTORATE];
+    key.first().is_some_and(|kind| PUBLIC.contains(kind))
+}
+
+/// Whether a row can exist before the first layout.
+pub(super) fn is_kept_before_layout(key: &[u8]) -> bool {
+    matches!(key.first(), Some(&(STAGED_ROLE | STAGED_PARAMETERS | CLUSTER_SECRET)))
+}
+
 impl ControlState {
     /// The rows of every entity in this state or delta.
     pub fn to_rows(&self) -> Vec<Row> {
@@ -132,6 +146,9 @@ impl ControlState {
         keys.extend(self.permissions.keys().map(|(id, bucket)| key(PERMISSION, &[&id.0, &bucket.0])));
         keys.extend(self.admin_tokens.keys().map(|id| key(ADMIN_TOKEN, &[&id.0])));
         keys.extend(self.layouts.keys().map(|number| key(LAYOUT, &[&number.to_be_bytes()])));
+        keys.extend(
+            self.layout_signatures.keys().map(|number| key(LAYOUT_SIGNATURE, &[&number.to_be_bytes()])),
+        );
         keys.extend(self.staged_roles.keys().map(|node| key(STAGED_ROLE, &[&node.0])));
         keys.extend(self.staged_parameters.iter().map(|_| key(STAGED_PARAMETERS, &[])));
         keys.extend(self.incarnations.keys().map(|node| key(INCARNATION, &[&node.0])));
@@ -165,6 +182,7 @@ impl ControlState {
             LAYOUT => {
                 self.layouts.get(&u64::from_be_bytes(fixed(id)?)).map(|version| value(version.as_ref()))
             }
+            LAYOUT_SIGNATURE => self.layout_signatures.get(&u64::from_be_bytes(fixed(id)?)).map(value),
             STAGED_ROLE => self.staged_roles.get(&NodeId(fixed(id)?)).map(value),
             STAGED_PARAMETERS => self.staged_parameters.as_ref().map(value),
             INCARNATION => self.incarnations.get(&NodeId(fixed(id)?)).map(value),
@@ -234,6 +252,9 @@ impl ControlState {
             }
             ADMIN_TOKEN => _ = self.admin_tokens.insert(AdminTokenId(fixed(id)?), read(body)?),
             LAYOUT => return self.read_layout(id, body),
+            LAYOUT_SIGNATURE => {
+                self.layout_signatures.insert(u64::from_be_bytes(fixed(id)?), read(body)?);
+            }
             STAGED_ROLE => _ = self.staged_roles.insert(NodeId(fixed(id)?), read(body)?),
             STAGED_PARAMETERS if id.is_empty() => self.staged_parameters = Some(read(body)?),
             INCARNATION => _ = self.incarnations.insert(NodeId(fixed(id)?), read(body)?),

@@ -5,6 +5,7 @@ use super::entities::Quotas;
 use super::merge::{Lifetime, Stamp};
 use super::names::{AdminTokenId, Alias, FreeText, KeyId, SecretKey};
 use super::state::ControlState;
+use super::trusted::Trusted;
 use crate::causality::TokenKey;
 use crate::ids::{BucketId, ClusterId, NodeId};
 use crate::layout::{AssignmentError, Layout, LayoutParameters, LayoutVersion, ParameterChanges, StagedRole};
@@ -145,6 +146,8 @@ pub struct ControlSnapshot {
     pub voters: BTreeSet<NodeId>,
     /// The layout version that they are the storage nodes of: versions from this one on are still needed.
     pub electorate: u64,
+    /// The nodes that may read and write items and make operators' calls.
+    pub trusted: Trusted,
     buckets: HashMap<BucketId, Bucket>,
     keys: HashMap<KeyId, AccessKey>,
     admin_tokens: BTreeMap<AdminTokenId, AdminToken>,
@@ -152,6 +155,11 @@ pub struct ControlSnapshot {
 }
 
 impl ControlSnapshot {
+    /// Whether there is a layout, and `node` has no role in any version that is still in use.
+    pub fn lacks_role(&self, node: NodeId) -> bool {
+        self.layout.is_assigned() && !self.trusted.contains(node)
+    }
+
     /// The key with this id, as a request spells it.
     pub fn key(&self, id: &str) -> Option<&AccessKey> {
         self.keys.get(&id.parse().ok()?)
@@ -215,7 +223,7 @@ impl ControlSnapshot {
     /// What a node shows before it has read anything.
     pub(super) fn empty(spare: &[u8; 32]) -> ControlSnapshot {
         let state = ControlState::default();
-        ControlSnapshot::of(&state, None, spare, &state.layout())
+        ControlSnapshot::of(&state, None, spare, &state.layout(), Trusted::Anyone)
     }
 
     /// Unfolds a state. `spare` seals as long as there is no secret.
@@ -224,6 +232,7 @@ impl ControlSnapshot {
         cluster: Option<ClusterId>,
         spare: &[u8; 32],
         layout: &Layout,
+        trusted: Trusted,
     ) -> ControlSnapshot {
         let sealing = state.secrets.oldest().map_or(spare, |secret| &secret.token_key);
         let others = state.secrets.iter().skip(1).map(|secret| &secret.token_key);
@@ -239,6 +248,7 @@ impl ControlSnapshot {
             layout_history,
             voters: state.voters(),
             electorate: state.electorate,
+            trusted,
             buckets: live_buckets(state),
             keys: live_keys(state),
             admin_tokens: live_admin_tokens(state),

@@ -1,5 +1,6 @@
 use super::entities::{AdminTokenState, BucketState, KeyState, PermissionState, Quotas, Secrets};
-use super::merge::{Latest, Lifetime, Merge};
+use super::lineage::LayoutSignature;
+use super::merge::{Latest, Lifetime, Merge, Stamp};
 use super::names::{AdminTokenId, Alias, KeyId};
 use crate::ids::{BucketId, ClusterId, NodeId};
 use crate::layout::{
@@ -34,6 +35,8 @@ pub struct ControlState {
     pub admin_tokens: BTreeMap<AdminTokenId, Lifetime<AdminTokenState>>,
     /// Every layout version that was applied, by number.
     pub layouts: BTreeMap<u64, Arc<LayoutVersion>>,
+    /// The signature of each version but the first, by number.
+    pub layout_signatures: BTreeMap<u64, LayoutSignature>,
     /// Role changes that the next version will make.
     pub staged_roles: BTreeMap<NodeId, Latest<StagedRole>>,
     /// What the next version will change about its parameters.
@@ -55,6 +58,14 @@ impl Merge for Arc<LayoutVersion> {
     fn merge_with(&mut self, other: &Arc<LayoutVersion>) {
         if self != other && (other.id(), other) > (self.id(), &*self) {
             *self = Arc::clone(other);
+        }
+    }
+}
+
+impl Merge for LayoutSignature {
+    fn merge_with(&mut self, other: &LayoutSignature) {
+        if *other > *self {
+            self.clone_from(other);
         }
     }
 }
@@ -83,6 +94,7 @@ impl Merge for ControlState {
         self.permissions.merge_with(&other.permissions);
         self.admin_tokens.merge_with(&other.admin_tokens);
         self.layouts.merge_with(&other.layouts);
+        self.layout_signatures.merge_with(&other.layout_signatures);
         self.staged_roles.merge_with(&other.staged_roles);
         self.staged_parameters.merge_with(&other.staged_parameters);
         self.incarnations.merge_with(&other.incarnations);
@@ -131,11 +143,16 @@ impl ControlState {
         NodeProgress { tracker: tracker.cloned().unwrap_or_default(), skipped }
     }
 
-    /// The newest time in any stamp: the clock of this state never goes below it.
+    /// The newest time in any stamp.
     pub fn newest_ms(&self) -> u64 {
+        let created_ms = self.buckets.values().filter_map(Lifetime::live).map(|bucket| bucket.created_ms);
+        self.stamps().map(|stamp| stamp.time_ms).chain(created_ms).max().unwrap_or(0)
+    }
+
+    /// The stamps of all registers.
+    pub(super) fn stamps(&self) -> impl Iterator<Item = Stamp> {
         let secret = self.secrets.iter().map(|secret| secret.drawn);
         let buckets = self.buckets.values().filter_map(Lifetime::live);
-        let created_ms = buckets.clone().map(|bucket| bucket.created_ms).max();
         let buckets = buckets.map(|bucket| bucket.cors_rules.stamp());
         let global = self.global_aliases.values().map(Latest::stamp);
         let local = self.local_aliases.values().map(Latest::stamp);
@@ -156,7 +173,6 @@ impl ControlState {
         let quotas = self.quotas.values().map(Latest::stamp);
         let stamps = secret.chain(buckets).chain(global).chain(local).chain(keys).chain(permissions);
         let stamps = stamps.chain(tokens).chain(roles).chain(parameters).chain(incarnations).chain(closing);
-        let stamps = stamps.chain(quotas);
-        stamps.map(|stamp| stamp.time_ms).chain(created_ms).max().unwrap_or(0)
+        stamps.chain(quotas)
     }
 }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Whether a node serves requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Standing {
-    /// It has never heard what the cluster knows.
+    /// It has never heard what the cluster knows, or it has no role.
     Joining,
     /// It agreed with a majority of the nodes with a role at this time, in milliseconds of its uptime, and serves until it
     /// is [`CUT_OFF_AFTER_MS`] ago.

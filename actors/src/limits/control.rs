@@ -41,3 +41,20 @@ pub const DECREE_FINISHED_AFTER_MS: u64 = 2000;
 
 /// Milliseconds by which each further voter waits longer, so that two do not overtake each other.
 pub const DECREE_TURN_MS: u64 = 1000;
+
+/// The latest time that a wall clock is taken to show, in milliseconds since 1970: in the year 6429. A clock beyond it stands
+/// still there, so that stamps, dots and numbers of starts can always be counted up.
+pub const WALL_MS_MAX: u64 = 1 << 47;
+
+/// How far a proposal may be stamped ahead of the cluster's time and of all earlier stamps, in milliseconds: more than a correct
+/// node's stamps ever are. Beyond it voters do not answer, and the command ends with 503.
+pub const STAMP_AHEAD_MS_MAX: u64 = 300_000;
+
+/// How far any stamp may be ahead of the cluster's time, in milliseconds: further than any clock. Beyond it the message is dropped.
+pub const STAMP_CEILING_MS: u64 = 2 * WALL_MS_MAX;
+
+/// Peers without a role that are sent the layout in one tick. The others ask again a second later.
+pub const LAYOUT_ANSWERS_PER_TICK_MAX: usize = 16;
+
+/// Layout versions in one such answer. The peer asks again for the rest.
+pub const LAYOUT_ANSWER_VERSIONS_MAX: usize = 128;

@@ -2,7 +2,7 @@ use super::core::Event;
 use super::members::Members;
 use super::message::Message;
 use crate::ids::NodeId;
-use crate::incarnation::IncarnationPort;
+use crate::incarnation::{self, IncarnationPort};
 use crate::limits::MEMBERSHIP_INBOX_MAX;
 use crate::transport::{Refusal, Serve};
 use arc_swap::ArcSwap;
@@ -102,6 +102,19 @@ impl Serve for MembershipService {
         };
         // What finds no room is lost, as anything on the network may be.
         let _ = self.events.try_send(event);
+    }
+
+    fn told_by_untrusted(&self, from: NodeId, body: Bytes) {
+        // Other messages about incarnations could convince this node that it lost its disk.
+        let is_allowed = matches!(
+            Message::decode(&body),
+            Ok(Message::Gossip { .. }
+                | Message::About(_)
+                | Message::Incarnation(incarnation::Message::Question(_)))
+        );
+        if is_allowed {
+            self.told(from, body);
+        }
     }
 
     fn link(&self, peer: NodeId, is_up: bool) {

@@ -1,6 +1,8 @@
 use super::connection::Connection;
-use super::frame::{self, Read};
+use super::frame::{self, Frame, Head, Read};
+use super::hello::{ClusterSecret, Gate, Side};
 use crate::clock;
+use crate::ids::NodeId;
 use std::time::Duration;
 
 /// Takes `bytes` as what a peer sends after its hello, up to the first thing that ends its link: for fuzzers and property
@@ -30,4 +32,12 @@ pub fn take_bytes_of_a_peer(mut bytes: &[u8]) {
         };
         bytes = &bytes[taken_bytes..];
     }
+}
+
+/// Whether a peer is admitted that sends `bytes` right after TLS: for fuzzers and property tests.
+pub fn admits_first_bytes(bytes: &[u8]) -> bool {
+    let Ok(Read::Frame(Frame { head: Head::Hello(hello), .. })) = frame::read(bytes) else { return false };
+    let secret = ClusterSecret::new([1; 32]).with_previous(Some([2; 32]));
+    let gate = Gate { own: NodeId([3; 32]), run: 1, secret: &secret, cluster: None, session: [4; 32] };
+    gate.admit(NodeId([5; 32]), Side::Dialer, &hello).is_ok()
 }

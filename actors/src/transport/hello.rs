@@ -7,7 +7,8 @@
 //! ```
 //!
 //! Before it, TLS has shown each side the other's node id. The proof is an HMAC of the TLS session under `rpc_secret`: it
-//! serves no other session, and neither side can send back what it was sent.
+//! serves no other session, and neither side can send back what it was sent. While the secret is rotated a node knows two, and
+//! proves both: two nodes link if they have one in common.
 
 use super::{Duplicate, Environment, Link};
 use crate::ids::{ClusterId, NodeId};
@@ -46,6 +47,8 @@ pub(crate) struct Hello {
     pub(crate) environments: Vec<Environment>,
     /// The node is not let in, as an older process with its key runs. It has to end.
     pub(crate) duplicate: Option<Box<Duplicate>>,
+    /// The same proof under `rpc_secret_previous`, while the secret is rotated.
+    pub(crate) previous_proof: Option<[u8; 32]>,
 }
 
 /// Why a node turns another one away. The order of the variants is what is sent: append only.
@@ -88,37 +91,54 @@ pub(crate) enum Side {
 
 /// What all nodes of a cluster know: `rpc_secret`.
 #[derive(Clone)]
-pub struct ClusterSecret([u8; 32]);
+pub struct ClusterSecret {
+    current: [u8; 32],
+    previous: Option<[u8; 32]>,
+}
 
 impl ClusterSecret {
     /// The secret with these bytes.
     pub fn new(bytes: [u8; 32]) -> ClusterSecret {
-        ClusterSecret(bytes)
+        ClusterSecret { current: bytes, previous: None }
+    }
+
+    /// The same, with a second secret that is valid during a rotation.
+    #[must_use]
+    pub fn with_previous(self, previous: Option<[u8; 32]>) -> ClusterSecret {
+        ClusterSecret { previous, ..self }
     }
 
     /// The proof of `side` for the TLS session that exports `session`.
     pub(crate) fn prove(&self, side: Side, session: &[u8; 32]) -> [u8; 32] {
-        self.mac(side, session).finalize().into_bytes().into()
+        mac(&self.current, side, session).finalize().into_bytes().into()
     }
 
-    /// Whether `proof` is that of `side`. Takes the same time for every proof.
-    pub(crate) fn is_proven(&self, side: Side, session: &[u8; 32], proof: &[u8; 32]) -> bool {
-        self.mac(side, session).verify_slice(proof).is_ok()
+    /// The same under the previous secret.
+    pub(crate) fn prove_previous(&self, side: Side, session: &[u8; 32]) -> Option<[u8; 32]> {
+        self.previous.map(|previous| ClusterSecret::new(previous).prove(side, session))
     }
 
-    fn mac(&self, side: Side, session: &[u8; 32]) -> Hmac<Sha256> {
-        // An HMAC takes keys of every length.
-        let mut mac = match Hmac::<Sha256>::new_from_slice(&self.0) {
-            Ok(mac) => mac,
-            Err(impossible) => unreachable!("{impossible}"),
-        };
-        mac.update(match side {
-            Side::Dialer => b"troupe rpc dialer",
-            Side::Listener => b"troupe rpc listener",
-        });
-        mac.update(session);
-        mac
+    /// Whether the hello of `side` proves one of the secrets. Takes the same time for every wrong proof.
+    pub(crate) fn is_proven(&self, side: Side, session: &[u8; 32], hello: &Hello) -> bool {
+        [self.current].iter().chain(&self.previous).any(|secret| {
+            let is_right = |proof: &[u8; 32]| mac(secret, side, session).verify_slice(proof).is_ok();
+            is_right(&hello.proof) || hello.previous_proof.as_ref().is_some_and(is_right)
+        })
     }
+}
+
+fn mac(secret: &[u8; 32], side: Side, session: &[u8; 32]) -> Hmac<Sha256> {
+    // An HMAC takes keys of every length.
+    let mut mac = match Hmac::<Sha256>::new_from_slice(secret) {
+        Ok(mac) => mac,
+        Err(impossible) => unreachable!("{impossible}"),
+    };
+    mac.update(match side {
+        Side::Dialer => b"troupe rpc dialer",
+        Side::Listener => b"troupe rpc listener",
+    });
+    mac.update(session);
+    mac
 }
 
 /// What a node asks of another one's hello.
@@ -138,7 +158,7 @@ pub(crate) struct Gate<'a> {
 impl Gate<'_> {
     /// The wire version that is spoken with `peer`, whose hello this is and who speaks from `side`.
     pub(crate) fn admit(&self, peer: NodeId, side: Side, hello: &Hello) -> Result<u8, Goodbye> {
-        if !self.secret.is_proven(side, &self.session, &hello.proof) {
+        if !self.secret.is_proven(side, &self.session, hello) {
             return Err(Goodbye::WrongSecret);
         }
         let is_malformed = hello.environments.len() > PEER_ENVIRONMENTS_MAX

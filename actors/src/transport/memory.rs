@@ -201,9 +201,9 @@ impl MemoryNetwork {
     async fn deliver(&self, from: NodeId, to: NodeId, subsystem: Subsystem, body: Bytes) -> Option<Answer> {
         self.travel(from, to, body.len()).await?;
         let services = self.services(to)?;
-        let answer = match services.get(subsystem) {
-            Some(serve) => serve.serve(from, body).await,
-            None => Err(Refusal::NotServed),
+        let answer = match services.get(from, subsystem) {
+            Ok(serve) => serve.serve(from, body).await,
+            Err(refusal) => Err(refusal),
         };
         self.travel(to, from, answer.as_ref().map_or(0, Bytes::len)).await?;
         Some(answer)
@@ -311,7 +311,7 @@ impl Carry for MemoryNode {
         self.network.runtime.spawn(async move {
             network.travel(from, to, body.len()).await?;
             let services = network.services(to)?;
-            services.get(subsystem)?.told(from, body);
+            services.told(from, subsystem, body);
             Some(())
         });
         Ok(())

@@ -32,7 +32,7 @@ pub mod tcp;
 pub use alone::Alone;
 pub use carry::{Carry, NotSent, OnOutcome, Peers, RequestError, UnknownOutcome};
 pub use condition::{Condition, DiskState, Duplicate};
-pub use door::take_bytes_of_a_peer;
+pub use door::{admits_first_bytes, take_bytes_of_a_peer};
 pub use hello::{ClusterSecret, Goodbye};
 pub use link::{Environment, Link, LinkState};
 pub use peer_addr::{NotAPeerAddr, PeerAddr};

@@ -60,6 +60,9 @@ pub enum Refusal {
     /// It tried and failed, and has logged why. It may be half done.
     #[error("it failed")]
     Failed,
+    /// The node that asks has no role in the peer's layout.
+    #[error("it answers only nodes with a role in the layout: ask through one of them")]
+    NoRole,
 }
 
 /// One subsystem's side that answers. Called on the threads of the transport, so no call may block.
@@ -70,6 +73,9 @@ pub trait Serve: Send + Sync + 'static {
     /// Takes what a peer told.
     fn told(&self, from: NodeId, body: Bytes);
 
+    /// Takes what a peer without a role told. Requests of such a peer never reach a subsystem.
+    fn told_by_untrusted(&self, _from: NodeId, _body: Bytes) {}
+
     /// The request link to `peer` came up (`is_up`), or the last one went down. A link that was replaced by a newer one is
     /// told as down and up; one that both sides made at once beside another is not told.
     fn link(&self, peer: NodeId, is_up: bool);
@@ -77,23 +83,48 @@ pub trait Serve: Send + Sync + 'static {
 
 /// What a node serves to its peers.
 #[derive(Clone, Default)]
-pub struct Services(BTreeMap<Subsystem, Arc<dyn Serve>>);
+pub struct Services {
+    subsystems: BTreeMap<Subsystem, Arc<dyn Serve>>,
+    trusts: Option<Arc<dyn Fn(NodeId) -> bool + Send + Sync>>,
+}
 
 impl Services {
     /// Has `serve` answer what is sent to `subsystem`.
     #[must_use]
     pub fn with(mut self, subsystem: Subsystem, serve: Arc<dyn Serve>) -> Services {
-        self.0.insert(subsystem, serve);
+        self.subsystems.insert(subsystem, serve);
         self
     }
 
-    /// Who answers for `subsystem`.
-    pub fn get(&self, subsystem: Subsystem) -> Option<&Arc<dyn Serve>> {
-        self.0.get(&subsystem)
+    /// Restricts peers for which `trusts` is false to [`Serve::told_by_untrusted`]. Without it every peer is trusted.
+    #[must_use]
+    pub fn trusting(self, trusts: impl Fn(NodeId) -> bool + Send + Sync + 'static) -> Services {
+        Services { trusts: Some(Arc::new(trusts)), ..self }
+    }
+
+    pub(crate) fn trusts(&self, peer: NodeId) -> bool {
+        self.trusts.as_ref().is_none_or(|trusts| trusts(peer))
+    }
+
+    /// Passes on what a peer told.
+    pub(crate) fn told(&self, from: NodeId, subsystem: Subsystem, body: Bytes) {
+        match self.subsystems.get(&subsystem) {
+            Some(serve) if self.trusts(from) => serve.told(from, body),
+            Some(serve) => serve.told_by_untrusted(from, body),
+            None => {}
+        }
+    }
+
+    /// Who answers a request of `from` to `subsystem`, or why it is refused.
+    pub(crate) fn get(&self, from: NodeId, subsystem: Subsystem) -> Result<&Arc<dyn Serve>, Refusal> {
+        if !self.trusts(from) {
+            return Err(Refusal::NoRole);
+        }
+        self.subsystems.get(&subsystem).ok_or(Refusal::NotServed)
     }
 
     /// Tells every subsystem that the request link to `peer` came up or went down.
     pub fn link(&self, peer: NodeId, is_up: bool) {
-        self.0.values().for_each(|serve| serve.link(peer, is_up));
+        self.subsystems.values().for_each(|serve| serve.link(peer, is_up));
     }
 }

@@ -98,6 +98,9 @@ pub(crate) fn breaks(mutation: Mutation) -> &'static [&'static str] {
         | Mutation::IdentityNotRenewed
         | Mutation::AmnesiacAcceptorPromises
         | Mutation::RecallWithoutANewBallot
+        | Mutation::NodeWithoutRoleObeyed
+        | Mutation::SecretsSentToNodeWithoutRole
+        | Mutation::EveryStampTaken
         | Mutation::MissingRowsVouchedFor
         | Mutation::ForgetfulNodeConfirms => &[],
     }

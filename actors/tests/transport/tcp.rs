@@ -111,6 +111,16 @@ async fn a_copy_of_a_node_that_runs_is_told_to_end_and_the_node_goes_on() {
     }
 }
 
+#[tokio::test]
+async fn an_untrusted_peer_cannot_tell_a_node_to_end() {
+    let (mut witness, original, _) = connect(Nature::of(1), Nature::of(2)).await;
+    witness.node.sees(original.node.id, true).await;
+    let copy = TcpNode::start(Nature { trusts_peers: false, ..Nature::of(2) });
+    let refusal = copy.tcp.connect(&witness.at()).await.expect_err("the witness turns it away");
+    assert!(refusal.contains("runs twice"), "{refusal}");
+    assert_eq!(futures_util::FutureExt::now_or_never(copy.tcp.outlived()), None);
+}
+
 /// Started while the original was away, a copy looks like a node that has moved.
 #[tokio::test]
 async fn an_original_that_comes_back_while_it_still_runs_takes_its_place_again() {

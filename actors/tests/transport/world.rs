@@ -99,6 +99,7 @@ pub(crate) struct Nature {
     pub(crate) secret: u8,
     pub(crate) cluster: Option<u8>,
     pub(crate) tells_its_addr: bool,
+    pub(crate) trusts_peers: bool,
     pub(crate) peers: Vec<PeerAddr>,
 }
 
@@ -106,7 +107,16 @@ impl Nature {
     pub(crate) fn of(number: u8) -> Nature {
         static RUNS: AtomicU64 = AtomicU64::new(1);
         let (tells_its_addr, run) = (true, RUNS.fetch_add(1, Ordering::Relaxed));
-        Nature { number, boot: 1, run, secret: 9, cluster: None, tells_its_addr, peers: Vec::new() }
+        Nature {
+            number,
+            boot: 1,
+            run,
+            secret: 9,
+            cluster: None,
+            tells_its_addr,
+            trusts_peers: true,
+            peers: Vec::new(),
+        }
     }
 }
 
@@ -147,7 +157,8 @@ impl TcpNode {
         };
         let tcp = Tcp::new(options, listener).expect("the key is one");
         let (echo, heard) = Echo::new();
-        tcp.start(Services::default().with(Subsystem::Merge, echo.clone())).expect("a thread is free");
+        let services = Services::default().trusting(move |_| nature.trusts_peers);
+        tcp.start(services.with(Subsystem::Merge, echo.clone())).expect("a thread is free");
         let node = Node { id: id_of(number), peers: tcp.clone(), echo, heard };
         TcpNode { node, tcp, addr }
     }

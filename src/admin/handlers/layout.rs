@@ -264,5 +264,7 @@ fn explain(before: &LayoutVersion, version: &LayoutVersion) -> Vec<String> {
     ];
     lines.extend(copies_of_each(before, version));
     lines.extend(gains);
+    let removed = before.roles.keys().filter(|node| !version.roles.contains_key(node));
+    lines.extend(removed.map(|node| guarantees::rotation_advice(&node.to_string())));
     lines
 }

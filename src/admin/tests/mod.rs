@@ -255,6 +255,7 @@ impl Api {
             token_key: [7; 32],
             incarnation: Incarnation(1),
             has_peers: false,
+            node_key: [1; 32],
         };
         let store = Arc::new(MemoryStore::new(Epoch(1)));
         let lane = LaneActor::start_on(&Arbiter::current(), store, Box::new(|reason| panic!("{reason}")));

@@ -17,9 +17,11 @@ fn spare(arena: &Arena) -> usize {
     arena.members.len() - 1
 }
 
-/// A node that runs, and is not the one that is meant.
+/// A node that runs, has a role, and is not the one that is meant.
 fn operator(arena: &Arena, at: usize) -> usize {
-    (0..arena.members.len())
+    arena
+        .replicas()
+        .into_iter()
         .find(|&other| other != at && arena.is_running(other) && arena.members[other].hindrances == 0)
         .unwrap_or(0)
 }
@@ -204,8 +206,8 @@ pub(super) fn revoke(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(),
     );
     bucket?;
     let permitted = Instant::now();
-    // One that was removed hears of no key any more.
-    let insiders = arena.insiders();
+    // A node without a role receives no keys.
+    let insiders = arena.replicas();
     let is_linked =
         |node: usize| insiders.iter().all(|&other| other == node || arena.network.are_linked(node, other));
     let works = |node: usize| arena.is_running(node) && arena.members[node].hindrances == 0;

@@ -75,7 +75,8 @@ impl ControlCore {
         let (held, needed) = self.count(&change.held_by);
         // No node that can be reached writes to a closed bucket once the caller looks whether it is empty.
         let by_all = matches!(change.asked.command, Command::CloseBucket { .. });
-        let is_everywhere = !by_all || self.linked.is_subset(&change.held_by);
+        let mut missing = self.linked.difference(&change.held_by);
+        let is_everywhere = !by_all || !missing.any(|peer| self.trusted.contains(*peer));
         let is_enough = held >= needed || is_on(Mutation::ChangeAcknowledgedWithoutMajority);
         if !is_enough || !is_everywhere {
             return Vec::new();

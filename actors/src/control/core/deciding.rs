@@ -5,6 +5,7 @@ use crate::clock::WallMs;
 use crate::control::change;
 use crate::control::decree::{Decree, DecreeMessage, Proposer, Stage};
 use crate::control::event::RequestId;
+use crate::control::lineage::LayoutSignature;
 use crate::control::message::ControlMessage;
 use crate::control::place::Place;
 use crate::control::rows::{Row, is_decreed, place_row};
@@ -82,13 +83,16 @@ impl Recent {
 impl ControlCore {
     /// Whether the next command's turn has come.
     pub(super) fn may_begin(&self) -> bool {
-        let is_settled = self.place.cluster.is_none() || self.place.decided > 0;
+        let is_settled = self.place.cluster.is_none() || self.place.decided > 0 || self.lacks_role();
         let is_next = is_settled && self.deciding.is_none() && !self.commands.is_empty();
         // A node that decides alone writes at once.
         is_next && (self.in_flight.is_none() || self.state.voters().len() > 1)
     }
 
     pub(super) fn begin(&mut self, now: WallMs, asked: Asked) -> Vec<Effect> {
+        if self.lacks_role() {
+            return answer(&asked, Err(ControlError::NoRole));
+        }
         let voters = self.state.voters();
         if voters.is_empty() {
             return self.before_the_first(now, asked);
@@ -124,9 +128,10 @@ impl ControlCore {
         self.put_questions(now)
     }
 
-    /// A node's stamps ascend by milliseconds: half of the bits repeat after seven weeks.
+    /// A node's attempts ascend by milliseconds: half of the bits repeat after seven weeks.
     fn next_attempt(&mut self, now: WallMs) -> u32 {
-        (self.next_stamp(now).time_ms & u64::from(u32::MAX)) as u32
+        self.attempt_ms = self.attempt_ms.wrapping_add(1).max(self.next_stamp(now).time_ms);
+        (self.attempt_ms & u64::from(u32::MAX)) as u32
     }
 
     /// Before there is a layout, operators stage roles, which spread by gossip, and have the first layout made.
@@ -168,7 +173,15 @@ impl ControlCore {
     /// The decree that carries a command out, `None` if nothing changes. The state has to be that of the decree before it.
     fn work_out(&mut self, now: WallMs, command: &Command) -> Result<Option<Decree>, ControlError> {
         let stamp = self.next_stamp(now);
-        let delta = change::delta_of(&self.state, stamp, self.first_parameters, command.clone())?;
+        let mut delta = change::delta_of(&self.state, stamp, self.first_parameters, command.clone())?;
+        if let Some(version) = delta.layouts.values().find(|version| version.number > 1) {
+            // Only the signature of a node with a role in the parent version proves anything.
+            if !self.layout.version().roles.contains_key(&self.node) {
+                return Err(ControlError::NoRole);
+            }
+            let signature = self.signing_key.as_ref().map(|key| LayoutSignature::new(key, version));
+            delta.layout_signatures.extend(signature.map(|signature| (version.number, signature)));
+        }
         let rows = self.state.gain(&delta).to_rows();
         let decree = Decree { number: self.place.decided + 1, founders: BTreeSet::new(), rows };
         Ok((!decree.rows.is_empty()).then_some(decree))
@@ -258,7 +271,8 @@ impl ControlCore {
             // This node missed a decree: it votes once it holds what those before it wrote.
             return self.summarise_paced(now, from);
         }
-        if !self.may_promise(number) {
+        let is_ahead = matches!(&question, DecreeMessage::Accept { decree, .. } if self.is_stamped_ahead(now, from, decree));
+        if is_ahead || !self.may_promise(number) {
             return Vec::new();
         }
         self.recent.open = None;

@@ -47,20 +47,31 @@ impl ControlCore {
         self.summaries.sent_in_this_tick.iter().map(|peer| self.summarise(now, *peer)).collect()
     }
 
-    pub(super) fn receive(&mut self, now: WallMs, from: NodeId, envelope: Envelope) -> Vec<Effect> {
+    pub(super) fn receive(&mut self, now: WallMs, from: NodeId, mut envelope: Envelope) -> Vec<Effect> {
         if !self.may_listen(from, &envelope) {
             return Vec::new();
         }
+        if !self.admit(from, &mut envelope) {
+            return self.receive_untrusted(now, from, &envelope);
+        }
+        let decreed = envelope.message.decree().map(|decree| ControlState::from_peer(&decree.rows));
+        if decreed.is_some_and(|state| !self.can_overwrite(now, &state)) {
+            return Vec::new();
+        }
+        self.peer_clocks_ms.insert(from, envelope.wall_ms);
         self.heard.clock(from, now, envelope.wall_ms);
         let mut effects = self.learn_from(now, from, &envelope);
-        effects.extend(self.hear(now, from, envelope.message));
+        effects.extend(self.hear(now, from, envelope));
         effects
     }
 
-    fn hear(&mut self, now: WallMs, from: NodeId, message: ControlMessage) -> Vec<Effect> {
-        match message {
+    fn hear(&mut self, now: WallMs, from: NodeId, envelope: Envelope) -> Vec<Effect> {
+        match envelope.message {
             ControlMessage::Rows { is_news, rows } => {
-                self.take(&rows, (!is_news).then_some(from));
+                let (state, sender) = (Box::new(ControlState::from_peer(&rows)), (!is_news).then_some(from));
+                if self.can_overwrite(now, &state) {
+                    self.wait_for_peer(Job::Take { sender, state, cluster: envelope.cluster });
+                }
                 Vec::new()
             }
             ControlMessage::Decided { change, decree } => {
@@ -89,12 +100,8 @@ impl ControlCore {
             ControlMessage::Buckets { digests: _ } => Vec::new(),
             ControlMessage::Wanted { buckets } => self.send_buckets(now, from, &buckets),
             ControlMessage::Decree(message) => self.hear_decree(now, from, message),
+            ControlMessage::LayoutWanted { after } => self.send_layout(now, from, after),
         }
-    }
-
-    fn take(&mut self, rows: &[Row], sender: Option<NodeId>) {
-        let state = Box::new(ControlState::from_peer(rows));
-        self.wait_for_peer(Job::Take { sender, state });
     }
 
     /// `remembers`: the peer's word counts.
@@ -142,6 +149,7 @@ impl ControlCore {
     pub(super) fn link(&mut self, now: WallMs, peer: NodeId, is_up: bool) -> Vec<Effect> {
         if !is_up {
             self.linked.remove(&peer);
+            self.peer_clocks_ms.remove(&peer);
             return Vec::new();
         }
         self.linked.insert(peer);
@@ -150,6 +158,7 @@ impl ControlCore {
 
     pub(super) fn tick(&mut self, now: WallMs, uptime_ms: u64) -> Vec<Effect> {
         self.uptime_ms = uptime_ms;
+        self.layout_sent.clear();
         self.heard.outdate();
         let mut effects = self.summarise_due(now);
         if self.has_joined && self.state.secrets.oldest().is_none() {
@@ -179,6 +188,9 @@ impl ControlCore {
 
     /// Begins an exchange.
     pub(super) fn summarise(&self, now: WallMs, to: NodeId) -> Effect {
+        if !self.trusted.contains(self.node) {
+            return self.send(now, to, self.layout_wanted());
+        }
         let (digest, asked_ms) = (self.digests.summary(), self.uptime_ms);
         self.send(now, to, ControlMessage::Summary { digest, asked_ms, remembers: self.remembers })
     }

@@ -27,6 +27,12 @@ impl Heard {
         self.is_stale |= !self.reported.as_ref().is_some_and(|status| status.standing.serves(uptime_ms));
     }
 
+    /// A node without a role misses changes: it has to agree anew before it serves.
+    pub(super) fn forget_agreements(&mut self) {
+        self.agreed_ms.clear();
+        self.is_stale = true;
+    }
+
     pub(super) fn has_agreed(&self, peer: NodeId) -> bool {
         self.agreed_ms.contains_key(&peer)
     }
@@ -88,7 +94,7 @@ impl ControlCore {
 
     /// `others` says with how many others a voter has to agree, of so many voters.
     fn standing_with(&self, others: fn(usize) -> usize) -> Standing {
-        if !self.has_joined {
+        if !self.has_joined || self.lacks_role() {
             return Standing::Joining;
         }
         let voters = self.state.voters();

@@ -15,6 +15,7 @@ fn options(token_key: u8) -> ControlOptions {
         token_key: [token_key; 32],
         incarnation: crate::layout::Incarnation(1),
         has_peers: false,
+        node_key: [1; 32],
     }
 }
 

@@ -1,7 +1,9 @@
 //! Control planes of several nodes under a seed: messages that get lost, doubled and late, disks that are cut off before
-//! or after they stored something, clocks that jump, operators at every node.
+//! or after they stored something, clocks that jump, operators at every node, and peers that forge messages.
 
 use super::*;
+use crate::control::decree::{Ballot, Decree, DecreeMessage};
+use crate::control::rows::{read_acceptor, read_place};
 use crate::layout::{Incarnation, LayoutParameters, NodeRole, StagedRole};
 use crate::limits::CONTROL_TICK_MS;
 use crate::mutation::{Mutation, turn_on};
@@ -33,9 +35,16 @@ pub(super) struct Member {
     uptime_ms: u64,
     asked: BTreeMap<RequestId, Promise>,
     standing: Standing,
-    is_recalling: bool,
     /// Its disk was lost, and it has not made up for that yet.
     has_forgotten: bool,
+}
+
+impl Member {
+    /// Whether another node may lose its disk: two that lack promises at once wait for an operator.
+    fn remembers_everything(&self) -> bool {
+        let rows = listed(&self.disk);
+        !self.has_forgotten && read_acceptor(&rows).unwrap().remembers(u64::MAX)
+    }
 }
 
 pub(super) struct Cluster {
@@ -48,14 +57,21 @@ pub(super) struct Cluster {
     cut_off: Option<NodeId>,
     pub(super) promises: Vec<Promise>,
     next: u64,
-    /// Nodes that came later, and belong to no cluster at first.
-    strangers: u8,
+    /// Nodes that came later, and never get a role.
+    strangers: BTreeSet<NodeId>,
+    /// The secret keys of the nodes whose ids are real public keys.
+    node_keys: BTreeMap<NodeId, [u8; 32]>,
+    /// The decrees that nodes announced as chosen, by number.
+    chosen: BTreeMap<u64, Decree>,
     broken: Option<String>,
 }
 
 /// What every node is started with, as a deployment has it.
 const DEFAULT_BUCKET: &str = "default";
 const DEFAULT_KEY: KeyId = KeyId([9; 12]);
+
+/// The admin token that nodes without a role try to make.
+const FORGED_TOKEN: AdminTokenId = AdminTokenId([66; 12]);
 
 fn number(node: NodeId) -> u8 {
     node.0[0]
@@ -72,7 +88,9 @@ impl Cluster {
             cut_off: None,
             promises: Vec::new(),
             next: 0,
-            strangers: 0,
+            strangers: BTreeSet::new(),
+            node_keys: BTreeMap::new(),
+            chosen: BTreeMap::new(),
             broken: None,
         };
         for node in (1..=nodes).map(|number| NodeId([number; 32])) {
@@ -83,7 +101,10 @@ impl Cluster {
     }
 
     fn start(&mut self, node: NodeId, disk: StoredRows, clock_ms: i64, has_forgotten: bool) {
-        let core = ControlCore::load(node, LayoutParameters::replicated(1), &listed(&disk)).unwrap();
+        let mut core = ControlCore::load(node, LayoutParameters::replicated(1), &listed(&disk)).unwrap();
+        if let Some(key) = self.node_keys.get(&node) {
+            core = core.signing_with(key);
+        }
         let (asked, standing, stored) = (BTreeMap::new(), Standing::Joining, std::cell::OnceCell::new());
         let member = Member {
             core,
@@ -92,7 +113,6 @@ impl Cluster {
             writing: None,
             clock_ms,
             uptime_ms: 0,
-            is_recalling: false,
             asked,
             standing,
             has_forgotten,
@@ -104,6 +124,55 @@ impl Cluster {
         self.step(node, Event::Remembers(!has_forgotten));
         self.link(node, true);
         self.provision(node);
+    }
+
+    /// Starts a node that signs layout versions, with a clock that is so far ahead.
+    pub(super) fn add(&mut self, key: [u8; 32], clock_ms: i64) -> NodeId {
+        let node = NodeId(ed25519_dalek::SigningKey::from_bytes(&key).verifying_key().to_bytes());
+        self.node_keys.insert(node, key);
+        self.start(node, StoredRows::default(), clock_ms, false);
+        node
+    }
+
+    /// Gives a node a command, and the cluster time to carry it out.
+    pub(super) fn command(&mut self, node: NodeId, command: Command) {
+        self.next += 1;
+        self.step(node, Event::Command { request: RequestId(self.next), command });
+        self.rest(3);
+    }
+
+    /// Sends a message in the name of `from`, without its core.
+    pub(super) fn forge(&mut self, from: NodeId, to: NodeId, message: ControlMessage) {
+        let cluster = read_place(&listed(&self.members[&to].disk)).unwrap().cluster;
+        self.messages.push((from, to, Envelope { cluster, decided: 0, decreed: 0, wall_ms: 0, message }));
+    }
+
+    /// The three messages that can carry a change of `from` to `to`: gossip, a chosen decree, a proposal.
+    pub(super) fn carriers(&self, from: NodeId, to: NodeId, change: &ControlState) -> [ControlMessage; 3] {
+        let number = read_place(&listed(&self.members[&to].disk)).unwrap().decided + 1;
+        let decree = Decree { number, founders: BTreeSet::new(), rows: change.to_rows() };
+        let ballot = Ballot { round: 1 << 40, node: from };
+        [
+            ControlMessage::Rows { is_news: true, rows: change.to_rows() },
+            ControlMessage::Decided { change: None, decree: decree.clone() },
+            ControlMessage::Decree(DecreeMessage::Accept { ballot, decree: Box::new(decree) }),
+        ]
+    }
+
+    /// A node without a role forges an admin token, and one with a role takes a name by the last stamp that there is.
+    fn attack(&mut self, from: NodeId) {
+        let (to, mut change) = (self.any_member(), ControlState::default());
+        if self.strangers.contains(&from) {
+            change.admin_tokens.insert(FORGED_TOKEN, Lifetime::Deleted);
+            self.forge(from, to, ControlMessage::Wanted { buckets: (0..=u8::MAX).collect() });
+        } else {
+            let name = alias(&format!("name-{}", self.random.random_range(0..4)));
+            change
+                .global_aliases
+                .insert(name, Latest::new(Stamp { time_ms: u64::MAX, node: from }, Some(BUCKET)));
+        }
+        let message = self.carriers(from, to, &change)[self.random.random_range(0..3)].clone();
+        self.forge(from, to, message);
     }
 
     /// Every start asks for the default bucket and key.
@@ -152,7 +221,7 @@ impl Cluster {
         *self.members.keys().nth(at).unwrap()
     }
 
-    fn step(&mut self, node: NodeId, event: Event) {
+    pub(super) fn step(&mut self, node: NodeId, event: Event) {
         let Some(member) = self.members.get_mut(&node) else { return };
         let mut has_news = matches!(event, Event::Persisted);
         let now_ms = 1_700_000_000_000 + member.clock_ms + i64::try_from(member.uptime_ms).unwrap();
@@ -175,10 +244,13 @@ impl Cluster {
                     has_news = true;
                 }
                 Effect::Answer { .. } => {}
-                Effect::Report(status) => {
-                    (member.standing, member.is_recalling) = (status.standing, status.is_recalling);
-                }
+                Effect::Report(status) => member.standing = status.standing,
                 Effect::Send { to, envelope } => {
+                    if let ControlMessage::Decided { decree, .. } = &envelope.message
+                        && self.chosen.entry(decree.number).or_insert_with(|| decree.clone()) != decree
+                    {
+                        self.broken = Some(format!("two decrees with the number {}", decree.number));
+                    }
                     let is_cut = self.cut_off.is_some_and(|cut_off| cut_off == node || cut_off == to);
                     self.messages.extend((!is_cut).then_some((node, to, envelope)));
                 }
@@ -189,7 +261,7 @@ impl Cluster {
         }
     }
 
-    fn state(&self, node: NodeId) -> &ControlState {
+    pub(super) fn state(&self, node: NodeId) -> &ControlState {
         let Member { disk, stored, .. } = &self.members[&node];
         stored.get_or_init(|| ControlState::from_rows(&listed(disk)).unwrap())
     }
@@ -209,6 +281,13 @@ impl Cluster {
                 return Some(format!("two versions with the number {number}"));
             }
         }
+        if states.values().any(|state| state.admin_tokens.contains_key(&FORGED_TOKEN)) {
+            return Some("a node without a role made a change".to_owned());
+        }
+        let mut of_strangers = self.strangers.iter().filter_map(|node| states.get(node));
+        if of_strangers.any(|state| !state.keys.is_empty() || !state.buckets.is_empty()) {
+            return Some("a node without a role holds keys or buckets".to_owned());
+        }
         let voters = states.values().max_by_key(|state| state.electorate).map(|state| state.voters());
         let voters = voters.unwrap_or_default();
         let forgets = |node: &NodeId| self.members[node].has_forgotten;
@@ -224,9 +303,10 @@ impl Cluster {
         let node = self.any_member();
         match self.random.random_range(0..1_000) {
             0..2 => return self.meet_a_stranger(),
-            2..5 if self.members.values().all(|member| !member.has_forgotten && !member.is_recalling) => {
+            2..5 if self.members.values().all(Member::remembers_everything) => {
                 return self.lose_disk(node);
             }
+            5..15 => return self.attack(node),
             _ => {}
         }
         match self.random.random_range(0..1_000) {
@@ -244,9 +324,13 @@ impl Cluster {
 
     /// A machine with the same environment, and an empty disk, is started beside the others.
     fn meet_a_stranger(&mut self) {
-        if self.strangers < 2 {
-            self.strangers += 1;
-            self.start(NodeId([100 + self.strangers; 32]), StoredRows::default(), 0, false);
+        if let Some(node) = [101, 102]
+            .map(|number| NodeId([number; 32]))
+            .into_iter()
+            .find(|node| !self.strangers.contains(node))
+        {
+            self.strangers.insert(node);
+            self.start(node, StoredRows::default(), 0, false);
         }
     }
 
@@ -261,11 +345,11 @@ impl Cluster {
     /// The node starts again on an empty disk.
     pub(super) fn lose_disk(&mut self, node: NodeId) {
         let Some(member) = self.end(node) else { return };
-        self.start(node, StoredRows::default(), member.clock_ms, true);
+        self.start(node, StoredRows::default(), member.clock_ms, !self.strangers.contains(&node));
     }
 
     /// Ends a process, and with it whatever is on its way from or to it.
-    fn end(&mut self, node: NodeId) -> Option<Member> {
+    pub(super) fn end(&mut self, node: NodeId) -> Option<Member> {
         let member = self.members.remove(&node)?;
         let others: Vec<NodeId> = self.members.keys().copied().collect();
         others.into_iter().for_each(|peer| self.step(peer, Event::Link { peer: node, is_up: false }));
@@ -400,7 +484,7 @@ impl Cluster {
     /// Everything works again: after a while all nodes hold the same, and everything that was promised.
     fn calm(&mut self) {
         self.rest(15);
-        let asked = self.promises.len() + self.members.len();
+        let asked = self.promises.len() + self.members.len() - self.strangers.len();
         for node in self.members.keys().copied().collect::<Vec<_>>() {
             self.next += 1;
             let (request, id) = (RequestId(self.next), self.fresh_bucket());
@@ -420,12 +504,17 @@ impl Cluster {
     }
 
     fn difference(&self) -> Option<String> {
-        let states: Vec<&ControlState> = self.members.keys().map(|node| self.state(*node)).collect();
+        let with_role = self.members.keys().filter(|node| !self.strangers.contains(node));
+        let states: Vec<&ControlState> = with_role.map(|node| self.state(*node)).collect();
         let rows: BTreeSet<Row> = states.iter().flat_map(|state| state.to_rows()).collect();
         let is_everywhere =
             |(key, value): &Row| states.iter().all(|state| state.to_row(key).as_ref() == Some(value));
         if let Some((key, _)) = rows.iter().find(|row| !is_everywhere(row)) {
             return Some(format!("the nodes differ in {}", hex::encode(key)));
+        }
+        if self.strangers.iter().any(|node| self.state(*node).current_layout() != states[0].current_layout())
+        {
+            return Some("a node without a role lacks the layout".to_owned());
         }
         let lost = self.promises.iter().find(|promise| !is_kept(states[0], promise));
         lost.map(|lost| format!("{lost:?} is lost"))
@@ -492,6 +581,9 @@ fn every_known_mistake_of_a_replicated_control_plane_is_found() {
         Mutation::ChangeAcknowledgedWithoutMajority,
         Mutation::DecreeWithoutMajority,
         Mutation::AcceptedDecreeNotReported,
+        Mutation::NodeWithoutRoleObeyed,
+        Mutation::SecretsSentToNodeWithoutRole,
+        Mutation::EveryStampTaken,
     ] {
         turn_on(Some(mutation));
         let found = (0..400).find(|seed| run(*seed, 3_000, false).broken.is_some());

@@ -20,10 +20,11 @@ struct Asking {
 impl Asking {
     /// The node has just asked.
     fn new() -> (Asking, ControlMessage) {
-        let others = Plane::on(PEER);
+        let others = Plane::with_gateway(PEER, NODE);
         let core = ControlCore::load(NODE, LayoutParameters::replicated(1), &listed(&others.rows)).unwrap();
         let mut asking = Asking { core, standing: Standing::Alone, cluster: others.snapshot.cluster };
         asking.step(START);
+        asking.step(Event::Persisted);
         asking.step(Event::Tick { uptime_ms: ASKED_MS });
         let question = asking.step(Event::Link { peer: PEER, is_up: true }).expect("it asks");
         assert_eq!(asking.standing, Standing::Joining);

@@ -96,7 +96,7 @@ fn check_links(snapshot: &ControlSnapshot) {
 
 fn snapshot_of(rows: &StoredRows) -> ControlSnapshot {
     let state = ControlState::from_rows(&listed(rows)).unwrap();
-    ControlSnapshot::of(&state, state.cluster_id(), &[0; 32], &state.layout())
+    ControlSnapshot::of(&state, state.cluster_id(), &[0; 32], &state.layout(), Trusted::Anyone)
 }
 
 proptest! {
@@ -151,6 +151,6 @@ proptest! {
         here.merge_with(&there);
         there.merge_with(&before);
         prop_assert_eq!(&here, &there);
-        check_links(&ControlSnapshot::of(&here, here.cluster_id(), &[0; 32], &here.layout()));
+        check_links(&ControlSnapshot::of(&here, here.cluster_id(), &[0; 32], &here.layout(), Trusted::Anyone));
     }
 }

@@ -192,6 +192,7 @@ fn state() -> impl Strategy<Value = ControlState> {
             permissions,
             admin_tokens,
             layouts,
+            layout_signatures: BTreeMap::new(),
             staged_roles,
             staged_parameters,
             incarnations: progress.incarnations,

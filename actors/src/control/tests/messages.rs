@@ -29,6 +29,7 @@ fn the_bytes_of_messages_never_change() {
     check(ControlMessage::Same { asked_ms: 300, remembers: false }, "04 ac02 00");
     check(ControlMessage::Buckets { digests: vec![1, 300] }, "05 02 01 ac02");
     check(ControlMessage::Wanted { buckets: vec![1, 255] }, "06 02 01 ff");
+    check(ControlMessage::LayoutWanted { after: 300 }, "08 ac02");
 }
 
 #[test]

@@ -8,6 +8,7 @@ mod laws;
 mod lost_disks;
 mod messages;
 mod ordering;
+mod trust;
 
 use super::*;
 use crate::clock::WallMs;
@@ -73,6 +74,17 @@ impl Plane {
 
     pub(super) fn on(node: NodeId) -> Plane {
         let mut plane = Plane::without_layout(node, 1);
+        plane.run(stage(node, "here")).unwrap();
+        plane.run(Command::ApplyLayout { version: 1 }).unwrap();
+        plane
+    }
+
+    /// The same, with a gateway that is not connected.
+    fn with_gateway(node: NodeId, gateway: NodeId) -> Plane {
+        let mut plane = Plane::without_layout(node, 1);
+        let role =
+            StagedRole::Assign(NodeRole { zone: "here".to_owned(), capacity_bytes: None, tags: Vec::new() });
+        plane.run(Command::StageLayout { roles: vec![(gateway, role)], parameters: None }).unwrap();
         plane.run(stage(node, "here")).unwrap();
         plane.run(Command::ApplyLayout { version: 1 }).unwrap();
         plane

@@ -157,8 +157,8 @@ fn what_is_taken_away_does_not_grow_and_what_is_given_does() {
 #[test]
 fn rows_of_a_peer_begin_one_exchange_a_tick_however_many_messages_they_fill() {
     let peer = NodeId([0xbb; 32]);
-    let cluster = Plane::new().snapshot.cluster;
-    let mut core = started();
+    let Plane { mut core, snapshot, .. } = Plane::with_gateway(NODE, peer);
+    let cluster = snapshot.cluster;
     core.step(NOW, Event::Link { peer, is_up: true });
     let take_rows = |core: &mut ControlCore| {
         let message = ControlMessage::Rows { is_news: false, rows: Vec::new() };

@@ -15,6 +15,7 @@ fn hello() -> Box<Hello> {
         public_addr: Some("a:1".to_owned()),
         environments: vec![Environment { id: 300, sequence: 2 }],
         duplicate: None,
+        previous_proof: None,
     })
 }
 
@@ -31,7 +32,7 @@ fn check(head: Head, body: &[u8], expected: &str) {
 #[test]
 fn the_bytes_of_every_kind_of_frame_stay_as_they_are() {
     let proof = "07".repeat(32);
-    check(Head::Hello(hello()), b"", &format!("0000003301000101{proof}00050907010103613a3101ac020200"));
+    check(Head::Hello(hello()), b"", &format!("0000003401000101{proof}00050907010103613a3101ac02020000"));
     check(Head::Goodbye(Goodbye::OtherCluster), b"", "00000003010101");
     check(Head::Request { id: 300, deadline_ms: 5, subsystem: 3 }, b"hi", "000000080102ac0205036869");
     check(Head::Answer { id: 1 }, b"hi", "000000050103016869");

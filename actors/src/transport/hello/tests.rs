@@ -23,6 +23,7 @@ fn hello() -> Hello {
         public_addr: None,
         environments: Vec::new(),
         duplicate: None,
+        previous_proof: None,
     }
 }
 
@@ -48,6 +49,19 @@ fn a_proof_is_good_for_one_session_one_side_and_one_secret() {
     check(|hello| hello.proof = secret().prove(Side::Dialer, &[0; 32]), Err(Goodbye::WrongSecret));
     let other = ClusterSecret::new([8; 32]);
     check(|hello| hello.proof = other.prove(Side::Dialer, &SESSION), Err(Goodbye::WrongSecret));
+}
+
+#[test]
+fn nodes_link_if_they_have_one_secret_in_common() {
+    let (old, new) = (secret(), ClusterSecret::new([8; 32]));
+    let stages = [old, new.clone().with_previous(Some([9; 32])), new];
+    let admits = |own: &ClusterSecret, peer: &ClusterSecret| {
+        let (proof, previous_proof) =
+            (peer.prove(Side::Dialer, &SESSION), peer.prove_previous(Side::Dialer, &SESSION));
+        own.is_proven(Side::Dialer, &SESSION, &Hello { proof, previous_proof, ..hello() })
+    };
+    let table = stages.each_ref().map(|own| stages.each_ref().map(|peer| admits(own, peer)));
+    assert_eq!(table, [[true, true, false], [true, true, true], [false, true, true]]);
 }
 
 #[test]

@@ -106,7 +106,10 @@ impl Handshake {
             let version = self.gate(session).admit(peer, Side::Listener, &hello);
             let version = version.map_err(HandshakeError::NotAdmitted)?;
             if let Some(duplicate) = hello.duplicate.as_deref().filter(|said| said.node == self.hub.own) {
-                self.hub.outlived.send_replace(Some(duplicate.clone()));
+                // A peer without a role must not be able to stop this node.
+                if peer == self.hub.own || self.services.trusts(peer) {
+                    self.hub.outlived.send_replace(Some(duplicate.clone()));
+                }
                 return Err(HandshakeError::Duplicate(duplicate.clone()));
             }
             self.settle(peer, &hello, there).await?;

@@ -190,6 +190,7 @@ impl Hub {
             public_addr: self.public_addr.clone(),
             environments: self.environments(),
             duplicate: None,
+            previous_proof: self.secret.prove_previous(side, session),
         }
     }
 

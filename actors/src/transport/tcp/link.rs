@@ -202,10 +202,10 @@ impl LinkTask {
         match effect {
             Effect::Serve { id, subsystem, body, deadline } => {
                 let body_bytes = body.len();
-                let started = match self.services.get(subsystem) {
+                let started = match self.services.get(self.peer, subsystem) {
                     _ if self.hub.is_stopping() => Ok(Done::refused(id, body_bytes, Refusal::Stopping)),
-                    None => Ok(Done::refused(id, body_bytes, Refusal::NotServed)),
-                    Some(serve) => Served::start(id, body_bytes, deadline, serve.serve(self.peer, body)),
+                    Err(refusal) => Ok(Done::refused(id, body_bytes, refusal)),
+                    Ok(serve) => Served::start(id, body_bytes, deadline, serve.serve(self.peer, body)),
                 };
                 match started {
                     Ok(done) => self.answer(done),
@@ -213,11 +213,7 @@ impl LinkTask {
                     Err(served) => self.serving.push(served),
                 }
             }
-            Effect::Told { subsystem, body } => {
-                if let Some(serve) = self.services.get(subsystem) {
-                    serve.told(self.peer, body);
-                }
-            }
+            Effect::Told { subsystem, body } => self.services.told(self.peer, subsystem, body),
             Effect::Ended { asker, outcome } => asker(outcome),
             Effect::Reply(message) => self.send(message),
             Effect::Pinged { sent_us, cluster, environments, condition } => {

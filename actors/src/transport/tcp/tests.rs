@@ -122,6 +122,7 @@ impl Stranger {
             public_addr: None,
             environments: Vec::new(),
             duplicate: None,
+            previous_proof: None,
         }
     }
 

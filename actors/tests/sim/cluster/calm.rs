@@ -110,7 +110,7 @@ impl Cluster {
     /// Every item, each through another node.
     fn read_everything(&mut self) -> Result<(), Violation> {
         for at in ItemIndex::all() {
-            let node = self.random.below(self.machines.len());
+            let node = self.any_with_role();
             self.asks(node, 0, Wish::Read(at))?;
             self.come_to_rest()?;
             readable::check_answered(self.clients[0].waits())?;
@@ -127,7 +127,7 @@ impl Cluster {
             let seen = token.as_ref().map_or(Writes::default(), |token| token.seen);
             let id = self.oracle.try_write(item, true, seen);
             let token = token.map(|token| crate::token::SentToken::new(item, &token));
-            let node = self.random.below(self.machines.len());
+            let node = self.any_with_role();
             self.asks(node, 0, Wish::Write(vec![(id, token)]))?;
             self.come_to_rest()?;
             ids.push(id);

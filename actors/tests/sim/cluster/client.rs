@@ -127,7 +127,7 @@ impl Cluster {
             if !self.shape.has(Part::Followers) {
                 return Ok(());
             }
-            let node = self.random.below(self.machines.len());
+            let node = self.any_with_role();
             return self.asks(node, at, wish);
         }
         if self.is_settling() {
@@ -144,7 +144,7 @@ impl Cluster {
             (None, false) => self.any_writes(at),
         };
         self.requests_left -= 1;
-        let node = self.random.below(self.machines.len());
+        let node = self.any_with_role();
         self.asks(node, at, wish)?;
         self.wake_entropy();
         if self.is_settling() {

@@ -80,6 +80,18 @@ impl Cluster {
         status.is_some_and(|status| status.standing.serves(self.uptime_ms(node)))
     }
 
+    /// Whether a node knows that it has no role: then it gets no keys and serves no clients.
+    pub(super) fn lacks_role(&self, node: usize) -> bool {
+        let snapshot = self.machines[node].process.as_ref().and_then(|process| process.control.snapshot());
+        snapshot.is_some_and(|snapshot| snapshot.lacks_role(self.node_id(node)))
+    }
+
+    /// A node for a client to ask. The first one never loses its role.
+    pub(super) fn any_with_role(&mut self) -> usize {
+        let node = self.random.below(self.machines.len());
+        if self.lacks_role(node) { 0 } else { node }
+    }
+
     /// What the actor does at each of its ticks, but for links.
     pub(super) fn control_ticks(&mut self, node: usize) -> Result<(), Violation> {
         let synced = self.synced(node);

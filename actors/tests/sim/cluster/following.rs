@@ -58,7 +58,7 @@ impl Cluster {
             if !self.clients[client].waits()
                 && let Some(wish) = self.follow(client)
             {
-                let node = self.random.below(self.machines.len());
+                let node = self.any_with_role();
                 self.asks(node, client, wish)?;
             }
         }

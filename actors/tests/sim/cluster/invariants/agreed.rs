@@ -7,7 +7,7 @@ use troupe_actors::layout::LayoutVersion;
 use troupe_actors::limits::CUT_OFF_AFTER_MS;
 
 pub(crate) const ONE: &str = "a number names one layout version, at every node";
-pub(crate) const KNOWN: &str = "in calm, every node knows what operators were told is done";
+pub(crate) const KNOWN: &str = "in calm, every node with a role knows what operators were told is done";
 pub(crate) const REVOKED: &str = "a revoked key opens nothing a minute later, at whichever node";
 
 /// What an operator was told: that a key is there from now on, or gone.
@@ -50,7 +50,7 @@ pub(crate) fn check_revoked(cluster: &Cluster, node: usize) -> Result<(), Violat
 
 /// Everything has come to rest.
 pub(crate) fn check_known(cluster: &Cluster) -> Result<(), Violation> {
-    for node in 0..cluster.machines.len() {
+    for node in (0..cluster.machines.len()).filter(|node| !cluster.lacks_role(*node)) {
         let Some(snapshot) = shown(cluster, node) else { continue };
         let is_broken = |promise: &&Promise| snapshot.key_by_id(promise.key).is_some() != promise.is_there;
         if let Some(promise) = cluster.kept_promises().find(is_broken) {
@@ -63,11 +63,11 @@ pub(crate) fn check_known(cluster: &Cluster) -> Result<(), Violation> {
     Err(Violation { invariant: KNOWN, what: "the nodes show different keys".to_owned() })
 }
 
-/// Whether all nodes show the same keys.
+/// Whether all nodes with a role show the same keys.
 pub(crate) fn is_same(cluster: &Cluster) -> bool {
     let keys = |node| {
         let snapshot = shown(cluster, node)?;
         Some(snapshot.keys().into_iter().map(|key| key.id).collect::<Vec<_>>())
     };
-    (1..cluster.machines.len()).all(|node| keys(node) == keys(0))
+    (1..cluster.machines.len()).all(|node| cluster.lacks_role(node) || keys(node) == keys(0))
 }
