@@ -116,6 +116,14 @@ pub fn request_line(input: &[u8]) {
     k2v::parse_request_line(line(), line(), line());
 }
 
+/// What a client of HTTP/2 sends after the preface.
+///
+/// # Panics
+/// If the connection or one of its places outlives the client.
+pub fn http2(input: &[u8]) {
+    crate::edge::serve_frames(input);
+}
+
 /// A configuration file.
 pub fn config(input: &[u8]) {
     let text = String::from_utf8_lossy(input);

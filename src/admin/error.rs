@@ -19,6 +19,10 @@ pub(super) enum AdminError {
     Body(String),
     #[error("the body did not come within {} s", super::BODY_TIMEOUT.as_secs())]
     BodyTimeout,
+    #[error(
+        "this caller uses its whole share of the connections: nothing was done, make fewer calls at a time"
+    )]
+    ShareUsedUp,
     #[error("the query string is not what this call takes: {0}")]
     Query(String),
     #[error("`{0}` is missing")]
@@ -102,6 +106,7 @@ impl AdminError {
             | AdminError::KeyAmbiguous { .. }
             | AdminError::TokenAmbiguous { .. } => bad_request,
             AdminError::BodyTimeout => (StatusCode::REQUEST_TIMEOUT, "RequestTimeout"),
+            AdminError::ShareUsedUp => (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable"),
             AdminError::NoBucketFound(_) => (StatusCode::NOT_FOUND, "NoSuchBucket"),
             AdminError::NoKeyFound(_) => (StatusCode::NOT_FOUND, "NoSuchAccessKey"),
             AdminError::NoTokenFound(_) => (StatusCode::NOT_FOUND, "NoSuchAdminToken"),

@@ -36,6 +36,7 @@ pub use node_view::{
     VariableError,
 };
 
+use crate::edge::{self, Party, Purpose, ShareUsedUp};
 use access::Caller;
 use actix_http::{Request, Response};
 use actix_web::body::BoxBody;
@@ -98,13 +99,8 @@ async fn answer(request: HttpRequest, payload: web::Payload, admin: web::Data<Ad
 async fn dispatch(request: &HttpRequest, payload: web::Payload, admin: &Admin) -> AdminResult {
     let now = wall_now();
     let (name, endpoint, caller) = admit(admin, request.method(), request.path(), request.headers(), now)?;
-    let body = payload.to_bytes_limited(BODY_BYTES_MAX);
-    let body = match tokio::time::timeout(BODY_TIMEOUT, body).await {
-        Ok(Ok(Ok(body))) => body,
-        Ok(Ok(Err(error))) => return Err(AdminError::Body(error.to_string())),
-        Ok(Err(_)) => return Err(AdminError::Body(format!("it has more than {BODY_BYTES_MAX} bytes"))),
-        Err(_) => return Err(AdminError::BodyTimeout),
-    };
+    claim_place(request, admin, endpoint, &caller)?;
+    let body = read_body(payload, &caller).await?;
     let call = Call::new(request, body, caller, now)?;
     handlers::run(admin, name, endpoint, &call).await
 }
@@ -131,4 +127,38 @@ fn admit(
         return Err(AdminError::Method { endpoint: name, method: expected.to_string() });
     }
     Ok((name, *endpoint, caller))
+}
+
+/// Counts the request in its caller's share of the connections.
+fn claim_place(
+    request: &HttpRequest,
+    admin: &Admin,
+    endpoint: Endpoint,
+    caller: &Caller,
+) -> Result<(), AdminError> {
+    let party = match (caller, endpoint) {
+        (_, Endpoint::Health | Endpoint::Live | Endpoint::Ready) => Party::Probes,
+        (Caller::Operator, _) => Party::Operator,
+        (Caller::Token { id, .. }, _) => Party::Token(*id),
+        (Caller::Reader, Endpoint::Metrics) if admin.tokens.metrics.is_some() => Party::Scraper,
+        (Caller::Reader, _) => return Ok(()),
+    };
+    match edge::claim(request, party, Purpose::Call) {
+        Err(ShareUsedUp) if party != Party::Probes => Err(AdminError::ShareUsedUp),
+        // Anybody can use up the share of probes, so further ones are answered in the share of strangers.
+        Ok(()) | Err(ShareUsedUp) => Ok(()),
+    }
+}
+
+/// Calls that are open to all take no body, and wait for none.
+async fn read_body(payload: web::Payload, caller: &Caller) -> Result<web::Bytes, AdminError> {
+    if *caller == Caller::Reader {
+        return Ok(web::Bytes::new());
+    }
+    match tokio::time::timeout(BODY_TIMEOUT, payload.to_bytes_limited(BODY_BYTES_MAX)).await {
+        Ok(Ok(Ok(body))) => Ok(body),
+        Ok(Ok(Err(error))) => Err(AdminError::Body(error.to_string())),
+        Ok(Err(_)) => Err(AdminError::Body(format!("it has more than {BODY_BYTES_MAX} bytes"))),
+        Err(_) => Err(AdminError::BodyTimeout),
+    }
 }

@@ -22,9 +22,6 @@ pub(super) enum Phase {
     Streams,
 }
 
-/// The staleness at which nothing is waited for any more. So fine that one of two connections is always the staler one.
-const TIME_IS_OVER: u64 = 1_000_000_000;
-
 /// Why a connection is closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Cut {
@@ -52,6 +49,8 @@ pub(super) struct Connection {
     /// Takes account of the bytes of a head until its answer is sent.
     head_share: Share,
     is_body_read: bool,
+    /// From the first byte of a TLS handshake to the end of the phase.
+    is_in_handshake: bool,
     cut: Option<Cut>,
 }
 
@@ -66,6 +65,7 @@ impl Connection {
             streams: None,
             head_share,
             is_body_read: true,
+            is_in_handshake: false,
             cut: None,
         }
     }
@@ -76,6 +76,14 @@ impl Connection {
 
     pub(super) fn cut(&mut self, reason: Cut) {
         self.cut.get_or_insert(reason);
+    }
+
+    pub(super) fn begin_handshake(&mut self) {
+        self.is_in_handshake = true;
+    }
+
+    pub(super) fn is_in_handshake(&self) -> bool {
+        self.is_in_handshake
     }
 
     /// Whether what comes now waits for the answer that is being made.
@@ -178,17 +186,14 @@ impl Connection {
         waits
     }
 
-    /// How long it has been waited for the client, as a part of what it may take, from 0 to [`TIME_IS_OVER`]; `None` while
-    /// the client waits.
-    pub(super) fn staleness(&self, now: Instant) -> Option<u64> {
-        let allowance = self.allowance()?.as_nanos();
-        let waited = now.saturating_duration_since(self.since).as_nanos();
-        Some(u64::try_from(waited * u128::from(TIME_IS_OVER) / allowance).unwrap_or(u64::MAX))
+    /// How long it has been in this phase; `None` while it has a request.
+    pub(super) fn waited(&self, now: Instant) -> Option<Duration> {
+        self.allowance().map(|_| now.saturating_duration_since(self.since))
     }
 
     /// Cuts it if its time is over.
     pub(super) fn check_time(&mut self, now: Instant) {
-        if self.staleness(now).is_some_and(|staleness| staleness >= TIME_IS_OVER) {
+        if self.allowance().is_some_and(|allowance| now >= self.since + allowance) {
             self.cut(match self.phase {
                 Phase::Head => Cut::SlowHead,
                 Phase::Idle | Phase::Body | Phase::Answer | Phase::Streams => Cut::Idle,
@@ -209,6 +214,7 @@ impl Connection {
     fn enter(&mut self, phase: Phase, now: Instant) {
         self.phase = phase;
         self.since = now;
+        self.is_in_handshake = false;
         self.loose_bytes = 0;
     }
 }

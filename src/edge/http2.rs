@@ -9,14 +9,15 @@
 //! place of a connection (`connections_max`), polls included, and a connection holds no more of answers that its client does
 //! not take than one of HTTP/1.1 does. Its requests end with it, and each with its stream.
 
+pub(super) mod door;
 mod exchange;
 mod outgoing;
 
 use self::outgoing::Outgoing;
-use super::capacity::Seat;
 use super::limits::{HTTP2_HEAD_BYTES_MAX, HTTP2_STREAMS_MAX, HTTP2_WINDOW_BYTES, PIECE_BYTES_MAX};
 use super::link::Link;
 use super::registry::Registry;
+use super::request::InProgress;
 use super::stream::Stream;
 use actix_http::{Request, Response};
 use actix_server::GracefulShutdownSignal;
@@ -25,6 +26,7 @@ use actix_web::body::BoxBody;
 use actix_web::dev::ServiceResponse;
 use bytes::Bytes;
 use futures_util::StreamExt;
+use futures_util::future::{AbortHandle, Abortable};
 use futures_util::stream::FuturesUnordered;
 use h2::Reason;
 use h2::server::Builder;
@@ -71,23 +73,25 @@ where
             accepted
         });
         let asks_to_leave = tokio::select! {
+            // Each request is verified before the next is accepted, or a tenant's burst would count as that of a stranger.
+            biased;
+            () = &mut stopped, if !is_leaving => true,
+            Some(asks_to_leave) = exchanges.next(), if !exchanges.is_empty() => asks_to_leave == Ok(true),
             accepted = accepted => {
                 let Some(accepted) = accepted else { return Ok(()) };
                 let (request, mut respond) = accepted.map_err(io::Error::other)?;
-                match Place::take(&link, &serving.registry) {
-                    Some(place) => {
+                let (abort, shed) = AbortHandle::new_pair();
+                match begin(&link, &serving.registry, abort) {
+                    Some(in_progress) => {
                         let (serving, outgoing) = (Rc::clone(&serving), Rc::clone(&outgoing));
-                        exchanges.push(async move {
-                            let _place = place;
-                            exchange::run(&serving, request, respond, &outgoing).await
-                        });
+                        let exchange =
+                            async move { exchange::run(&serving, in_progress, request, respond, &outgoing).await };
+                        exchanges.push(Abortable::new(exchange, shed));
                     }
                     None => respond.send_reset(Reason::REFUSED_STREAM),
                 }
                 false
             }
-            Some(asks_to_leave) = exchanges.next(), if !exchanges.is_empty() => asks_to_leave,
-            () = &mut stopped, if !is_leaving => true,
         };
         if asks_to_leave && !is_leaving {
             // Whatever is on its way is served; the client sends the next request on another connection.
@@ -108,25 +112,12 @@ fn settings() -> Builder {
     settings
 }
 
-/// A request's place: its connection's own if it is the only one there.
-struct Place {
-    link: Arc<Link>,
-    _seat: Option<Seat>,
-}
-
-impl Place {
-    fn take(link: &Arc<Link>, registry: &Registry) -> Option<Place> {
-        let now = monotonic_now();
-        let is_alone = link.with(|connection| !connection.has_streams());
-        let seat = if is_alone { None } else { Some(registry.seat(now)?) };
-        // It may have been cut to make room, perhaps at this moment.
-        let has_begun = link.with(|connection| connection.begin_stream(now));
-        has_begun.then(|| Place { link: Arc::clone(link), _seat: seat })
-    }
-}
-
-impl Drop for Place {
-    fn drop(&mut self) {
-        self.link.with(|connection| connection.end_stream(monotonic_now()));
-    }
+/// Gives a request its place: its connection's own if it is the only one there.
+fn begin(link: &Arc<Link>, registry: &Registry, abort: AbortHandle) -> Option<InProgress> {
+    let now = monotonic_now();
+    let is_alone = link.with(|connection| !connection.has_streams());
+    let seat = if is_alone { None } else { Some(registry.seat(now)?) };
+    // It may have been cut to make room, perhaps at this moment.
+    let number = link.begin_stream(seat, abort, now)?;
+    Some(InProgress::of_stream(Arc::clone(link), number))
 }

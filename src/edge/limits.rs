@@ -52,6 +52,42 @@ pub(super) const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// hold some 100 KiB of buffers that no budget counts, and some 50 KiB more with TLS. Beyond it: see [`super::registry`].
 pub(crate) const CONNECTIONS_MAX_DEFAULT: usize = 16_384;
 
+/// One place in so many is the share of all strangers, new connections included. They get more while the listener is not full.
+pub(super) const STRANGERS_DIVISOR: usize = 8;
+
+/// One place in so many is never given to a poll: the share of strangers, and as much again for other calls.
+pub(super) const NO_POLLS_DIVISOR: usize = 4;
+
+/// Places that a party may hold for each one that is free. With the default number of connections, a single key can have
+/// ten thousand polls. Beyond it: 503, nothing happened.
+pub(super) const SHARE_PER_FREE_PLACE: usize = 5;
+
+/// A party may always use one place in so many for calls, so the stalled requests of several others cannot lock it out.
+pub(super) const ASSURED_DIVISOR: usize = 64;
+
+/// A body or an answer that moves more slowly lags behind. It is the pace that bodies must keep in the long run.
+pub(super) const PROGRESS_BYTES_PER_S_MIN: u32 = 64 << 10;
+
+/// The lag from which a full listener may shed a verified request: longer than a round trip and a lost packet. The client sees
+/// its connection closed or its stream reset.
+pub(super) const STALLED_AFTER: Duration = Duration::from_secs(1);
+
+/// Of the places that can be shed, one in so many goes at a time: choosing them costs a look at all.
+pub(super) const SHED_DIVISOR: usize = 64;
+
+/// A listener with TLS has one thread for handshakes for so many workers, so the budget grows with the machine.
+pub(super) const WORKERS_PER_HANDSHAKE_THREAD: usize = 2;
+
+/// Such a thread works for one part in so many of its time, which leaves most of a core to requests. Beyond it: handshakes
+/// wait, up to [`HEAD_TIMEOUT`].
+pub(super) const HANDSHAKE_TIME_DIVISOR: u32 = 4;
+
+/// How far ahead a thread may spend its budget: a client opens its pool of connections without a pause.
+pub(super) const HANDSHAKE_BURST: Duration = Duration::from_millis(100);
+
+/// Queues over which waiting handshakes are spread by address. One address in so many shares its queue with a flood.
+pub(super) const HANDSHAKE_QUEUES: usize = 1024;
+
 /// Connections of each listener of the admin API: administration is rare.
 pub(super) const ADMIN_CONNECTIONS_MAX: usize = 256;
 

@@ -1,19 +1,19 @@
 //! The connections of one listener: looked at every second, and shed when there are too many.
 //!
-//! At the cap, room is made for a newcomer by closing those for whose clients the server waits: idle connections and
-//! unfinished heads, the stalest first, measured by what they may take. A connection that waits for the server is never shed: if
-//! no other is left, the new connection is refused. There is no cap per address: the users behind one proxy share one.
+//! At the cap, room is made for a newcomer in the order of [`shedding`]. A verified request that makes progress or waits for the
+//! server is never shed: if nothing else is left, the newcomer is refused. There is no cap per address: the users behind one proxy
+//! share one.
 //!
 //! The workers of a listener share its registry, as they share its capacity: one that sheds its own connections only has nothing
-//! to shed if its thread was held up while the others took all seats. Its lock is taken when a client connects and once a
-//! second, never for a request or a byte.
+//! to shed if its thread was held up while the others took all seats. Its lock is taken when a client connects or opens a
+//! stream beside another, and once a second.
 
 use super::capacity::{Capacity, Seat};
 use super::connection::Connection;
-use super::limits::SWEEP_INTERVAL;
+use super::limits::{SHED_DIVISOR, STRANGERS_DIVISOR, SWEEP_INTERVAL};
 use super::link::Link;
+use super::shedding::{self, Source};
 use crate::budget::Share;
-use std::cmp::Reverse;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Instant;
 
@@ -32,9 +32,6 @@ struct State {
     links: Vec<Weak<Link>>,
 }
 
-/// Of the connections that can be shed, one in so many goes at a time: looking for the stalest costs a look at all.
-const SHED_DIVISOR: usize = 64;
-
 impl Registry {
     /// A registry, and the task that looks after it until it is dropped.
     pub(super) fn start(capacity: Arc<Capacity>) -> Arc<Registry> {
@@ -52,10 +49,10 @@ impl Registry {
     }
 
     /// Takes in a connection; `None` if it has to be turned away.
-    pub(super) fn admit(&self, now: Instant, head_share: Share) -> Option<Arc<Link>> {
+    pub(super) fn admit(&self, now: Instant, source: Source, head_share: Share) -> Option<Arc<Link>> {
         let mut state = self.lock();
         let seat = self.seat_among(&mut state, now)?;
-        let link = Arc::new(Link::new(Connection::new(now, head_share), seat));
+        let link = Arc::new(Link::new(Connection::new(now, head_share), seat, source));
         state.links.push(Arc::downgrade(&link));
         Some(link)
     }
@@ -68,7 +65,7 @@ impl Registry {
     /// The lock is held from the shedding on, so that no other worker's newcomer takes the seat.
     fn seat_among(&self, state: &mut State, now: Instant) -> Option<Seat> {
         let seat = self.capacity.seat().or_else(|| {
-            shed(&state.links, now);
+            shed(&state.links, self.capacity.connections_max.div_ceil(STRANGERS_DIVISOR), now);
             self.capacity.seat()
         });
         state.turned_away += usize::from(seat.is_none());
@@ -89,7 +86,7 @@ impl Registry {
         };
         if turned_away > 0 {
             log::warn!(
-                "{turned_away} clients were turned away: all {} connections wait for their answers (`connections_max`)",
+                "{turned_away} clients were turned away: all {} connections are busy (`connections_max`)",
                 self.capacity.connections_max
             );
         }
@@ -103,27 +100,30 @@ impl Registry {
     }
 }
 
-/// Closes the stalest of `links`, if there are some that can be shed.
-fn shed(links: &[Weak<Link>], now: Instant) {
-    let mut stale: Vec<(u64, Arc<Link>)> = links
-        .iter()
-        .filter_map(Weak::upgrade)
-        .filter_map(|link| Some((link.staleness(now)?, link)))
-        .collect();
-    let count = stale.len().div_ceil(SHED_DIVISOR);
-    if count == 0 {
-        return;
+/// Frees some seats, if there are places that can be shed.
+fn shed(links: &[Weak<Link>], strangers_share: usize, now: Instant) {
+    let links: Vec<Arc<Link>> = links.iter().filter_map(Weak::upgrade).collect();
+    let (mut places, mut candidates) = (Vec::new(), Vec::new());
+    for link in &links {
+        link.candidates(now, |request, candidate| {
+            places.push((link, request));
+            candidates.push(candidate);
+        });
     }
-    stale.select_nth_unstable_by_key(count - 1, |(staleness, _)| Reverse(*staleness));
-    // A request may have begun since it was looked at: then the next goes.
-    let shed = stale.iter().filter(|(_, link)| link.shed(now)).take(count).count();
-    log::debug!("{shed} idle connections were closed to make room");
+    let in_order =
+        shedding::order(&candidates, strangers_share, rand::random).into_iter().map(|at| places[at]);
+    // A place may have made progress since it was looked at: then the next goes.
+    let shed = in_order.filter(|(link, request)| link.shed(*request, now));
+    let count = shed.take(candidates.len().div_ceil(SHED_DIVISOR)).count();
+    log::debug!("{count} connections and streams were closed to make room");
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::budget::{Budget, Owner};
+    use crate::edge::{Party, Purpose};
+    use futures_util::future::AbortHandle;
     use std::time::Duration;
 
     struct Story {
@@ -134,7 +134,7 @@ mod tests {
     impl Story {
         fn admit(&self, after_ms: u64) -> Option<Arc<Link>> {
             let share = Budget::new(0, 0).empty_share(Owner::Anonymous);
-            self.registry.admit(self.now + Duration::from_millis(after_ms), share)
+            self.registry.admit(self.now + Duration::from_millis(after_ms), Source::default(), share)
         }
     }
 
@@ -159,7 +159,7 @@ mod tests {
     async fn whoever_waits_for_an_answer_is_not_shed_for_a_newcomer() {
         let story = begin(1);
         let busy = story.admit(0).unwrap();
-        busy.with(|connection| connection.begin(false, story.now));
+        busy.claim(busy.begin(false, story.now).unwrap(), Party::Operator, Purpose::Call).unwrap();
         assert!(story.admit(60_000).is_none());
         assert!(!is_cut(&busy));
         drop(busy);
@@ -207,13 +207,28 @@ mod tests {
     }
 
     #[actix_web::test]
-    async fn a_begun_request_saves_its_connection_and_a_cut_one_begins_none() {
+    async fn a_verified_request_is_shed_only_once_it_stalls_and_a_cut_connection_begins_none() {
         let story = begin(1);
         let link = story.admit(0).unwrap();
-        assert!(link.with(|connection| connection.begin(false, story.now)));
-        assert!(!link.shed(story.now + Duration::from_secs(5)));
-        link.with(|connection| connection.end(story.now));
-        assert!(link.shed(story.now + Duration::from_secs(5)));
-        assert!(!link.with(|connection| connection.begin(false, story.now)));
+        let request = link.begin(true, story.now).unwrap();
+        link.claim(request, Party::Operator, Purpose::Call).unwrap();
+        link.report(request, |progress| progress.wait(story.now));
+        assert!(story.admit(999).is_none());
+        assert!(story.admit(1000).is_some());
+        assert_eq!(link.begin(false, story.now), None);
+    }
+
+    #[actix_web::test]
+    async fn a_stream_is_shed_without_the_others_of_its_connection_and_is_not_served_afterwards() {
+        let story = begin(2);
+        let link = story.admit(0).unwrap();
+        let [(unsigned, reset), (poll, kept)] = [None, story.registry.seat(story.now)].map(|seat| {
+            let (abort, _) = AbortHandle::new_pair();
+            (link.begin_stream(seat, abort.clone(), story.now).unwrap(), abort)
+        });
+        link.claim(poll, Party::Operator, Purpose::Poll).unwrap();
+        assert!(story.admit(0).is_some());
+        assert!(reset.is_aborted() && !kept.is_aborted() && !is_cut(&link));
+        assert!(link.claim(unsigned, Party::Operator, Purpose::Call).is_err());
     }
 }

@@ -1,14 +1,16 @@
 //! An HTTP server whose connections are watched.
 
 use super::capacity::Capacity;
+use super::handshakes::Handshakes;
 use super::http2::{self, Serving};
 use super::limits::{CLIENT_SILENCE, LEFTOVER_TIMEOUT};
 use super::link::Link;
 use super::place::Place;
 use super::registry::Registry;
 use super::request::InProgress;
+use super::shedding::Source;
 use super::stream::Stream;
-use super::tls::{Certificate, Secured};
+use super::tls::{Certificate, HTTP2};
 use crate::budget::{Budget, Owner};
 use crate::watchdog::{Beats, HTTP_WORKER};
 use actix_http::error::DispatchError;
@@ -24,7 +26,7 @@ use actix_web::dev::{AppConfig, ServiceResponse};
 use actix_web::http::StatusCode;
 use actix_web::rt::net::{TcpStream, UnixStream};
 use socket2::{SockRef, TcpKeepalive};
-use std::future::{poll_fn, ready};
+use std::future::ready;
 use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -56,7 +58,7 @@ pub(crate) struct Listener {
 /// the client told to send its body.
 ///
 /// # Errors
-/// The sockets cannot be used.
+/// The sockets cannot be used, or the system refuses a thread.
 pub(crate) fn serve<App, Factory, Init>(
     listener: Listener,
     app: App,
@@ -81,34 +83,32 @@ where
     let watch = Watch { registry: Registry::start(capacity), requests, beats };
     match place {
         Place::Tcp(listeners) => {
+            let handshakes =
+                certificate.map(|certificate| Handshakes::start(certificate, workers)).transpose()?;
             for listener in listeners {
                 let (app, judge, stopping) = (app.clone(), judge.clone(), stopping.clone());
                 let watch = watch.clone();
-                server = match certificate.clone() {
+                server = match handshakes.clone() {
                     None => server.listen(name, listener, move || {
-                        let plain = |io: TcpStream| {
-                            notice_dead_clients(&io);
-                            io
-                        };
-                        watch.clone().service(plain).and_then(http(app(), judge.clone(), stopping.clone()))
+                        watch.clone().service(prepare).map(plain).and_then(http(
+                            app(),
+                            judge.clone(),
+                            stopping.clone(),
+                        ))
                     })?,
-                    Some(certificate) => server.listen(name, listener, move || {
-                        let certificate = Arc::clone(&certificate);
-                        let secured = move |io: TcpStream| {
-                            notice_dead_clients(&io);
-                            certificate.secure(io)
-                        };
-                        let registry = Arc::clone(&watch.registry);
-                        let either = http_as_chosen(app.clone(), judge.clone(), stopping.clone(), registry);
-                        watch.clone().service(secured).and_then(either)
+                    Some(handshakes) => server.listen(name, listener, move || {
+                        let (registry, handshakes) = (Arc::clone(&watch.registry), Arc::clone(&handshakes));
+                        let either =
+                            https(app.clone(), judge.clone(), stopping.clone(), registry, handshakes);
+                        watch.clone().service(prepare).and_then(either)
                     })?,
                 };
             }
         }
         Place::Unix(listener) => {
             server = server.listen_uds(name, listener, move || {
-                let plain = |io: UnixStream| io;
-                watch.clone().service(plain).and_then(http(app(), judge.clone(), stopping.clone()))
+                let local = |_: &UnixStream| Source::default();
+                watch.clone().service(local).map(plain).and_then(http(app(), judge.clone(), stopping.clone()))
             })?;
         }
     }
@@ -124,20 +124,20 @@ struct Watch {
 }
 
 impl Watch {
-    /// From a socket to a watched connection, on which `open` speaks what lies under HTTP.
-    fn service<Io, Under: AsyncRead + AsyncWrite + Unpin>(
+    /// Gives each socket a place. `prepare` sets the socket up and returns where it comes from.
+    fn service<Io>(
         self,
-        open: impl Fn(Io) -> Under + Clone,
-    ) -> impl ServiceFactory<Io, Config = (), Response = Watched<Under>, Error = DispatchError, InitError = ()>
+        prepare: fn(&Io) -> Source,
+    ) -> impl ServiceFactory<Io, Config = (), Response = (Io, Arc<Link>), Error = DispatchError, InitError = ()>
     {
         fn_factory(move || {
             let Watch { registry, requests, beats } = self.clone();
             beats.watch_this_thread(HTTP_WORKER);
-            let open = open.clone();
             ready(Ok(fn_service(move |io: Io| {
-                let link = registry.admit(Instant::now(), requests.empty_share(Owner::Anonymous));
+                let link =
+                    registry.admit(Instant::now(), prepare(&io), requests.empty_share(Owner::Anonymous));
                 ready(match link {
-                    Some(link) => Ok((Stream::new(open(io), link), Protocol::Http1, None)),
+                    Some(link) => Ok((io, link)),
                     None => Err(DispatchError::Io(io::ErrorKind::ResourceBusy.into())),
                 })
             })))
@@ -148,19 +148,18 @@ impl Watch {
 /// What HTTP is spoken over.
 type Watched<Io> = (Stream<Io>, Protocol, Option<SocketAddr>);
 
-/// From a watched socket to the requests on it, in the version of HTTP that its client chose in the handshake.
-fn http_as_chosen<Factory, Init>(
+fn plain<Io: AsyncRead + AsyncWrite + Unpin>((io, link): (Io, Arc<Link>)) -> Watched<Io> {
+    (Stream::new(io, link), Protocol::Http1, None)
+}
+
+/// From a socket with a place to the requests on it, in the version of HTTP that its client chooses in the handshake.
+fn https<Factory, Init>(
     app: impl Fn() -> Init + 'static,
     judge: impl Fn(&Request) -> Result<(), Response<BoxBody>> + Clone + 'static,
     stopping: GracefulShutdownSignal,
     registry: Arc<Registry>,
-) -> impl ServiceFactory<
-    Watched<Secured<TcpStream>>,
-    Config = (),
-    Response = (),
-    Error = DispatchError,
-    InitError = (),
->
+    handshakes: Arc<Handshakes>,
+) -> impl ServiceFactory<(TcpStream, Arc<Link>), Config = (), Response = (), Error = DispatchError, InitError = ()>
 where
     Init: IntoServiceFactory<Factory, Request> + 'static,
     Factory: ServiceFactory<Request, Config = AppConfig, Response = ServiceResponse, Error = Error> + 'static,
@@ -170,14 +169,20 @@ where
     fn_factory(move || {
         let (http1, app) = (http1.new_service(()), requests.new_service(()));
         let (judge, stopping, registry) = (judge.clone(), stopping.clone(), Arc::clone(&registry));
+        let handshakes = Arc::clone(&handshakes);
         async move {
             let http1 = Rc::new(http1.await?);
             let app = app.await.map_err(|error| log::error!("HTTP/2 cannot be served: {error:?}"))?;
             let serving = Rc::new(Serving { app, judge, stopping, registry });
-            Ok(fn_service(move |(mut stream, _, _): Watched<Secured<TcpStream>>| {
+            Ok(fn_service(move |(tcp, link): (TcpStream, Arc<Link>)| {
+                let handshakes = Arc::clone(&handshakes);
                 let (http1, serving) = (Rc::clone(&http1), Rc::clone(&serving));
                 async move {
-                    if poll_fn(|context| stream.poll_http2(context)).await? {
+                    // Boxed, as the connection's task would keep the room for both for all its life.
+                    let tls = Box::new(Box::pin(handshakes.secure(tcp, &link)).await?);
+                    let is_http2 = tls.get_ref().1.alpn_protocol() == Some(HTTP2);
+                    let stream = Stream::new(tls, link);
+                    if is_http2 {
                         Ok(http2::serve(stream, serving).await?)
                     } else {
                         http1.call((stream, Protocol::Http1, None)).await
@@ -189,7 +194,7 @@ where
 }
 
 /// The application, whose errors are answers.
-fn requests<Factory>(
+pub(super) fn requests<Factory>(
     app: impl IntoServiceFactory<Factory, Request> + 'static,
 ) -> impl ServiceFactory<
     Request,
@@ -267,6 +272,11 @@ fn expect(
             Err(refusal)
         }
     }
+}
+
+fn prepare(stream: &TcpStream) -> Source {
+    notice_dead_clients(stream);
+    stream.peer_addr().map(|addr| Source::of(addr.ip())).unwrap_or_default()
 }
 
 /// Has the kernel close a connection whose client has vanished, or takes nothing of an answer for too long:

@@ -7,7 +7,6 @@
 use super::connection::Cut;
 use super::limits::{AHEAD_BYTES_MAX, HEADS_AT_ONCE_MAX};
 use super::link::Link;
-use super::tls::Secured;
 use bytes::BytesMut;
 use memchr::memchr_iter;
 use std::cell::Cell;
@@ -16,7 +15,7 @@ use std::mem::MaybeUninit;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 use std::time::Instant;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
@@ -67,8 +66,8 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Stream<Io> {
         Err(io::ErrorKind::TimedOut.into())
     }
 
-    /// Until there is something to read, or the connection is cut: by another thread perhaps, and at this moment.
-    fn wait(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+    /// Until the socket is ready, or the connection is cut: by another thread perhaps, and at this moment.
+    fn wait<T>(&mut self, context: &mut Context<'_>) -> Poll<io::Result<T>> {
         let cut = self.link.wake_later(context);
         self.end_if(cut, context)?;
         Poll::Pending
@@ -114,18 +113,6 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Stream<Io> {
             ahead.extend_from_slice(&self.ahead);
             self.ahead = ahead;
             buffer.set_filled(filled + end);
-        }
-    }
-}
-
-impl<Io: AsyncRead + AsyncWrite + Unpin> Stream<Secured<Io>> {
-    /// Whether the client chose HTTP/2, once the handshake is over.
-    pub(super) fn poll_http2(&mut self, context: &mut Context<'_>) -> Poll<io::Result<bool>> {
-        let cut = self.link.with(|connection| connection.cut_reason());
-        self.end_if(cut, context)?;
-        match self.io.poll_http2(context) {
-            Poll::Pending => self.wait(context).map_ok(|()| false),
-            chosen @ Poll::Ready(_) => chosen,
         }
     }
 }
@@ -190,7 +177,9 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Stream<Io> {
         // What is left to be written to an idle client is the end of its answer: it leaves if it can at once.
         stream.end_if(cut.filter(|reason| *reason != Cut::Idle), context)?;
         stream.is_write_open.set(true);
-        let written = ready!(Pin::new(&mut stream.io).poll_write(context, bytes))?;
+        let Poll::Ready(written) = Pin::new(&mut stream.io).poll_write(context, bytes)? else {
+            return stream.wait(context);
+        };
         stream.is_write_open.set(written < bytes.len());
         if !stream.is_write_open.get() && std::mem::take(&mut stream.is_read_paused) {
             context.waker().wake_by_ref();
@@ -199,11 +188,15 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Stream<Io> {
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().io).poll_flush(context)
+        let stream = self.get_mut();
+        let done = Pin::new(&mut stream.io).poll_flush(context);
+        if done.is_pending() { stream.wait(context) } else { done }
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().io).poll_shutdown(context)
+        let stream = self.get_mut();
+        let done = Pin::new(&mut stream.io).poll_shutdown(context);
+        if done.is_pending() { stream.wait(context) } else { done }
     }
 }
 

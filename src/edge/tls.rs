@@ -1,4 +1,4 @@
-//! TLS on a listener: the certificate, which is read again while connections go on, and the handshake.
+//! TLS on a listener: the certificate, which is read again while connections go on, and what a handshake may choose.
 //!
 //! The client chooses between HTTP/2 and HTTP/1.1 with it.
 
@@ -7,16 +7,13 @@ use crate::config::{Secret, SecretFileError, TlsFiles};
 use arc_swap::ArcSwap;
 use jiff::Timestamp;
 use rustls::ServerConfig;
-use rustls::crypto::ring::default_provider;
+use rustls::crypto::CryptoProvider;
+use rustls::crypto::ring::{default_provider, kx_group};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem};
-use std::io;
 use std::path::{Path, PathBuf};
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio_rustls::server::TlsStream;
+use tokio::net::TcpStream;
 use tokio_rustls::{Accept, TlsAcceptor};
 use troupe_actors::clock::{WallMs, wall_now};
 use x509_parser::parse_x509_certificate;
@@ -107,12 +104,12 @@ impl Certificate {
         &self.files.cert
     }
 
-    /// Speaks TLS on a connection, beginning with the first byte that is read or written.
-    pub(super) fn secure<Io: AsyncRead + AsyncWrite + Unpin>(&self, io: Io) -> Secured<Io> {
+    /// The handshake of a connection. All of its work is done by the thread that polls it.
+    pub(super) fn accept(&self, io: TcpStream) -> Accept<TcpStream> {
         let acceptor = TlsAcceptor::from(self.config.load_full());
         let limit =
             |session: &mut rustls::ServerConnection| session.set_buffer_limit(Some(TLS_WRITE_BYTES_MAX));
-        Secured::Handshake(Box::new(acceptor.accept_with(io, limit)))
+        acceptor.accept_with(io, limit)
     }
 }
 
@@ -134,7 +131,10 @@ fn server_config(
     let key = PrivateKeyDer::from_pem_slice(text.reveal().as_bytes())
         .map_err(|source| CertificateError::Key { path: files.key.clone(), source })?;
     let pair = |source| CertificateError::Pair { files: files.clone(), source };
-    let builder = ServerConfig::builder_with_provider(Arc::new(default_provider()));
+    // The client chooses the group, and P-384 costs more than ten times as much as these.
+    let kx_groups = vec![kx_group::X25519, kx_group::SECP256R1];
+    let builder =
+        ServerConfig::builder_with_provider(Arc::new(CryptoProvider { kx_groups, ..default_provider() }));
     let builder = builder.with_safe_default_protocol_versions().map_err(pair)?;
     let mut config = builder.with_no_client_auth().with_single_cert(chain, key).map_err(pair)?;
     config.alpn_protocols = vec![HTTP2.to_vec(), b"http/1.1".to_vec()];
@@ -161,69 +161,4 @@ fn check_dates(path: &Path, certificate: &CertificateDer<'_>) -> IsValidNow {
 }
 
 /// What HTTP/2 is called in a handshake.
-const HTTP2: &[u8] = b"h2";
-
-/// A connection that speaks TLS.
-pub(super) enum Secured<Io> {
-    Handshake(Box<Accept<Io>>),
-    Open(Box<TlsStream<Io>>),
-    Failed,
-}
-
-impl<Io: AsyncRead + AsyncWrite + Unpin> Secured<Io> {
-    /// Whether the client chose HTTP/2, once the handshake is over.
-    pub(super) fn poll_http2(&mut self, context: &mut Context<'_>) -> Poll<io::Result<bool>> {
-        let open = ready!(self.poll_open(context))?;
-        Poll::Ready(Ok(open.get_ref().1.alpn_protocol() == Some(HTTP2)))
-    }
-
-    /// The connection, once the handshake is over.
-    fn poll_open(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Pin<&mut TlsStream<Io>>>> {
-        if let Secured::Handshake(accept) = self {
-            let accepted = ready!(Pin::new(&mut **accept).poll(context));
-            match accepted {
-                Ok(stream) => *self = Secured::Open(Box::new(stream)),
-                Err(error) => {
-                    *self = Secured::Failed;
-                    return Poll::Ready(Err(error));
-                }
-            }
-        }
-        Poll::Ready(match self {
-            Secured::Open(stream) => Ok(Pin::new(&mut **stream)),
-            Secured::Handshake(_) | Secured::Failed => Err(io::ErrorKind::NotConnected.into()),
-        })
-    }
-}
-
-impl<Io: AsyncRead + AsyncWrite + Unpin> AsyncRead for Secured<Io> {
-    fn poll_read(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        ready!(self.get_mut().poll_open(context))?.poll_read(context, buffer)
-    }
-}
-
-impl<Io: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Secured<Io> {
-    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        ready!(self.get_mut().poll_open(context))?.poll_write(context, bytes)
-    }
-
-    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            // Nothing was written yet.
-            Secured::Handshake(_) | Secured::Failed => Poll::Ready(Ok(())),
-            Secured::Open(stream) => Pin::new(&mut **stream).poll_flush(context),
-        }
-    }
-
-    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            // Dropping it closes the connection.
-            Secured::Handshake(_) | Secured::Failed => Poll::Ready(Ok(())),
-            Secured::Open(stream) => Pin::new(&mut **stream).poll_shutdown(context),
-        }
-    }
-}
+pub(super) const HTTP2: &[u8] = b"h2";

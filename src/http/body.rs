@@ -1,7 +1,7 @@
 //! Request bodies: read only after the signature was accepted, up to a cap, and not at any slowness.
 
 use super::error::ApiError;
-use super::limits::{BODY_BYTES_PER_S_MIN, BODY_GRACE_S, DRAIN_TIMEOUT, DRAINED_BODY_BYTES_MAX};
+use super::limits::{BODY_BYTES_PER_S_MIN, BODY_GRACE_S, DRAINED_BODY_BYTES_MAX};
 use crate::budget::limits::UNCOUNTED_BYTES_MAX;
 use crate::budget::{Budget, NoRoom, Owner, Share};
 use actix_web::dev::Payload;
@@ -100,7 +100,7 @@ impl UnreadBody {
         }
     }
 
-    /// Reads and forgets what is left of a small body, so that the connection survives an answer that did not need it.
+    /// Reads and forgets what has arrived of a small body, so that the connection survives an answer that did not need it.
     pub(crate) async fn drain(&mut self) {
         if matches!(self.payload, Payload::None)
             || self.announced.is_some_and(|length| length > DRAINED_BODY_BYTES_MAX)
@@ -115,8 +115,12 @@ impl UnreadBody {
                 left -= chunk.len() as u64;
             }
         };
-        // A body that does not come to its end is closed upon.
-        let _ = tokio::time::timeout(DRAIN_TIMEOUT, all).await;
+        // The connection gets one turn to hand over what came with the head. If more is due, it is closed after the answer.
+        tokio::select! {
+            biased;
+            () = all => {}
+            () = tokio::task::yield_now() => {}
+        }
     }
 }
 

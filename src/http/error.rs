@@ -108,6 +108,12 @@ pub(crate) enum ApiError {
          that header"
     )]
     UnprovenBodiesBusy,
+    /// The requests or the polls of the access key hold its whole share of the connections.
+    #[error(
+        "this access key uses its whole share of the node's `connections_max`: nothing was stored, try again with fewer \
+         requests or polls at a time"
+    )]
+    ShareUsedUp,
     /// Answers that their clients do not take fill the memory that is set aside for them.
     #[error("too many large answers wait for their clients to take them: take yours, and try again")]
     AnswersBusy,
@@ -213,6 +219,7 @@ impl ApiError {
             | E::Watch(WatchError::Poll(_) | WatchError::Unavailable)
             | E::BodiesBusy
             | E::UnprovenBodiesBusy
+            | E::ShareUsedUp
             | E::AnswersBusy
             | E::Plan(PlanError::NoLayout | PlanError::NotHere)
             | E::PartlyWritten

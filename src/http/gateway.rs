@@ -23,6 +23,7 @@ use super::route::{Call, Target, route};
 use super::sigv4::{self, Authentication, RequestHead, SigV4Error, VerifierConfig, authenticate, diagnose};
 use crate::budget::limits::UNCOUNTED_BYTES_MAX;
 use crate::budget::{Budget, NoRoom, Owner, Share};
+use crate::edge::{self, Party, Purpose, ShareUsedUp};
 use crate::metrics::{CallKind, Denials, Top};
 use actix_http::{Request, Response};
 use actix_web::HttpMessage;
@@ -166,6 +167,7 @@ impl<S: Store> Gateway<S> {
                 trail.key = Some(signed.key.id);
                 let routed = routed?;
                 let grant = routed.grant(&control, signed.key)?;
+                routed.claim_place(request, signed.key.id)?;
                 let body = self.read_body(body, Some(routed.call), Owner::Key(signed.key.id)).await?;
                 signed.payload.check(&body.bytes)?;
                 (routed, grant, body)
@@ -180,6 +182,7 @@ impl<S: Store> Gateway<S> {
                 trail.key = Some(key.id);
                 let routed = routed?;
                 let grant = routed.grant(&control, key)?;
+                routed.claim_place(request, key.id)?;
                 (routed, grant, body)
             }
         };
@@ -358,6 +361,11 @@ struct Routed<'a> {
 }
 
 impl<'a> Routed<'a> {
+    fn claim_place(&self, request: &HttpRequest, key: KeyId) -> Result<(), ApiError> {
+        let purpose = if self.call.is_poll() { Purpose::Poll } else { Purpose::Call };
+        edge::claim(request, Party::Key(key), purpose).map_err(|ShareUsedUp| ApiError::ShareUsedUp)
+    }
+
     fn parse(head: &RequestHead<'a, HeaderMap>) -> Result<Routed<'a>, ApiError> {
         let target = Target::parse(head.raw_path)?;
         let query = Query::parse(head.raw_query)?;

@@ -12,12 +12,9 @@ pub(crate) const DENIAL_SERIES_MAX: usize = 500;
 /// Characters of a key id in the log and the metrics of 403s: enough for `troupe key info`, too few to sign with.
 pub(crate) const DENIAL_KEY_CHARS: usize = 10;
 
-/// A refused request whose body is at most this long has it read and thrown away, so that the connection lives on.
+/// A refused request whose body has arrived and is at most this long has it read and thrown away, so that the connection lives on.
 /// Beyond it: the connection is closed after the answer.
 pub(crate) const DRAINED_BODY_BYTES_MAX: u64 = 64 << 10;
-
-/// The same in time.
-pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Grace in seconds before a body must have begun to keep up with [`BODY_BYTES_PER_S_MIN`]. Beyond it: 408
 /// `RequestTimeout`.

@@ -85,6 +85,11 @@ proptest! {
     }
 
     #[test]
+    fn a_client_of_http2_leaves_no_place_taken(input in near(&[seed!("http2/calls"), seed!("http2/stalls")])) {
+        http2(&input);
+    }
+
+    #[test]
     fn a_configuration_is_read_or_refused(input in near(&[seed!("config/garage")])) {
         config(&input);
     }
@@ -106,6 +111,8 @@ fn the_seeds_are_what_they_stand_for() {
             .and(Envelope::decode(seed!("peer_message/wanted")))
             .is_some()
     );
+    let answers = crate::edge::serve_frames(seed!("http2/calls"));
+    assert!(["echo", "refused"].iter().all(|body| String::from_utf8_lossy(&answers).contains(body)));
     let text = std::str::from_utf8(seed!("config/garage")).unwrap();
     assert!(Config::parse(Path::new("troupe.toml"), text, &BTreeMap::new()).is_ok());
 }

@@ -1,11 +1,14 @@
 //! HTTP/2 beside TLS: the same answers, and the same bounds for who asks much at once.
 
 use crate::harness::memory::{Watch, anonymous_kib};
-use crate::harness::{Client, Credentials, Request};
-use crate::tls::{KEY, Secure, Signed, client_config};
+use crate::harness::tls::{Signed, client_config};
+use crate::harness::{Client, Request};
+use crate::tls::Secure;
 use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use h2::RecvStream;
 use h2::client::{Builder, ResponseFuture, SendRequest};
-use h2::{Reason, RecvStream};
 use rustls::pki_types::ServerName;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,10 +35,7 @@ impl Caller {
         settings.initial_window_size(window).initial_connection_window_size(1 << 30);
         let (requests, connection) = settings.handshake(stream).await.unwrap();
         let driver = tokio::spawn(async move { _ = connection.await });
-        let (key_id, secret) = KEY.split_once(':').unwrap();
-        let credentials =
-            Credentials { key_id: key_id.to_owned(), secret: secret.to_owned(), region: "garage".to_owned() };
-        Caller { requests, client: Client::new(secure.k2v, credentials, "first"), driver }
+        Caller { requests, client: secure.client(), driver }
     }
 
     async fn send(&mut self, request: &Request) -> ResponseFuture {
@@ -116,6 +116,8 @@ async fn requests_of_one_connection_are_served_side_by_side() {
         (missing.status().as_u16(), missing.headers()["content-type"].as_bytes()),
         (404, &b"application/json"[..])
     );
+    let unsigned = caller.send(&caller.get("sk")).await.await.unwrap();
+    assert!(String::from_utf8(read(unsigned.into_body()).await).unwrap().contains("AccessDenied"));
     // One hangs up, and its stream with it; the other one hears the news.
     drop(polls.pop());
     wait_for_pollers(&secure, &signed, 1).await;
@@ -129,13 +131,13 @@ async fn each_request_beside_another_takes_the_place_of_a_connection() {
     let secure = Secure::start(&signed, "[troupe]\nconnections_max = 20\n");
     let mut caller = Caller::open(&secure, &signed, 1 << 20).await;
     assert_eq!(caller.call(caller.client.put_request("pk", "sk", None, "x")).await.status(), 204);
-    let polls = caller.poll("sk", 60).await;
-    wait_for_pollers(&secure, &signed, 20).await;
-    let refused = polls.into_iter().skip(20);
-    for poll in refused {
-        // Nothing was done: the client may send it again.
-        assert_eq!(poll.await.unwrap_err().reason(), Some(Reason::REFUSED_STREAM));
+    let mut polls: FuturesUnordered<_> = caller.poll("sk", 60).await.into_iter().collect();
+    // The key's share is 13 polls.
+    for _ in 13..60 {
+        assert_eq!(polls.next().await.unwrap().unwrap().status(), 503);
     }
+    wait_for_pollers(&secure, &signed, 13).await;
+    assert_eq!(caller.call(caller.get("sk")).await.status(), 200);
     // Their connection ends, and all of them with it.
     caller.driver.abort();
     drop(caller);

@@ -53,6 +53,7 @@ mod revoked_polls;
 mod rolling;
 mod scripts;
 mod service_manager;
+mod shares;
 mod signatures;
 mod snapshots;
 mod spread;

@@ -1,119 +1,58 @@
 //! Ports that speak TLS: for the client library, while certificates change, and towards those who only knock.
 
 use crate::harness::node::{Process, free_address};
-use crate::harness::{Home, Node, Request, Response};
+use crate::harness::tls::{Signed, Tls, call, client_config, connect};
+use crate::harness::{Client, Credentials, Home, Node, Request, Response, bystander, flood};
 use crate::remote::Workstation;
 use k2v_client::K2vClient;
-use rcgen::{CertificateParams, Issuer, KeyPair};
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
-use std::fs::{self, Permissions};
-use std::io::{self, BufReader, Write};
+use rustls::crypto::CryptoProvider;
+use rustls::crypto::ring::{default_provider, kx_group};
+use rustls::{ClientConfig, ClientConnection, RootCertStore};
+use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 pub(crate) const KEY: &str =
     "GK31c2f218a2e44f485b94239e:b892c0665f0ada8a4755dae98baa3b133590e11dae3bcc1f9d769d67f16c3835";
 
-/// An authority of its own, and what it signed for 127.0.0.1.
-pub(crate) struct Signed {
-    authority: String,
-    certificate: String,
-    key: String,
-}
-
-impl Signed {
-    pub(crate) fn new() -> Signed {
-        Signed::valid_until(4000)
-    }
-
-    /// Until the end of a year.
-    fn valid_until(year: i32) -> Signed {
-        let mut params = CertificateParams::new(Vec::new()).unwrap();
-        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-        let authority_key = KeyPair::generate().unwrap();
-        let authority = params.self_signed(&authority_key).unwrap().pem();
-        let key = KeyPair::generate().unwrap();
-        let issuer = Issuer::new(params, authority_key);
-        let mut params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
-        params.not_after = rcgen::date_time_ymd(year, 12, 31);
-        let certificate = params.signed_by(&key, &issuer).unwrap().pem();
-        Signed { authority, certificate, key: key.serialize_pem() }
-    }
-
-    /// Puts both files in their places.
-    fn install(&self, home: &Home) {
-        home.write("cert.pem", &self.certificate);
-        let key = home.write("key.pem", &self.key);
-        fs::set_permissions(key, Permissions::from_mode(0o600)).unwrap();
-    }
-}
-
-type Tls = BufReader<StreamOwned<ClientConnection, TcpStream>>;
-
-/// Trusts the authority, and offers these protocols.
-pub(crate) fn client_config(signed: &Signed, protocols: &[&[u8]]) -> ClientConfig {
-    let mut roots = RootCertStore::empty();
-    roots.add(CertificateDer::from_pem_slice(signed.authority.as_bytes()).unwrap()).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder =
-        ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
-    let mut config = builder.with_root_certificates(roots).with_no_client_auth();
-    config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
-    config
-}
-
-fn connect(addr: SocketAddr, signed: &Signed) -> io::Result<Tls> {
-    let config = client_config(signed, &[b"http/1.1"]);
-    let name = ServerName::from(addr.ip());
-    let connection = ClientConnection::new(Arc::new(config), name).unwrap();
-    let stream = TcpStream::connect(addr)?;
-    stream.set_read_timeout(Some(Duration::from_secs(60)))?;
-    let mut stream = StreamOwned::new(connection, stream);
-    stream.flush()?;
-    while stream.conn.is_handshaking() {
-        stream.conn.complete_io(&mut stream.sock)?;
-    }
-    assert_eq!(stream.conn.alpn_protocol(), Some(b"http/1.1".as_slice()));
-    Ok(BufReader::new(stream))
-}
-
 fn get(connection: &mut Tls, path: &str) -> Response {
     try_get(connection, path).unwrap()
 }
 
 fn try_get(connection: &mut Tls, path: &str) -> io::Result<Response> {
-    connection.get_mut().write_all(&Request::new("GET", path, "").with("host", "node").to_bytes())?;
-    Response::read(connection, false)
+    call(connection, &Request::new("GET", path, "").with("host", "node"))
 }
 
 pub(crate) struct Secure {
     pub(crate) process: Process,
     home: Home,
     pub(crate) k2v: SocketAddr,
-    admin: SocketAddr,
+    pub(crate) admin: SocketAddr,
 }
 
 impl Secure {
     pub(crate) fn start(signed: &Signed, extra: &str) -> Secure {
         let (home, k2v, admin) = (Home::new(), free_address(), free_address());
-        signed.install(&home);
-        let path = |name: &str| home.path().join(name).display().to_string();
-        let files =
-            format!("tls_cert_file = \"{}\"\ntls_key_file = \"{}\"\n", path("cert.pem"), path("key.pem"));
+        let files = signed.install(home.path());
         let config = format!(
             "metadata_dir = \"{}\"\nreplication_factor = 1\nrpc_bind_addr = \"{}\"\n\
              [k2v_api]\napi_bind_addr = \"{k2v}\"\n{files}[admin]\napi_bind_addr = \"{admin}\"\n{files}{extra}",
-            path("meta"),
+            home.path().join("meta").display(),
             free_address(),
         );
         let arguments = ["--single-node", "--default-bucket", "first", "--default-key", KEY];
         let answers = || connect(k2v, signed).is_ok();
         let process = Node::server_process(&home, &config, &arguments, &[], answers);
         Secure { process, home, k2v, admin }
+    }
+
+    /// Builds and signs requests. It cannot send them, as it speaks no TLS.
+    pub(crate) fn client(&self) -> Client {
+        let (key_id, secret) = KEY.split_once(':').unwrap();
+        let credentials =
+            Credentials { key_id: key_id.to_owned(), secret: secret.to_owned(), region: "garage".to_owned() };
+        Client::new(self.k2v, credentials, "first")
     }
 
     pub(crate) fn pid(&self) -> u32 {
@@ -158,7 +97,7 @@ fn commands_verify_the_admin_port_and_metrics_follow_its_certificate() {
 
     let expiry = "troupe_certificate_expiry_timestamp_seconds{port=\"admin\"}";
     assert_eq!(secure.gauge(&signed, expiry), 32_503_593_600);
-    renewed.install(&secure.home);
+    renewed.install(secure.home.path());
     secure.reload("is in use from now on");
     assert_eq!(secure.gauge(&renewed, expiry), 32_535_129_600);
 }
@@ -186,7 +125,7 @@ fn a_new_certificate_is_taken_while_connections_go_on_and_a_bad_one_is_not() {
     let mut open = connect(secure.admin, &old).unwrap();
     get(&mut open, "/livez").expect(200);
 
-    new.install(&secure.home);
+    new.install(secure.home.path());
     secure.reload("is in use from now on");
     get(&mut connect(secure.admin, &new).unwrap(), "/livez").expect(200);
     assert!(connect(secure.k2v, &old).is_err(), "the old authority did not sign the new certificate");
@@ -199,7 +138,7 @@ fn a_new_certificate_is_taken_while_connections_go_on_and_a_bad_one_is_not() {
         get(&mut connect(secure.admin, &new).unwrap(), "/livez").expect(200);
     }
     // One that has expired, with its key.
-    Signed::valid_until(2020).install(&secure.home);
+    Signed::valid_until(2020).install(secure.home.path());
     secure.reload("the certificate before stays in use");
     assert!(secure.process.log().contains("2020-12-31T00:00:00Z"), "{}", secure.process.log());
     get(&mut connect(secure.admin, &new).unwrap(), "/livez").expect(200);
@@ -220,4 +159,63 @@ fn whoever_never_finishes_a_handshake_makes_room_for_clients() {
         let answer = (0..=idle.len()).find_map(|_| serves().ok());
         answer.expect("there are not more idle ones than that").expect(403);
     }
+}
+
+/// The first byte of a TLS record that continues a handshake, and of one that refuses it.
+const HANDSHAKE_RECORD: u8 = 0x16;
+const ALERT_RECORD: u8 = 0x15;
+
+fn begin_handshake(config: ClientConfig, addr: SocketAddr) -> (ClientConnection, Vec<u8>) {
+    let (mut session, mut hello) =
+        (ClientConnection::new(Arc::new(config), addr.ip().into()).unwrap(), Vec::new());
+    session.write_tls(&mut hello).unwrap();
+    (session, hello)
+}
+
+fn first_byte(tcp: &TcpStream) -> u8 {
+    let mut first = [0];
+    tcp.peek(&mut first).unwrap();
+    first[0]
+}
+
+#[test]
+fn replayed_hellos_get_nothing_dearer_than_p256_and_leave_tenants_served() {
+    let signed = Signed::new();
+    let secure = Secure::start(&signed, "");
+    let [x25519, p256, p384] = [kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1].map(|group| {
+        let provider = Arc::new(CryptoProvider { kx_groups: vec![group], ..default_provider() });
+        let config =
+            ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
+        begin_handshake(
+            config.with_root_certificates(RootCertStore::empty()).with_no_client_auth(),
+            secure.k2v,
+        )
+        .1
+    });
+    for addr in [secure.k2v, secure.admin] {
+        let answers = [&x25519, &p256, &p384].map(|hello| first_byte(&flood::send(addr, hello, 1)[0]));
+        assert_eq!(answers, [HANDSHAKE_RECORD, HANDSHAKE_RECORD, ALERT_RECORD]);
+    }
+    let (client, mut open) = (secure.client(), connect(secure.k2v, &signed).unwrap());
+    let index = client.credentials.sign(client.request("GET", None, &[]));
+    let read = || drop(call(&mut open, &index).unwrap().expect(200));
+    bystander::calling_during("replayed hellos", read, || {
+        for _ in 0..4 {
+            let replayed = flood::send(secure.k2v, &p256, 25);
+            call(&mut connect(secure.k2v, &signed).unwrap(), &index).unwrap().expect(200);
+            assert!(replayed.iter().all(|tcp| first_byte(tcp) == HANDSHAKE_RECORD));
+        }
+    });
+}
+
+#[test]
+fn the_handshake_of_a_distant_client_outlasts_younger_connections_that_send_nothing() {
+    let signed = Signed::new();
+    let secure = Secure::start(&signed, "[troupe]\nconnections_max = 16\nhttp_workers = 1\n");
+    let (session, hello) = begin_handshake(client_config(&signed, &[]), secure.k2v);
+    let distant = flood::send(secure.k2v, &hello, 1).remove(0);
+    assert_eq!(first_byte(&distant), HANDSHAKE_RECORD);
+    let mut silent = flood::send(secure.k2v, b"", 48);
+    assert_eq!(silent[16].read(&mut [0]).unwrap(), 0);
+    get(&mut Tls::new(rustls::StreamOwned::new(session, distant)), "/").expect(403);
 }

@@ -4,6 +4,7 @@ use crate::caller::Findings;
 use crate::faults::faketime;
 use crate::harness::node::Process;
 use crate::harness::node::{run, troupe};
+use crate::harness::tls::Signed;
 use crate::harness::{Admin, Connection, Credentials, Request, Response};
 use crate::network::{self, Network, PREFIX};
 use crate::service::Service;
@@ -17,6 +18,8 @@ use std::time::{Duration, Instant};
 
 pub(crate) const BUCKET: &str = "data";
 pub(crate) const K2V_PORT: u16 = 3904;
+/// Speaks TLS, and so HTTP/2.
+pub(crate) const ADMIN_PORT: u16 = 3903;
 pub(crate) const RPC_PORT: u16 = 3901;
 pub(crate) const REPLICAS: usize = 3;
 
@@ -51,6 +54,7 @@ pub(crate) struct Arena {
     pub(crate) members: Vec<Member>,
     pub(crate) network: Network,
     pub(crate) credentials: Credentials,
+    pub(crate) certificate: Signed,
     pub(crate) service: Arc<Service>,
     pub(crate) findings: Findings,
     pub(crate) allows_damage: bool,
@@ -96,6 +100,7 @@ impl Arena {
                 secret: String::new(),
                 region: "garage".to_owned(),
             },
+            certificate: Signed::new(),
             service,
             findings: findings.clone(),
             allows_damage: false,
@@ -368,7 +373,9 @@ impl Arena {
         let config = format!(
             "metadata_dir = \"{meta}\"\nreplication_factor = {REPLICAS}\nrpc_bind_addr = \"{rpc}\"\n\
              rpc_public_addr = \"{rpc}\"\nrpc_secret = \"{RPC_SECRET}\"\nbootstrap_peers = [{peers}]\n{extra}\n\
-             [k2v_api]\napi_bind_addr = \"{k2v}\"\n",
+             [k2v_api]\napi_bind_addr = \"{k2v}\"\n[admin]\napi_bind_addr = \"{admin}\"\n{tls}",
+            admin = self.network.address(at, ADMIN_PORT),
+            tls = self.certificate.install(&self.members[at].dir),
             meta = self.meta(at).display(),
             rpc = self.network.address(at, RPC_PORT),
             k2v = self.network.address(at, K2V_PORT),

@@ -69,6 +69,7 @@ pub(crate) const ALL: &[Fault] = &[
     fault("applies", Kind::Operator, operators::apply_at_once, operators::settle),
     fault("revoke", Kind::Operator, operators::revoke, nothing),
     fault("intruder", Kind::Operator, hostile::intrude, nothing),
+    fault("http2-flood", Kind::Operator, hostile::flood, nothing),
 ];
 
 pub(crate) fn named(name: &str) -> Option<&'static Fault> {

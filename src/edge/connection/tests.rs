@@ -102,7 +102,7 @@ fn a_connection_of_http2_is_idle_while_it_has_no_request() {
     story.after(10 * KEEP_ALIVE);
     let now = story.now;
     story.connection.end_stream(now);
-    assert_eq!(story.connection.staleness(now), None, "one is left");
+    assert_eq!(story.connection.waited(now), None, "one is left");
     story.connection.end_stream(now);
     // Frames that are none of a request, such as pings, do not keep it.
     story.after(KEEP_ALIVE - JUST_BEFORE);
@@ -143,18 +143,4 @@ fn long_heads_are_counted_until_their_answer_is_sent() {
     story.check(None);
     story.read(10 << 10);
     story.check(Some(Cut::NoRoom));
-}
-
-#[test]
-fn whoever_has_used_most_of_its_time_is_the_stalest() {
-    let now = Instant::now();
-    let budget = Budget::new(0, 0);
-    let fresh = Connection::new(now, budget.empty_share(Owner::Anonymous));
-    let mut idle = Connection::new(now, budget.empty_share(Owner::Anonymous));
-    idle.begin(false, now);
-    assert_eq!(idle.staleness(now + KEEP_ALIVE), None);
-    idle.end(now);
-    let later = now + Duration::from_secs(5);
-    assert_eq!(fresh.staleness(later), Some(TIME_IS_OVER / 2));
-    assert_eq!(idle.staleness(later), Some(TIME_IS_OVER / 15));
 }

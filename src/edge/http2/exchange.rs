@@ -2,7 +2,9 @@
 
 use super::Serving;
 use super::outgoing::Outgoing;
+use crate::edge::Party;
 use crate::edge::limits::{CLIENT_SILENCE, PIECE_BYTES_MAX};
+use crate::edge::request::{Answer, InProgress};
 use actix_http::error::PayloadError;
 use actix_http::header::HttpDate;
 use actix_http::{BoxedPayloadStream, ConnectionType, HttpMessage, Payload, Request, Response, ResponseHead};
@@ -28,6 +30,7 @@ use troupe_actors::clock::wall_now;
 /// Serves a request. Says whether its answer asks the client to leave.
 pub(super) async fn run<App, Judge>(
     serving: &Serving<App, Judge>,
+    in_progress: InProgress,
     request: http::Request<RecvStream>,
     mut respond: SendResponse<Bytes>,
     outgoing: &Outgoing,
@@ -36,10 +39,11 @@ where
     App: Service<Request, Response = ServiceResponse, Error = Response<BoxBody>>,
     Judge: Fn(&Request) -> Result<(), Response<BoxBody>>,
 {
-    let Some(request) = taken_over(request) else {
+    let Some(mut request) = taken_over(request) else {
         respond.send_reset(Reason::PROTOCOL_ERROR);
         return false;
     };
+    in_progress.watch_request(&mut request);
     let is_head = request.method() == Method::HEAD;
     let has_to_wait = request.headers().contains_key(EXPECT);
     let refusal = if has_to_wait { (serving.judge)(&request).err() } else { None };
@@ -60,7 +64,13 @@ where
         }
     };
     let asks_to_leave = answer.head().connection_type() == ConnectionType::Close;
-    if let Err(error) = send(answer, is_head, respond, outgoing).await {
+    let delivery = match in_progress.party() {
+        _ if is_head => Delivery::HeadOnly,
+        Some(Party::Probes) => Delivery::BodyIfItFits,
+        None if !answer.status().is_success() => Delivery::BodyIfItFits,
+        Some(_) | None => Delivery::Whole,
+    };
+    if let Err(error) = send(in_progress.watch_answer(answer), delivery, respond, outgoing).await {
         log::debug!("an answer was not taken: {error}");
     }
     asks_to_leave
@@ -130,16 +140,27 @@ fn head_of(answer: &ResponseHead, size: BodySize) -> Result<http::Response<()>, 
     head.header("date", HttpDate::from(now).to_string()).body(())
 }
 
+/// How much of an answer is sent.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Delivery {
+    HeadOnly,
+    /// The status says enough: the body is left out unless the client's window has room for it now.
+    BodyIfItFits,
+    Whole,
+}
+
 async fn send(
-    answer: Response<BoxBody>,
-    is_head: bool,
+    answer: Response<Answer>,
+    delivery: Delivery,
     mut respond: SendResponse<Bytes>,
     outgoing: &Outgoing,
 ) -> io::Result<()> {
     let (answer, body) = answer.into_parts();
     let size = body.size();
-    let is_over = is_head || size.is_eof();
-    let head = head_of(answer.head(), size).map_err(io::Error::other)?;
+    let is_over = delivery == Delivery::HeadOnly || size.is_eof();
+    // The window can be seen only after the head was sent, which therefore promises no length.
+    let promised = if delivery == Delivery::BodyIfItFits { BodySize::Stream } else { size };
+    let head = head_of(answer.head(), promised).map_err(io::Error::other)?;
     let mut stream = respond.send_response(head, is_over).map_err(io::Error::other)?;
     if is_over {
         return Ok(());
@@ -147,6 +168,7 @@ async fn send(
     let mut body = pin!(body);
     while let Some(piece) = poll_fn(|context| body.as_mut().poll_next(context)).await {
         let sent = match piece {
+            Ok(piece) if delivery == Delivery::BodyIfItFits && !has_window(&mut stream, piece.len()) => break,
             Ok(piece) => send_piece(piece, &mut stream, outgoing).await,
             Err(error) => Err(io::Error::other(error.to_string())),
         };
@@ -157,6 +179,11 @@ async fn send(
         }
     }
     stream.send_data(Bytes::new(), true).map_err(io::Error::other)
+}
+
+fn has_window(stream: &mut SendStream<Bytes>, bytes: usize) -> bool {
+    stream.reserve_capacity(bytes);
+    stream.capacity() >= bytes
 }
 
 async fn send_piece(mut piece: Bytes, stream: &mut SendStream<Bytes>, outgoing: &Outgoing) -> io::Result<()> {

@@ -95,3 +95,12 @@ async fn bodies_that_prove_nothing_yet_fill_only_their_part_of_the_budget() {
     drop((first, second));
     assert_eq!(budget.taken(), 0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_refusal_does_not_wait_for_a_body() {
+    let never = stream::pending::<Result<Bytes, PayloadError>>();
+    let payload: Payload = Payload::Stream { payload: Box::pin(never) };
+    let begun = Instant::now();
+    UnreadBody { payload, announced: Some(5), budget: budget() }.drain().await;
+    assert_eq!(begun.elapsed(), Duration::ZERO);
+}

@@ -6,6 +6,7 @@ pub(crate) mod bystander;
 #[allow(dead_code, reason = "the stories of clusters use all of it, the others only start one")]
 pub(crate) mod cluster;
 pub(crate) mod connection;
+pub(crate) mod flood;
 pub(crate) mod home;
 pub(crate) mod k2v;
 pub(crate) mod memory;
@@ -15,6 +16,7 @@ pub(crate) mod request;
 pub(crate) mod response;
 pub(crate) mod sign;
 mod sign_raw;
+pub(crate) mod tls;
 pub(crate) mod token;
 pub(crate) mod told;
 mod turn;

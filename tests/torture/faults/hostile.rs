@@ -1,9 +1,12 @@
-//! A hostile node: first without `rpc_secret`, then with it and without a role.
+//! A hostile node: first without `rpc_secret`, then with it and without a role. And a hostile client of HTTP/2.
 
-use crate::arena::{Arena, BUCKET, RPC_PORT, RPC_SECRET};
-use crate::harness::Request;
+use crate::arena::{ADMIN_PORT, Arena, BUCKET, RPC_PORT, RPC_SECRET};
+use crate::harness::flood::{Windowless, frame};
+use crate::harness::{Request, tls};
 use crate::intruder;
+use rand::RngExt;
 use rand::rngs::StdRng;
+use std::io;
 
 /// Forgeries that took effect also break the clients' promises: one of them deletes their bucket.
 pub(super) fn intrude(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(), String> {
@@ -21,6 +24,41 @@ pub(super) fn intrude(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<()
     }
     for wrong in intruder::forge(addr, RPC_SECRET, bucket).ok_or("the link ended early")? {
         arena.findings.add(format!("node {at} trusts a node without a role: {wrong}"));
+    }
+    Ok(())
+}
+
+/// Opens more streams than the admin port has places, and takes one byte of each answer. Random frames follow.
+pub(super) fn flood(arena: &mut Arena, at: usize, random: &mut StdRng) -> Result<(), String> {
+    if !arena.is_running(at) || arena.members[at].hindrances > 0 {
+        return Err(format!("node {at} is not at work"));
+    }
+    let addr = arena.network.address(at, ADMIN_PORT);
+    let get = |path| Request::new("GET", path, "").with("host", "node");
+    let stall = |_| {
+        let mut client = Windowless::open(addr, &arena.certificate)?;
+        client.ask(&get("/metrics"), 90)?;
+        client.trickle()?;
+        client.ask(&get("/v2/ListKeys").with_body("never"), 1)?;
+        client.wait_for_end().map(|_| client)
+    };
+    let clients: Vec<_> = (0..3).map(stall).collect::<io::Result<_>>().map_err(|error| error.to_string())?;
+    let probe =
+        tls::connect(addr, &arena.certificate).and_then(|mut tls| tls::call(&mut tls, &get("/livez")));
+    if !probe.as_ref().is_ok_and(|answer| answer.status == 200) {
+        arena.findings.add(format!("node {at} fails a probe beside a flood of HTTP/2: {probe:?}"));
+    }
+    for mut client in clients {
+        // The node closes the connection at the first frame that breaks the protocol.
+        let _ = (0..100).try_for_each(|_| {
+            let payload = &random.random::<[u8; 8]>()[..random.random_range(4..=8)];
+            client.send(&frame(
+                random.random_range(0..10),
+                random.random(),
+                random.random_range(0..200),
+                payload,
+            ))
+        });
     }
     Ok(())
 }

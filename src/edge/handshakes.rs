@@ -1,0 +1,186 @@
+//! The threads that compute a listener's TLS handshakes, so that replayed hellos delay no request.
+//!
+//! The budget is one of time, because the cost of a handshake depends on the certificate's key. When it is used up, the clients'
+//! addresses take turns (McKenney, "Stochastic Fairness Queueing", 1990).
+
+use super::connection::Connection;
+use super::limits::{
+    HANDSHAKE_BURST, HANDSHAKE_QUEUES, HANDSHAKE_TIME_DIVISOR, WORKERS_PER_HANDSHAKE_THREAD,
+};
+use super::link::Link;
+use super::shedding::Source;
+use super::tls::Certificate;
+use std::future::poll_fn;
+use std::hash::{BuildHasher, RandomState};
+use std::io;
+use std::pin::pin;
+use std::sync::{Arc, mpsc};
+use std::task::Poll;
+use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio::runtime::{Builder, Handle};
+use tokio::sync::{Mutex, oneshot};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until};
+use tokio_rustls::server::TlsStream;
+
+/// The threads of one listener. They end when it is dropped.
+pub(super) struct Handshakes {
+    certificate: Arc<Certificate>,
+    threads: Vec<HandshakeThread>,
+}
+
+impl Handshakes {
+    /// Starts the threads for a listener with so many `workers`; `None` for one per core.
+    pub(super) fn start(
+        certificate: Arc<Certificate>,
+        workers: Option<usize>,
+    ) -> io::Result<Arc<Handshakes>> {
+        let workers = workers.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
+        let threads = (0..workers.div_ceil(WORKERS_PER_HANDSHAKE_THREAD)).map(|_| HandshakeThread::start());
+        Ok(Arc::new(Handshakes { certificate, threads: threads.collect::<io::Result<_>>()? }))
+    }
+
+    /// Completes the handshake of a connection, unless the connection is cut first.
+    pub(super) async fn secure(&self, tcp: TcpStream, link: &Link) -> io::Result<TlsStream<TcpStream>> {
+        let cut = poll_fn(|context| link.wake_later(context).map_or(Poll::Pending, Poll::Ready));
+        tokio::select! {
+            secured = self.accept(tcp, link) => secured,
+            _ = cut => Err(io::ErrorKind::TimedOut.into()),
+        }
+    }
+
+    async fn accept(&self, tcp: TcpStream, link: &Link) -> io::Result<TlsStream<TcpStream>> {
+        if tcp.peek(&mut [0]).await? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        link.with(Connection::begin_handshake);
+        let thread = &self.threads[rand::random_range(..self.threads.len())];
+        // Dropping the set ends the task, which closes the socket.
+        let mut task = JoinSet::new();
+        task.spawn_on(
+            Arc::clone(&thread.turns).run(link.source, self.certificate.accept(tcp)),
+            &thread.runtime,
+        );
+        task.join_next().await.ok_or(io::ErrorKind::Interrupted)??
+    }
+}
+
+struct HandshakeThread {
+    runtime: Handle,
+    turns: Arc<Turns>,
+    _stop: oneshot::Sender<()>,
+}
+
+impl HandshakeThread {
+    fn start() -> io::Result<HandshakeThread> {
+        let ((stop, stopped), (started, runtime)) = (oneshot::channel(), mpsc::sync_channel(1));
+        // Sockets stay registered with their workers, so this runtime needs no file descriptor.
+        let run = move || match Builder::new_current_thread().enable_time().build() {
+            Ok(runtime) => {
+                let _ = started.send(Ok(runtime.handle().clone()));
+                let _ = runtime.block_on(stopped);
+            }
+            Err(error) => _ = started.send(Err(error)),
+        };
+        std::thread::Builder::new().name("tls-handshakes".to_owned()).spawn(run)?;
+        Ok(HandshakeThread {
+            runtime: runtime.recv().map_err(io::Error::other)??,
+            turns: Turns::new(),
+            _stop: stop,
+        })
+    }
+}
+
+/// The time of one thread. Its mutexes serve waiters in order of arrival.
+struct Turns {
+    hasher: RandomState,
+    /// Only the first handshake of each queue waits for the budget.
+    queues: [Mutex<()>; HANDSHAKE_QUEUES],
+    budget: Mutex<TimeBudget>,
+}
+
+impl Turns {
+    fn new() -> Arc<Turns> {
+        let (queues, budget) =
+            (std::array::from_fn(|_| Mutex::new(())), TimeBudget { spent_until: Instant::now() });
+        Arc::new(Turns { hasher: RandomState::new(), queues, budget: Mutex::new(budget) })
+    }
+
+    /// Every poll of `work` takes a turn, because the client decides which of them is the expensive one.
+    async fn run<T>(self: Arc<Turns>, source: Source, work: impl Future<Output = T>) -> T {
+        let mut work = pin!(work);
+        loop {
+            let first_in_queue = self.queues[self.queue_of(source)].lock().await;
+            let mut budget = self.budget.lock().await;
+            if let Some(refilled) = budget.pause_until(Instant::now()) {
+                sleep_until(refilled).await;
+            }
+            let begun = Instant::now();
+            let polled = poll_fn(|context| Poll::Ready(work.as_mut().poll(context))).await;
+            budget.charge(begun, begun.elapsed());
+            drop((budget, first_in_queue));
+            match polled {
+                Poll::Ready(output) => return output,
+                Poll::Pending => until_woken().await,
+            }
+        }
+    }
+
+    fn queue_of(&self, source: Source) -> usize {
+        self.hasher.hash_one(source) as usize % HANDSHAKE_QUEUES
+    }
+}
+
+/// Suspends the task until a waker that it has registered is used.
+async fn until_woken() {
+    let mut next = Poll::Pending;
+    poll_fn(|_| std::mem::replace(&mut next, Poll::Ready(()))).await;
+}
+
+/// A leaky bucket of working time.
+struct TimeBudget {
+    spent_until: Instant,
+}
+
+impl TimeBudget {
+    fn pause_until(&self, now: Instant) -> Option<Instant> {
+        (self.spent_until > now + HANDSHAKE_BURST).then(|| self.spent_until - HANDSHAKE_BURST)
+    }
+
+    fn charge(&mut self, begun: Instant, took: Duration) {
+        // A longer step means that the thread was suspended.
+        self.spent_until = self.spent_until.max(begun) + took.min(HANDSHAKE_BURST) * HANDSHAKE_TIME_DIVISOR;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::cell::RefCell;
+
+    #[test]
+    fn a_flood_gets_a_quarter_of_the_time_and_a_suspended_thread_owes_nothing() {
+        let (start, step) = (Instant::now(), Duration::from_millis(1));
+        let (mut budget, mut now) = (TimeBudget { spent_until: start }, start);
+        for _ in 0..1001 {
+            now = budget.pause_until(now).unwrap_or(now);
+            budget.charge(now, step);
+            now += step;
+        }
+        assert_eq!(now - start + HANDSHAKE_BURST, 4001 * step);
+        budget.charge(now, Duration::from_secs(60));
+        assert_eq!(budget.pause_until(now + Duration::from_secs(60)), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_of_another_address_overtakes_a_flood() {
+        let (turns, flood, served) = (Turns::new(), Source::default(), &RefCell::new(Vec::new()));
+        let mut others = (0..=255).map(|last| Source::of([10, 0, 0, last].into()));
+        let other = others.find(|other| turns.queue_of(*other) != turns.queue_of(flood)).unwrap();
+        turns.budget.lock().await.charge(Instant::now(), HANDSHAKE_BURST);
+        let run = |source| Arc::clone(&turns).run(source, async move { served.borrow_mut().push(source) });
+        futures_util::future::join_all([flood, flood, flood, other].map(run)).await;
+        assert_eq!(*served.borrow(), [flood, other, flood, flood]);
+    }
+}

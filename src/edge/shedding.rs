@@ -1,0 +1,109 @@
+//! Which places are taken back when a listener is full.
+//!
+//! 1. Those of strangers, as far as all strangers together exceed their share.
+//! 2. Idle connections and stalled requests of keys and tokens.
+//! 3. The remaining ones of strangers. Every client is a stranger until its first request is verified.
+//!
+//! In each step the holder with the most candidates loses first, and it loses the place that lags most.
+
+use super::shares::Party;
+use std::cmp::Reverse;
+use std::net::{IpAddr, Ipv6Addr};
+use std::time::Duration;
+
+/// Where a client connects from: an IPv4 address, or an IPv6 /64 network, of which one machine can use every address.
+/// The default stands for a Unix socket.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) struct Source(Option<IpAddr>);
+
+impl Source {
+    pub(super) fn of(ip: IpAddr) -> Source {
+        Source(Some(match ip.to_canonical() {
+            IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() & (u128::MAX << 64)).into(),
+            ip @ IpAddr::V4(_) => ip,
+        }))
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Holder {
+    Stranger(Source),
+    Party(Party),
+}
+
+/// A place that may be taken back.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Candidate {
+    pub(super) holder: Holder,
+    pub(super) lag: Duration,
+    pub(super) is_in_handshake: bool,
+}
+
+/// The indexes of `candidates` in the order in which they are shed. `random` returns numbers from 0 to 1.
+pub(super) fn order(
+    candidates: &[Candidate],
+    strangers_share: usize,
+    mut random: impl FnMut() -> f64,
+) -> Vec<usize> {
+    // By age, the handshake of the most distant client would always lose. So handshakes get random lags, all of them below
+    // those of the older half of the strangers.
+    let mut lags: Vec<Duration> =
+        candidates.iter().filter(|one| one.is_stranger()).map(|one| one.lag).collect();
+    lags.sort_unstable();
+    let median = lags.get(lags.len() / 2).copied().unwrap_or_default();
+    let mut lag_of = |one: &Candidate| if one.is_in_handshake { median.mul_f64(random()) } else { one.lag };
+    let mut all: Vec<_> =
+        candidates.iter().enumerate().map(|(at, one)| (one.holder, lag_of(one), at)).collect();
+    all.sort_unstable();
+    let by_holder = all.chunk_by(|(one, ..), (other, ..)| one == other);
+    let mut ranked: Vec<_> = by_holder
+        .flat_map(|places| places.iter().enumerate().map(|(rank, (_, lag, at))| (Reverse((rank, *lag)), *at)))
+        .collect();
+    ranked.sort_unstable();
+    let (strangers, parties): (Vec<usize>, Vec<usize>) =
+        ranked.into_iter().map(|(_, at)| at).partition(|at| candidates[*at].is_stranger());
+    let (excess, within_share) = strangers.split_at(strangers.len().saturating_sub(strangers_share));
+    [excess, &parties, within_share].concat()
+}
+
+impl Candidate {
+    fn is_stranger(&self) -> bool {
+        matches!(self.holder, Holder::Stranger(_))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeSet;
+
+    fn stranger(ip: &str, lag_s: u64) -> Candidate {
+        let holder = Holder::Stranger(Source::of(ip.parse().unwrap()));
+        Candidate { holder, lag: Duration::from_secs(lag_s), is_in_handshake: false }
+    }
+
+    #[test]
+    fn strangers_lose_what_exceeds_their_share_and_then_the_party_with_most_places_loses() {
+        let of = |party, lag_s| Candidate { holder: Holder::Party(party), ..stranger("::", lag_s) };
+        let parties = [of(Party::Scraper, 60), of(Party::Operator, 5), of(Party::Operator, 6)];
+        let strangers = [1, 2, 3].map(|lag_s| stranger("::", lag_s));
+        assert_eq!(order(&[parties, strangers].concat(), 1, rand::random), [5, 4, 2, 0, 1, 3]);
+    }
+
+    #[test]
+    fn a_flood_displaces_its_own_network_first() {
+        let all =
+            [stranger("10.0.0.1", 9), stranger("fd00::1", 3), stranger("fd00::2", 2), stranger("fd00::3", 1)];
+        assert_eq!(order(&all, 0, rand::random), [1, 2, 0, 3]);
+    }
+
+    #[test]
+    fn an_old_silent_connection_is_shed_or_else_a_random_handshake() {
+        let silent = |lag_s| stranger("::", lag_s);
+        let handshake = |lag_s| Candidate { is_in_handshake: true, ..silent(lag_s) };
+        let first =
+            |all: &[Candidate]| (0..200).map(|_| order(all, 0, rand::random)[0]).collect::<BTreeSet<_>>();
+        assert_eq!(first(&[handshake(9), silent(3), silent(2), handshake(1)]), [1].into());
+        assert_eq!(first(&[handshake(9), handshake(2), handshake(1), silent(0)]), [0, 1, 2].into());
+    }
+}

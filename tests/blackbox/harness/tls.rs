@@ -1,0 +1,89 @@
+//! Certificates, and clients that trust them.
+
+#![allow(clippy::unwrap_used, reason = "a story that cannot go on has failed")]
+
+use super::{Request, Response};
+use rcgen::{CertificateParams, Issuer, KeyPair};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
+use std::fs::{self, Permissions};
+use std::io::{self, BufReader, Write};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// An authority of its own, and what it signed for 127.0.0.1.
+pub(crate) struct Signed {
+    pub(crate) authority: String,
+    pub(crate) certificate: String,
+    key: String,
+}
+
+impl Signed {
+    pub(crate) fn new() -> Signed {
+        Signed::valid_until(4000)
+    }
+
+    /// Until the end of a year.
+    pub(crate) fn valid_until(year: i32) -> Signed {
+        let mut params = CertificateParams::new(Vec::new()).unwrap();
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        let authority_key = KeyPair::generate().unwrap();
+        let authority = params.self_signed(&authority_key).unwrap().pem();
+        let key = KeyPair::generate().unwrap();
+        let issuer = Issuer::new(params, authority_key);
+        let mut params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
+        params.not_after = rcgen::date_time_ymd(year, 12, 31);
+        let certificate = params.signed_by(&key, &issuer).unwrap().pem();
+        Signed { authority, certificate, key: key.serialize_pem() }
+    }
+
+    /// Writes both files into `folder`. Returns the lines of a configuration that name them.
+    pub(crate) fn install(&self, folder: &Path) -> String {
+        let (certificate, key) = (folder.join("cert.pem"), folder.join("key.pem"));
+        fs::write(&certificate, &self.certificate).unwrap();
+        fs::write(&key, &self.key).unwrap();
+        fs::set_permissions(&key, Permissions::from_mode(0o600)).unwrap();
+        format!("tls_cert_file = {certificate:?}\ntls_key_file = {key:?}\n")
+    }
+}
+
+pub(crate) type Tls = BufReader<StreamOwned<ClientConnection, TcpStream>>;
+
+/// Trusts the authority, and offers these protocols.
+pub(crate) fn client_config(signed: &Signed, protocols: &[&[u8]]) -> ClientConfig {
+    let mut roots = RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_slice(signed.authority.as_bytes()).unwrap()).unwrap();
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let builder =
+        ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
+    let mut config = builder.with_root_certificates(roots).with_no_client_auth();
+    config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
+    config
+}
+
+/// A connection of HTTP/1.1.
+pub(crate) fn connect(addr: SocketAddr, signed: &Signed) -> io::Result<Tls> {
+    handshake(TcpStream::connect(addr)?, signed, b"http/1.1")
+}
+
+pub(crate) fn handshake(tcp: TcpStream, signed: &Signed, protocol: &[u8]) -> io::Result<Tls> {
+    let config = Arc::new(client_config(signed, &[protocol]));
+    tcp.set_read_timeout(Some(Duration::from_secs(60)))?;
+    tcp.set_nodelay(true)?;
+    let mut stream =
+        StreamOwned::new(ClientConnection::new(config, Ipv4Addr::LOCALHOST.into()).unwrap(), tcp);
+    while stream.conn.is_handshaking() {
+        stream.conn.complete_io(&mut stream.sock)?;
+    }
+    assert_eq!(stream.conn.alpn_protocol(), Some(protocol));
+    Ok(BufReader::new(stream))
+}
+
+pub(crate) fn call(connection: &mut Tls, request: &Request) -> io::Result<Response> {
+    connection.get_mut().write_all(&request.to_bytes())?;
+    Response::read(connection, false)
+}
