@@ -90,6 +90,8 @@ where
                     }
                     None => respond.send_reset(Reason::REFUSED_STREAM),
                 }
+                // One read may bring hundreds of requests. Other connections have their turn between two of them.
+                tokio::task::yield_now().await;
                 false
             }
         };

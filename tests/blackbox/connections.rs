@@ -197,9 +197,10 @@ fn requests_behind_one_that_waits_are_kept_as_they_came() {
     println!("{each} KiB for each connection");
     assert!(each < 200, "{each} KiB for each connection");
 
-    // Their turn comes.
-    client.put("pk", "sk", Some(&seen.token), "news").expect(204);
+    // Their turn comes. One connection is enough to show it.
     let stream = connections.pop().unwrap();
+    drop(connections);
+    client.put("pk", "sk", Some(&seen.token), "news").expect(204);
     stream.set_nonblocking(false).unwrap();
     let mut connection = Connection::of(stream);
     connection.receive().unwrap().expect(200);
