@@ -109,6 +109,10 @@ pub const OPEN_ACTORS_MAX: usize = 1024;
 /// Actors that the clock of one message between replicas names: many times as many as there were crashes. More: refused.
 pub const CLOCK_ACTORS_MAX: usize = 1 << 20;
 
+/// Merges of a shard that name the actors which only one of two replicas has closed. The next one tries whether both have by now; if
+/// not, it takes a second round trip.
+pub const UNSHARED_ACTORS_MERGES_MAX: u32 = 64;
+
 /// A merge from this many bytes on goes over the bulk link, so that it delays no request.
 pub const MERGE_BULK_BYTES_MIN: usize = 1 << 20;
 

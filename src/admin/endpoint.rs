@@ -57,6 +57,7 @@ pub(crate) enum Endpoint {
     GetBucketTotals,
     ListConflicts,
     GetShardMap,
+    WithdrawClusterLayout,
     GetPollers,
     GetTop,
     ListFindings,
@@ -68,7 +69,7 @@ pub(crate) enum Endpoint {
 const NO_OBJECTS: &str = "Troupe keeps K2V items, no objects and no blocks";
 
 /// Every call: its name, which scopes hold, and its method.
-pub(super) static CALLS: [(&str, Method, Endpoint); 61] = [
+pub(super) static CALLS: [(&str, Method, Endpoint); 62] = [
     ("GetClusterStatus", Method::GET, Endpoint::GetClusterStatus),
     ("GetClusterHealth", Method::GET, Endpoint::GetClusterHealth),
     ("GetClusterStatistics", Method::GET, Endpoint::GetClusterStatistics),
@@ -108,6 +109,7 @@ pub(super) static CALLS: [(&str, Method, Endpoint); 61] = [
     ("GetBucketTotals", Method::GET, Endpoint::GetBucketTotals),
     ("ListConflicts", Method::GET, Endpoint::ListConflicts),
     ("GetShardMap", Method::GET, Endpoint::GetShardMap),
+    ("WithdrawClusterLayout", Method::POST, Endpoint::WithdrawClusterLayout),
     ("GetPollers", Method::GET, Endpoint::GetPollers),
     ("GetTop", Method::GET, Endpoint::GetTop),
     ("ListFindings", Method::GET, Endpoint::ListFindings),
@@ -141,8 +143,16 @@ fn place_of(name: &str) -> (&'static str, &str) {
         "Metrics" => ("/metrics", ""),
         "OpenApi" => ("/openapi.json", ""),
         "CheckDomain" => ("/check", ""),
-        "AcceptDataLoss" | "SetBucketCors" | "GetBucketTotals" | "ListConflicts" | "GetShardMap"
-        | "GetPollers" | "GetTop" | "ListFindings" | "DownloadSnapshot" => ("/troupe/v1/", name),
+        "AcceptDataLoss"
+        | "SetBucketCors"
+        | "GetBucketTotals"
+        | "ListConflicts"
+        | "GetShardMap"
+        | "GetPollers"
+        | "GetTop"
+        | "ListFindings"
+        | "DownloadSnapshot"
+        | "WithdrawClusterLayout" => ("/troupe/v1/", name),
         name => ("/v2/", name),
     }
 }

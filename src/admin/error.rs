@@ -158,6 +158,7 @@ fn control_kind(error: &ControlError) -> (StatusCode, &'static str) {
         | ControlError::WrongLayoutVersion { .. }
         | ControlError::NothingStaged
         | ControlError::NoSuchLayoutVersion { .. }
+        | ControlError::NotUnderWay(_)
         | ControlError::Assignment(_) => (StatusCode::BAD_REQUEST, "InvalidRequest"),
         ControlError::NotClosed(_) => (StatusCode::CONFLICT, "BucketNotClosed"),
         ControlError::OtherSecret(_) => (StatusCode::CONFLICT, "KeyAlreadyExists"),

@@ -130,13 +130,16 @@ pub(crate) enum Finding {
     DiskStuck(Option<Named>),
     /// A node with a role does not run, or is not reached.
     #[error(
-        "{node} has a role and is {state}: start it, or replace it with `troupe layout assign NEW --replace {}`", .node.id
+        "{node} has a role and is {state}: start it, or replace it with `troupe layout replace {} NEW`{}", .node.id,
+        or_withdraw(*.under_way)
     )]
     NodeAway {
         /// Which.
         node: Named,
         /// How it is.
         state: &'static str,
+        /// The newest layout version, if withdrawing it would take the node's role away.
+        under_way: Option<u64>,
     },
     /// This node votes in no read, or not in all.
     #[error("{0}: start its peers, or accept that something is missing with `troupe repair lost-data`")]
@@ -275,11 +278,17 @@ impl Finding {
             Finding::NotServed { .. } => Finding::NotServed { served: 0 },
             Finding::LostMemory(_) => Finding::LostMemory(String::new()),
             Finding::ClockOff { node, side, .. } => Finding::ClockOff { node, seconds: 0, side },
-            Finding::NodeAway { node, .. } => Finding::NodeAway { node, state: "" },
+            Finding::NodeAway { node, .. } => Finding::NodeAway { node, state: "", under_way: None },
             Finding::DiskLow(_) => Finding::DiskLow(0),
             other => other,
         }
     }
+}
+
+fn or_withdraw(version: Option<u64>) -> String {
+    let advice =
+        |version| format!(", or take the change back with `troupe layout withdraw --version {version}`");
+    version.map(advice).unwrap_or_default()
 }
 
 impl From<&Finding> for FindingResp {
@@ -405,7 +414,14 @@ fn of_peers(admin: &Admin, snapshot: &ControlSnapshot) -> Vec<Finding> {
     for id in with_role {
         let state = peers.get(id).map_or(PeerState::Down, |peer| peer.state);
         if !state.is_up() {
-            findings.push(Finding::NodeAway { node: named(*id), state: state.word() });
+            let newest = snapshot.layout.version().number;
+            let is_new =
+                snapshot.layout.withdrawal(newest).is_some_and(|(_, back)| !back.roles.contains_key(id));
+            findings.push(Finding::NodeAway {
+                node: named(*id),
+                state: state.word(),
+                under_way: is_new.then_some(newest),
+            });
         }
     }
     findings

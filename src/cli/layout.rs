@@ -1,4 +1,5 @@
-use super::client::Client;
+use super::client::{Client, ClientError};
+use super::confirm::confirm;
 use super::each_node::short;
 use super::error::CliError;
 use super::parameters::{self, ConfigArgs, described};
@@ -10,7 +11,7 @@ use crate::admin::model::{
     ApplyClusterLayoutRequest, ApplyClusterLayoutResponse, ClusterLayoutSkipDeadNodesRequest,
     ClusterLayoutSkipDeadNodesResponse, DownNode, GetClusterLayoutHistoryResponse, GetClusterLayoutResponse,
     GetClusterStatusResponse, NodeAssignedRole, NodeRoleAction, NodeRoleChange,
-    PreviewClusterLayoutChangesResponse, UpdateClusterLayoutRequest,
+    PreviewClusterLayoutChangesResponse, UpdateClusterLayoutRequest, WithdrawClusterLayoutRequest,
 };
 use crate::config::Bytes;
 use clap::{Args, Subcommand};
@@ -42,6 +43,16 @@ pub(super) enum LayoutCommand {
     },
     /// Put one node in the place of another one, such as a dead one, and wait until it has taken over
     Replace(ReplaceArgs),
+    /// Take back a version that has not taken over yet, such as one whose new nodes died
+    #[command(disable_version_flag = true)]
+    Withdraw {
+        /// The newest version
+        #[arg(long)]
+        version: u64,
+        /// Do not ask
+        #[arg(long)]
+        yes: bool,
+    },
     /// Forget the staged changes
     Revert {
         /// Accepted for scripts; staged changes can always be made again
@@ -95,6 +106,7 @@ pub(super) async fn run(client: &Client, command: LayoutCommand) -> Result<Repor
         LayoutCommand::Show => show(client).await,
         LayoutCommand::Apply { version, allow_down_nodes } => apply(client, version, allow_down_nodes).await,
         LayoutCommand::Replace(args) => replace::run(client, &args).await,
+        LayoutCommand::Withdraw { version, yes } => withdraw(client, version, yes).await,
         LayoutCommand::Revert { yes: _ } => {
             let layout: GetClusterLayoutResponse =
                 client.post("RevertClusterLayout", &[], &json!({})).await?;
@@ -290,6 +302,15 @@ async fn apply(client: &Client, version: u64, allow_down_nodes: bool) -> Result<
     let request = ApplyClusterLayoutRequest { version };
     let applied: ApplyClusterLayoutResponse = client.post("ApplyClusterLayout", &[], &request).await?;
     Ok(Report::new(&applied, applied.message.join("\n")))
+}
+
+async fn withdraw(client: &Client, version: u64, yes: bool) -> Result<Report, CliError> {
+    let call = async |dry_run| -> Result<ApplyClusterLayoutResponse, ClientError> {
+        client.post("WithdrawClusterLayout", &[], &WithdrawClusterLayoutRequest { version, dry_run }).await
+    };
+    confirm(yes, &format!("{}\n\nWithdraw version {version}?", call(true).await?.message.join("\n")))?;
+    let withdrawn = call(false).await?;
+    Ok(Report::new(&withdrawn, withdrawn.message.join("\n")))
 }
 
 async fn history(client: &Client) -> Result<Report, CliError> {

@@ -370,9 +370,10 @@ fn named(seen: &Seen, id: &str) -> String {
     hostname.map_or_else(|| short(id), |hostname| format!("{} ({hostname})", short(id)))
 }
 
-/// How many shards have too few replicas besides those that are `gone` for these to include one of every majority.
+/// How many shards have too few replicas besides those that are `gone` for these to include one of every majority. The oldest
+/// live version counts: it holds every acknowledged write.
 fn without_enough_replicas(map: &GetShardMapResponse, gone: &BTreeSet<String>) -> usize {
-    let groups = map.versions.iter().flat_map(|version| &version.replicas);
+    let groups = map.versions.iter().take(1).flat_map(|version| &version.replicas);
     let lacking = groups.filter(|group| {
         let left = group.nodes.iter().filter(|node| !gone.contains(*node)).count();
         left < group.nodes.len().div_ceil(2)

@@ -43,12 +43,11 @@ impl Index {
     }
 
     async fn has_items(&self, bucket: BucketId) -> Result<bool, ReadError> {
-        let layout = self.control.snapshot().layout.clone();
         // Nobody could write without a layout.
-        if !layout.is_assigned() {
+        if !self.control.snapshot().layout.is_assigned() {
             return Ok(false);
         }
-        let mut pages = self.replicas.index(layout, bucket, KeyRange::all(), None);
+        let mut pages = self.replicas.index(bucket, KeyRange::all(), None);
         while let Listed::Partition(_, counters) = pages.next().await? {
             if counters.entries > 0 {
                 return Ok(true);
@@ -63,15 +62,14 @@ impl Index {
         bucket: BucketId,
         after: Option<String>,
     ) -> Result<Vec<PartitionConflicts>, UsageError> {
-        let layout = self.control.snapshot().layout.clone();
         let (mut found, mut range) = (Vec::new(), KeyRange::all());
-        if !layout.is_assigned() {
+        if !self.control.snapshot().layout.is_assigned() {
             return Ok(found);
         }
         if let Some(after) = after {
             range.pass(&after);
         }
-        let mut pages = self.replicas.index(layout, bucket, range, None);
+        let mut pages = self.replicas.index(bucket, range, None);
         while found.len() < CONFLICTS_MAX
             && let Listed::Partition(key, counters) = pages.next().await?
         {

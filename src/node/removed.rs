@@ -14,7 +14,8 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// Cuts nodes off that lose their role, and takes those in again that are to get one. Runs for ever.
 pub(super) async fn keep_apart(own: NodeId, control: Control, tcp: Arc<Tcp>) {
     let mut interval = tokio::time::interval(LOOK_INTERVAL);
-    let mut apart = BTreeSet::new();
+    // The file of known peers may still exclude a node that was given a role again just before this process ended.
+    let mut apart = tcp.known().removed;
     loop {
         interval.tick().await;
         let mut removed = removed_by(&control.snapshot());

@@ -78,7 +78,9 @@ fn a_removed_node_says_so_and_nobody_is_alarmed() {
         wait_until(&format!("node {at} reports nothing urgent"), || {
             let metrics = cluster.admin(at).get("/metrics", &[]).expect(200);
             let is_urgent = |line: &&str| {
-                line.starts_with("troupe_findings{") && !line.contains("notice") && !line.ends_with(" 0")
+                // The disk of the machine that runs the tests may be low.
+                let is_harmless = line.contains("notice") || line.contains("disk_low");
+                line.starts_with("troupe_findings{") && !is_harmless && !line.ends_with(" 0")
             };
             metrics.text().lines().find(is_urgent).map_or(Ok(()), |line| Err(line.to_owned()))
         });

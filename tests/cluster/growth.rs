@@ -134,7 +134,7 @@ fn a_node_that_was_started_alone_says_what_to_do_when_it_meets_a_cluster() {
         assert!(said.contains("different clusters") && said.contains("empty its `metadata_dir`"), "{said}");
     }
     let (_, status) = command(&["status"]);
-    assert!(status.contains("another cluster") && status.contains("empty its `metadata_dir`"), "{status}");
+    assert!(!status.contains(&rpc), "a failed connect leaves nothing behind: {status}");
 }
 
 fn text(bytes: &[u8]) -> String {

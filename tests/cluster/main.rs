@@ -22,6 +22,7 @@ mod findings;
 mod forgetting;
 mod growth;
 mod guide;
+mod hand_over;
 mod handshakes;
 mod health;
 mod hidden;

@@ -9,7 +9,7 @@ use super::message::{Answer, Question};
 use super::news::{News, Next, Telling};
 use super::pace::Rate;
 use super::progress::Progress;
-use super::standing::{Held, ShardView};
+use super::standing::Held;
 use super::stored::{StoredReplica, rows_of};
 use crate::clock::monotonic_now;
 use crate::ids::{NodeId, ShardIndex};
@@ -223,7 +223,7 @@ impl<S: Store> EntropyActor<S> {
         let layout = (self.parts.layout)();
         if !self.layout.as_ref().is_some_and(|seen| seen.is_of(&layout)) {
             self.layout = Some(layout.watch());
-            let view = view_of(&layout, self.parts.node);
+            let view = EntropyView::of(&layout, self.parts.node, ShardIndex::all());
             self.step(Event::Layout(view));
         }
     }
@@ -356,19 +356,6 @@ async fn tell<S: Store>(shards: &Shards<S>, shard: ShardIndex, news: News) {
     for state in news.states {
         let _ = shards.set_state(shard, state).await;
     }
-}
-
-fn view_of(layout: &Layout, node: NodeId) -> EntropyView {
-    let mut shards = BTreeMap::new();
-    let (skipped, comparing_all) = (layout.skipped(), layout.comparing_all());
-    for shard in ShardIndex::all().filter(|shard| layout.is_holder(node, *shard)) {
-        let sets = layout.live_replicas(shard);
-        let sets = sets.into_iter().map(|(version, nodes)| (version, nodes.iter().copied().collect()));
-        let (sets, comparing_all) = (sets.collect(), comparing_all.clone());
-        shards.insert(shard, ShardView { sets, comparing_all, skipped: skipped.clone() });
-    }
-    let acked = layout.sync_version().unwrap_or_else(|| layout.oldest_live());
-    EntropyView { shards, acked }
 }
 
 /// Removes every row of a shard, in batches, and its clock last.

@@ -2,6 +2,7 @@ use super::message::{Answer, Question};
 use super::pace::Rate;
 use super::standing::ShardView;
 use crate::ids::{NodeId, ShardIndex};
+use crate::layout::Layout;
 use crate::shard::WriteError;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -112,4 +113,24 @@ pub struct EntropyView {
     pub shards: BTreeMap<ShardIndex, ShardView>,
     /// The newest version of which every node acknowledged that none of its writes uses only older ones.
     pub acked: u64,
+}
+
+impl EntropyView {
+    /// What `layout` says about those of `shards` that `node` holds.
+    pub fn of(layout: &Layout, node: NodeId, shards: impl IntoIterator<Item = ShardIndex>) -> EntropyView {
+        let common = ShardView {
+            sets: Vec::new(),
+            comparing_all: layout.comparing_all(),
+            never_read: layout.never_read(),
+            skipped: layout.skipped(),
+        };
+        let view = |shard| {
+            let sets = layout.live_replicas(shard).into_iter();
+            let sets = sets.map(|(version, nodes)| (version, nodes.iter().copied().collect()));
+            (shard, ShardView { sets: sets.collect(), ..common.clone() })
+        };
+        let held = shards.into_iter().filter(|shard| layout.is_holder(node, *shard));
+        let acked = layout.sync_version().unwrap_or_else(|| layout.oldest_live());
+        EntropyView { shards: held.map(view).collect(), acked }
+    }
 }

@@ -66,6 +66,8 @@ pub struct ShardView {
     pub sets: Vec<(u64, BTreeSet<NodeId>)>,
     /// The versions for which those compare, too, that had the shard before: [`crate::layout::Layout::comparing_all`].
     pub comparing_all: BTreeSet<u64>,
+    /// The versions that hold no acknowledged write alone: [`crate::layout::Layout::never_read`].
+    pub never_read: BTreeSet<u64>,
     /// What operators decided about nodes that are dead.
     pub skipped: BTreeMap<NodeId, Skipped>,
 }
@@ -127,9 +129,10 @@ impl ShardView {
             let is_mine = nodes.contains(&me) && complete_as_of.is_some_and(|since| *older <= since);
             // So many replicas share one with every write quorum.
             let are_enough = alive.len() + usize::from(is_mine) >= nodes.len().div_ceil(2);
+            let are_needed = !are_enough && !self.never_read.contains(older);
             let may_miss = |node: &NodeId| self.skipped.get(node).is_some_and(|said| said.synced > *older);
             sources.extend(alive);
-            sources.extend(dead.into_iter().filter(|node| !are_enough && !may_miss(node)));
+            sources.extend(dead.into_iter().filter(|node| are_needed && !may_miss(node)));
         }
         if has_older { sources } else { self.peers(me) }
     }

@@ -185,6 +185,15 @@ pub enum Command {
         /// The number of the new version: the current one plus one, so that an operator applies only what they have seen.
         version: u64,
     },
+    /// Takes back the versions that are not read yet: the next version repeats the one that is read. Staged changes stay.
+    WithdrawLayout {
+        /// The newest version, so that an operator withdraws only what they have seen.
+        version: u64,
+        /// The version that is read.
+        back_to: u64,
+        /// Nodes that are dead. The change does not wait for those of them that lose their role.
+        dead: Vec<NodeId>,
+    },
     /// Forgets the staged changes.
     RevertLayout,
     /// Has changes of the layout wait no longer for nodes that are dead.
@@ -261,6 +270,11 @@ pub enum ControlError {
         /// As it is.
         current: u64,
     },
+    /// The version cannot be withdrawn.
+    #[error(
+        "layout version {0} cannot be withdrawn: only the newest version can, until reads have moved to it. See `troupe layout history`"
+    )]
+    NotUnderWay(u64),
     /// There is no such version.
     #[error("there is no layout version {given}: the layout is at version {current}")]
     NoSuchLayoutVersion {

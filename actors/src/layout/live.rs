@@ -1,6 +1,7 @@
-//! Which versions are live, and by which of them each shard is read.
+//! Which versions are live, and which of them is read.
 
 use super::progress::Progress;
+use super::shard_set::ShardSet;
 use super::version::LayoutVersion;
 use crate::ids::{NodeId, ShardIndex};
 use crate::limits::SHARD_COUNT;
@@ -34,8 +35,11 @@ pub(super) struct Live {
     pub(super) versions: Vec<Unfolded>,
     /// The newest version that every node with a role has acked, or else the oldest live one.
     pub(super) acked: u64,
-    /// By shard: the index into `versions` of the version that it is read by.
-    pub(super) read_by: Vec<usize>,
+    /// For each of `versions`: the shards whose replicas in it hold every acknowledged write.
+    pub(super) complete: Vec<ShardSet>,
+    /// The index into `versions` of the newest complete one. All shards move together: until then no read depends on a new replica,
+    /// and the change can be withdrawn.
+    pub(super) read_by: usize,
 }
 
 /// Whether those replicas that `older` gave a shard already have to be compared before anybody reads by `newer`.
@@ -75,29 +79,33 @@ impl Live {
         };
         let numbers = versions.iter().rev().map(|live| live.version.number);
         let acked = numbers.clone().find(|number| is_acked(*number)).unwrap_or(oldest);
-        let read_by = ShardIndex::all().map(|shard| read_by(&versions, progress, shard)).collect();
-        Live { versions, acked, read_by }
+        let complete = complete_shards(&versions, progress);
+        let read_by = complete.iter().rposition(|shards| shards.len() == SHARD_COUNT).unwrap_or(0);
+        Live { versions, acked, complete, read_by }
+    }
+
+    /// Whether all shards are complete in the version with this index.
+    pub(super) fn is_complete(&self, index: usize) -> bool {
+        self.complete[index].len() == SHARD_COUNT
     }
 
     /// How many of the oldest versions nobody needs any more: no read asks by them, at no node.
     fn retired(&self, progress: &Progress) -> usize {
         let readers = nodes_with_roles(&self.versions);
-        let is_released = |live: &Unfolded| {
-            let version = live.version.number;
+        let is_released = |index: &usize| {
+            let version = self.versions[*index].version.number;
             let is_acked = version <= self.acked;
             let has_released = |node| progress.get(node).is_some_and(|node| node.has_released(version));
-            let is_read = self.reads_by() >= version;
             let all_released =
                 readers.iter().all(has_released) || is_on(Mutation::WritesLeaveAVersionBeforeItsReaders);
-            is_acked && is_read && all_released
+            is_acked && self.is_complete(*index) && all_released
         };
-        self.versions.iter().rposition(is_released).unwrap_or(0)
+        (0..self.versions.len()).rfind(is_released).unwrap_or(0)
     }
 
-    /// The oldest version that some shard is read by.
+    /// The number of the version that is read.
     pub(super) fn reads_by(&self) -> u64 {
-        let oldest = self.read_by.iter().copied().min().unwrap_or(0);
-        self.versions.get(oldest).map_or(0, |live| live.version.number)
+        self.versions[self.read_by].version.number
     }
 }
 
@@ -106,29 +114,29 @@ pub(super) fn nodes_with_roles(versions: &[Unfolded]) -> BTreeSet<NodeId> {
     versions.iter().flat_map(|live| live.version.roles.keys().copied()).collect()
 }
 
-/// The newest version that has the same replicas as the one before it, which reads use already and by which they asked no more of
-/// them, or whose replicas all hold everything that older replicas hold.
+/// The complete shards of each version. A shard is complete if all its replicas have synced. It also is if it was complete in the version
+/// before, has the same replicas, and reads ask no fewer of them.
 ///
 /// The same replicas as in any older version would not do: a node that has not heard of the newest version yet may let the older
 /// one retire, and write by the versions between them alone.
-fn read_by(versions: &[Unfolded], progress: &Progress, shard: ShardIndex) -> usize {
-    let mut read_by = 0;
-    for (index, live) in versions.iter().enumerate().skip(1) {
-        let replicas = live.replicas(shard);
-        let before = &versions[read_by];
-        // What a write by the one version left is in every read by the other.
-        let is_unchanged = read_by + 1 == index
-            && replicas == before.replicas(shard)
-            && !compares_all(&before.version, &live.version);
-        let is_synced = |node: &NodeId| {
-            progress.get(node).is_some_and(|node| node.has_synced(shard, live.version.number))
+fn complete_shards(versions: &[Unfolded], progress: &Progress) -> Vec<ShardSet> {
+    let mut complete: Vec<ShardSet> = vec![ShardIndex::all().collect()];
+    for (index, pair) in versions.windows(2).enumerate() {
+        let (before, live) = (&pair[0], &pair[1]);
+        let is_complete = |shard: &ShardIndex| {
+            let replicas = live.replicas(*shard);
+            let is_unchanged = complete[index].contains(*shard)
+                && replicas == before.replicas(*shard)
+                && !compares_all(&before.version, &live.version);
+            let is_synced = |node: &NodeId| {
+                progress.get(node).is_some_and(|node| node.has_synced(*shard, live.version.number))
+            };
+            is_unchanged
+                || replicas.iter().all(is_synced)
+                || (is_on(Mutation::ReadsMovedBeforeEveryReplicaSynced) && replicas.iter().any(is_synced))
         };
-        let is_one_enough = is_on(Mutation::ReadsMovedBeforeEveryReplicaSynced);
-        let are_synced =
-            || if is_one_enough { replicas.iter().any(is_synced) } else { replicas.iter().all(is_synced) };
-        if is_unchanged || are_synced() {
-            read_by = index;
-        }
+        let shards = ShardIndex::all().filter(is_complete).collect();
+        complete.push(shards);
     }
-    read_by
+    complete
 }

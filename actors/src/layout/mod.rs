@@ -16,11 +16,13 @@
 //! 2. **Acked.** A node says so once none of its writes uses older versions only. When every node with a role has, what
 //!    the new replicas miss is what they missed so far: from here on a comparison can be complete.
 //! 3. **Synced**, shard by shard: a new replica compared equal with all replicas of the older live versions. When all
-//!    replicas of a shard have, reads move up. A shard whose replicas did not change has nothing to compare, unless a read will ask
+//!    replicas of all shards have, the version is *complete*, and reads move up. A shard whose replicas did not change has nothing to compare, unless a read will ask
 //!    fewer of them than before ([`LayoutParameters::needs_more_of_each_replica`]): then those that stay compare themselves, too.
 //! 4. **Released.** A node says so once none of its reads asks by older versions.
 //! 5. **Retired**, when every node with a role has released it: writes stop to use the older version, and nodes that lost a
 //!    shard by it may drop it. Stopping any earlier would leave a slow reader behind that misses what is written since.
+//!
+//! A version that is not complete can be *withdrawn*: the next version repeats the one that is read, and takes over by the same steps.
 //!
 //! Only nodes with a role plan reads and writes, as only their word is waited for.
 

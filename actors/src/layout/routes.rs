@@ -73,7 +73,7 @@ pub struct LayoutUse {
     shared: Weak<Routes>,
     /// The newest version of that layout.
     pub newest: u64,
-    /// The oldest version that it reads by.
+    /// The version that it reads by.
     pub reads_by: u64,
 }
 
@@ -161,6 +161,47 @@ impl Layout {
         &self.shared.sets.reads[shard.index()]
     }
 
+    /// The sets of `shard` beside [`Layout::read_set`]: a read stores what it shows in these as well. The read quorum of a version that
+    /// is not complete is 0, so that a read goes on when its replicas cannot be reached.
+    pub fn other_sets(&self, shard: ShardIndex) -> Vec<ReplicaSet> {
+        if self.write_sets(shard).len() <= 1 {
+            return Vec::new();
+        }
+        let live = &self.shared.live;
+        let other = |(index, version): (usize, &Unfolded)| {
+            let set = ReplicaSet::new(version.replicas(shard), version.version.parameters.consistency);
+            let read_quorum = if live.is_complete(index) { set.read_quorum } else { 0 };
+            let is_other = !set.nodes.is_empty() && set != *self.read_set(shard);
+            is_other.then_some(ReplicaSet { read_quorum, ..set })
+        };
+        live.versions.iter().enumerate().filter_map(other).collect()
+    }
+
+    /// The number of the version that is read: the newest complete one.
+    pub fn reads_by(&self) -> u64 {
+        self.shared.live.reads_by()
+    }
+
+    /// The live versions that no node has moved its reads to. Every write that they acknowledged is in an older version as well.
+    pub fn never_read(&self) -> BTreeSet<u64> {
+        let released = self.shared.progress.values().map(|node| node.tracker.released);
+        let read = released.fold(self.reads_by(), u64::max);
+        self.live_versions().map(|version| version.number).filter(|number| *number > read).collect()
+    }
+
+    /// What takes `version` back: the number of the version that is read, and a copy of it as the next version. `None` unless `version` is
+    /// the newest one and was never read.
+    pub fn withdrawal(&self, version: u64) -> Option<(u64, LayoutVersion)> {
+        let live = &self.shared.live;
+        let (read, newest) = (&live.versions[live.read_by].version, self.version());
+        (newest.number == version && self.never_read().contains(&version)).then(|| {
+            (
+                read.number,
+                LayoutVersion { number: version + 1, parent: newest.id(), ..LayoutVersion::clone(read) },
+            )
+        })
+    }
+
     /// Every node that a live version gives `shard`, in the order of their ids.
     pub fn holders(&self, shard: ShardIndex) -> BTreeSet<NodeId> {
         self.write_sets(shard).iter().flat_map(|set| set.nodes.iter().copied()).collect()
@@ -233,7 +274,7 @@ impl Layout {
             self.shared.progress.get(&node).is_some_and(|progress| progress.has_synced(shard, version))
         };
         ShardIndex::all()
-            .filter(|shard| self.shared.live.read_by[shard.index()] < index)
+            .filter(|shard| !self.shared.live.complete[index].contains(*shard))
             .filter(|shard| target.replicas(*shard).contains(&node) && !has_synced(*shard))
             .collect()
     }
@@ -302,7 +343,7 @@ impl Sets {
     fn of(live: &Live) -> Sets {
         let writes = ShardIndex::all().map(|shard| sets_of(live, shard)).collect();
         let read_set = |shard: ShardIndex| {
-            let version = &live.versions[live.read_by[shard.index()]];
+            let version = &live.versions[live.read_by];
             ReplicaSet::new(version.replicas(shard), version.version.parameters.consistency)
         };
         Sets { writes, reads: ShardIndex::all().map(read_set).collect() }

@@ -11,7 +11,6 @@ use super::range_changes::{ChangedKeys, RowsSince, Teller};
 use super::serve::changed_rows;
 use crate::causality::SeenMarker;
 use crate::ids::{ActorId, NodeId, Partition};
-use crate::layout::Layout;
 use crate::shard::PollError;
 use crate::store::Store;
 use crate::store::range::KeyRange;
@@ -34,8 +33,6 @@ pub enum ChangesError {
 /// What changed in a range, while it is read.
 pub struct RangeChanges<S: Store> {
     replicas: Replicas<S>,
-    /// Held as long as the read takes.
-    _layout: Layout,
     partition: Partition,
     read: ChangesRead,
 }
@@ -48,11 +45,11 @@ impl<S: Store> Replicas<S> {
     /// [`ChangesError`].
     pub async fn changes(
         &self,
-        layout: Layout,
         partition: &Partition,
         range: KeyRange,
         seen: SeenMarker,
     ) -> Result<RangeChanges<S>, ChangesError> {
+        let layout = self.layout();
         let (nodes, _) = self.readers(&layout, partition.shard());
         let quorums = Quorums::of(&layout, partition.shard());
         let (needed, wanted) = (quorums.read.read_quorum, quorums.read.shown_quorum);
@@ -84,7 +81,7 @@ impl<S: Store> Replicas<S> {
             return Err(ReadError::Unavailable.into());
         }
         let read = ChangesRead::new(range, seen, tellers, quorums);
-        Ok(RangeChanges { replicas: self.clone(), _layout: layout, partition: partition.clone(), read })
+        Ok(RangeChanges { replicas: self.clone(), partition: partition.clone(), read })
     }
 
     async fn changes_here(
@@ -135,6 +132,9 @@ impl<S: Store> RangeChanges<S> {
     /// [`ChangesError`].
     pub async fn next_page(&mut self, item_bytes_max: usize) -> Result<ChangedPage, ChangesError> {
         let limits = PageLimits { item_bytes_max, ..PageLimits::default() };
+        // Held until the page is read.
+        let layout = self.replicas.layout();
+        self.read.move_to(Quorums::of(&layout, self.partition.shard()));
         let mut effects = self.read.next_page();
         loop {
             let mut event = None;

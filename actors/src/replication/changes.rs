@@ -17,6 +17,18 @@ pub enum Verdict {
     Nothing,
 }
 
+impl Verdict {
+    /// After a page, perhaps the last one. `is_first`: the client had no marker and waits for nothing.
+    pub fn of(has_items: bool, is_last: bool, is_first: bool) -> Verdict {
+        match (has_items, is_last) {
+            (true, _) => Verdict::News,
+            (false, false) => Verdict::NotYet,
+            (false, true) if is_first => Verdict::News,
+            (false, true) => Verdict::Nothing,
+        }
+    }
+}
+
 /// A reader of what changed.
 ///
 /// Its snapshots are taken after the shard told the changes: everything that their marker covers is in these
@@ -43,11 +55,6 @@ impl ChangesReader {
 
     /// What the answer is after the reader has come so far.
     pub fn verdict(&self, progress: &Progress) -> Verdict {
-        match progress {
-            _ if self.items.shown() > 0 => Verdict::News,
-            Progress::More => Verdict::NotYet,
-            Progress::End | Progress::Limit(_) if self.is_first => Verdict::News,
-            Progress::End | Progress::Limit(_) => Verdict::Nothing,
-        }
+        Verdict::of(self.items.shown() > 0, *progress != Progress::More, self.is_first)
     }
 }

@@ -96,9 +96,7 @@ pub struct Quorums {
 impl Quorums {
     /// Of a shard, as the layout says.
     pub fn of(layout: &Layout, shard: ShardIndex) -> Quorums {
-        let read = layout.read_set(shard);
-        let others = layout.write_sets(shard).iter().filter(|set| *set != read);
-        Quorums { others: others.cloned().collect(), read: read.clone() }
+        Quorums { read: layout.read_set(shard).clone(), others: layout.other_sets(shard) }
     }
 }
 
@@ -145,9 +143,26 @@ impl ChangesRead {
 
     /// For the client to come back with: final once the first page is shown.
     pub fn marker(&self) -> SeenMarker {
-        let is_settled = self.tellers.len() >= self.quorums.read.write_quorum;
+        // A replica that is new to the client may show an older state than a silent replica's pair covers.
+        let is_settled =
+            self.readers() >= self.quorums.read.write_quorum && self.tellers.iter().all(knows_marker);
         let known = if is_settled { self.quorums.read.nodes.len() } else { 0 };
         next_marker(&self.seen, &self.tellers, known)
+    }
+
+    /// Goes on by the present layout, between two pages. Replicas that are read from now on show the whole rest of the range, and the
+    /// marker says nothing about them.
+    pub fn move_to(&mut self, quorums: Quorums) {
+        if quorums.read != self.quorums.read {
+            for &node in quorums.read.nodes.iter() {
+                if self.tellers.iter().all(|teller| teller.node != node) {
+                    self.tellers.push(Teller { node, reach: None, since: RowsSince::Everything });
+                }
+            }
+        }
+        let sets = || quorums.others.iter().chain([&quorums.read]);
+        self.tellers.retain(|teller| sets().any(|set| set.nodes.contains(&teller.node)));
+        self.quorums = quorums;
     }
 
     /// Begins the next page.
@@ -248,8 +263,10 @@ impl ChangesRead {
 
     /// A replica that told what changed does not answer any more: the others do without it, unless the marker covers it.
     fn lost(&mut self, node: NodeId) -> Vec<Effect> {
+        let has_pair = self.tellers.iter().any(|teller| teller.node == node && teller.reach.is_some());
+        let is_covered = self.is_begun && has_pair && self.quorums.read.nodes.contains(&node);
         self.tellers.retain(|teller| teller.node != node);
-        if self.is_begun || self.tellers.len() < self.quorums.read.read_quorum {
+        if is_covered || self.readers() < self.quorums.read.read_quorum {
             return vec![Effect::Unavailable];
         }
         self.next_page()
@@ -298,7 +315,12 @@ impl ChangesRead {
 
     /// How many of the replicas that are read have to hold what is shown.
     fn wanted(&self) -> usize {
-        self.quorums.read.shown_quorum.min(self.tellers.len())
+        self.quorums.read.shown_quorum.min(self.readers())
+    }
+
+    /// How many of the replicas that are read take part.
+    fn readers(&self) -> usize {
+        self.tellers.iter().filter(|teller| self.quorums.read.nodes.contains(&teller.node)).count()
     }
 
     /// Whether every later read shows what these replicas hold, whichever layout version it goes by.

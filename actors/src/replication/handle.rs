@@ -13,7 +13,7 @@ use super::read::{self, ItemRead};
 use super::watches::Watches;
 use crate::causality::{Context, Item};
 use crate::ids::{ItemKey, NodeId, Partition, ShardIndex, SortKey};
-use crate::layout::{Layout, ReplicaSet};
+use crate::layout::Layout;
 use crate::limits::{HEDGE_MS, HEDGE_MS_DEFAULT, REPLICA_READ_TIMEOUT_S};
 use crate::shard::{Shards, View};
 use crate::store::{Snapshot, Store};
@@ -87,6 +87,11 @@ impl<S: Store> Replicas<S> {
         (Replicas { inner: Arc::new(inner) }, service)
     }
 
+    /// The present layout. A change of the layout waits for its holders, so a long answer takes it anew for each page.
+    pub fn layout(&self) -> Layout {
+        (self.inner.layouts)()
+    }
+
     /// Whether this node is the only one that is asked about a shard: then its store is read directly. Whatever it may have
     /// lost, no other one has it.
     pub fn is_sole(&self, layout: &Layout, shard: ShardIndex) -> bool {
@@ -110,7 +115,7 @@ impl<S: Store> Replicas<S> {
         let candidates = self.nearest(&set.nodes);
         self.prepare_own(&candidates, partition.shard()).await;
         let hedge = self.hedge(&candidates);
-        let others = Self::other_holders(layout, partition.shard());
+        let others = layout.other_sets(partition.shard());
         let (mut read, mut effects) = ItemRead::start(candidates, set, others);
         let mut pending: FuturesUnordered<BoxFuture<'static, Shown>> = FuturesUnordered::new();
         let mut own = Vec::new();
@@ -247,12 +252,6 @@ impl<S: Store> Replicas<S> {
     pub(super) fn readers(&self, layout: &Layout, shard: ShardIndex) -> (Vec<NodeId>, usize) {
         let set = layout.read_set(shard);
         (self.nearest(&set.nodes), set.read_quorum)
-    }
-
-    /// The replicas of the live layout versions that reads of the shard do not go by; none unless it moves.
-    fn other_holders(layout: &Layout, shard: ShardIndex) -> Vec<ReplicaSet> {
-        let read = layout.read_set(shard);
-        layout.write_sets(shard).iter().filter(|set| *set != read).cloned().collect()
     }
 
     pub(super) fn nearest(&self, nodes: &[NodeId]) -> Vec<NodeId> {

@@ -21,21 +21,15 @@ use std::collections::BTreeSet;
 
 impl<S: Store> Replicas<S> {
     /// A reader of the index over all nodes that hold parts of it.
-    pub fn index(
-        &self,
-        layout: Layout,
-        bucket: BucketId,
-        range: KeyRange,
-        limit: Option<u64>,
-    ) -> IndexPages<S> {
-        let sets = Self::read_sets(&layout);
-        let nodes: BTreeSet<NodeId> = sets.sets.iter().flat_map(|(nodes, _)| nodes.iter().copied()).collect();
-        let nodes = self.nearest(&nodes.into_iter().collect::<Vec<_>>());
+    pub fn index(&self, bucket: BucketId, range: KeyRange, limit: Option<u64>) -> IndexPages<S> {
+        let layout = self.layout();
+        let (sets, nodes) = self.read_sets(&layout);
         let read = IndexRead::new(bucket, sets, nodes, range, limit);
-        IndexPages { replicas: self.clone(), layout, bucket, read }
+        IndexPages { replicas: self.clone(), reads_by: layout.reads_by(), bucket, read }
     }
 
-    fn read_sets(layout: &Layout) -> ReadSets {
+    /// The replicas that are read, and all their nodes, the nearest first.
+    fn read_sets(&self, layout: &Layout) -> (ReadSets, Vec<NodeId>) {
         let mut sets = ReadSets { sets: Vec::new(), by_shard: Vec::new() };
         for shard in ShardIndex::all() {
             let set = layout.read_set(shard);
@@ -48,14 +42,16 @@ impl<S: Store> Replicas<S> {
             // No more sets than shards.
             sets.by_shard.push(u16::try_from(at).unwrap_or(u16::MAX));
         }
-        sets
+        let nodes: BTreeSet<NodeId> = sets.sets.iter().flat_map(|(nodes, _)| nodes.iter().copied()).collect();
+        (sets, self.nearest(&Vec::from_iter(nodes)))
     }
 }
 
 /// The index while it is read.
 pub struct IndexPages<S: Store> {
     replicas: Replicas<S>,
-    layout: Layout,
+    /// The layout version whose replicas `read` asks.
+    reads_by: u64,
     bucket: BucketId,
     read: IndexRead,
 }
@@ -76,6 +72,12 @@ impl<S: Store> IndexPages<S> {
     /// [`ReadError`].
     pub async fn next(&mut self) -> Result<Listed, ReadError> {
         loop {
+            // Held for one step.
+            let layout = self.replicas.layout();
+            if std::mem::replace(&mut self.reads_by, layout.reads_by()) != layout.reads_by() {
+                let (sets, nodes) = self.replicas.read_sets(&layout);
+                self.read.move_to(sets, nodes);
+            }
             match self.read.proceed() {
                 Next::Ask(asks) => self.ask(asks).await,
                 Next::Count(key, nodes) => self.count(key, &nodes).await,
@@ -158,10 +160,10 @@ impl<S: Store> IndexPages<S> {
 
     /// A read repairs what it finds to differ.
     fn repair_later(&self, partition: Partition, keys: Vec<SortKey>) {
-        let (replicas, layout) = (self.replicas.clone(), self.layout.clone());
+        let replicas = self.replicas.clone();
         self.replicas.inner.runtime.spawn(async move {
             for key in keys {
-                let _ = replicas.item(&layout, &partition, &key, usize::MAX).await;
+                let _ = replicas.item(&replicas.layout(), &partition, &key, usize::MAX).await;
             }
         });
     }

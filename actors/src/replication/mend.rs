@@ -29,7 +29,7 @@ impl<S: Store> Replicas<S> {
         let deadline = Duration::from_millis(MEND_TIMEOUT_MS);
         if at == self.inner.node {
             // The older versions of a layout may retire while a read goes by it, and what came here then would never be removed.
-            if !(self.inner.layouts)().is_holder(at, shard) {
+            if !self.layout().is_holder(at, shard) {
                 return Box::pin(std::future::ready(false));
             }
             let shards = self.inner.shards.clone();

@@ -102,6 +102,11 @@ impl IndexRead {
         IndexRead { bucket, sets, sources, spare, rest: range, limit: Limit(limit), counted: None }
     }
 
+    /// Goes on at the replicas of another layout version, from where the listing stands.
+    pub fn move_to(&mut self, sets: ReadSets, nodes: Vec<NodeId>) {
+        (self.sets, self.sources, self.spare) = (sets, BTreeMap::new(), nodes.into());
+    }
+
     /// What to do next. A partition is only shown once every source has shown its next one, or that it has none.
     pub fn proceed(&mut self) -> Next {
         // Partitions that are not shown are passed one after the other, however many there are.

@@ -20,7 +20,8 @@
 //! the state, nothing is shown. Where enough hold it, the answer does not wait for the repair of the others.
 //!
 //! While the layout changes, the same is asked of every live version: a later read may be of the next one's replicas. They may have
-//! compared themselves before the value came to the replicas that are read now.
+//! compared themselves before the value came to the replicas that are read now. A version that is not complete is asked and not
+//! needed ([`crate::layout::Layout::other_sets`]): new nodes that die take no data offline.
 
 use super::item_state::ReplicaItem;
 use crate::causality::Item;

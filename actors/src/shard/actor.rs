@@ -118,7 +118,7 @@ impl<S: Store> ShardActor<S> {
         match effect {
             Effect::Persist { batch, fence, writes } => self.persist(batch, fence, writes),
             Effect::SendMerge { batch, peers, states } => {
-                self.courier.send(self.shard, &states, batch, peers, &self.mail);
+                self.courier.send(self.shard, states, batch, peers, &self.mail);
             }
             Effect::Answer { request, outcome } => {
                 if let Some((client, followed)) = self.requests.remove(&request) {

@@ -48,12 +48,30 @@ pub struct PeerSide {
 struct Open {
     /// When it was first heard of.
     sighted: Moment,
-    /// Replicas that minted under another actor after that: it is none of theirs, or was.
-    is_not_of: BTreeSet<NodeId>,
     /// When it was known to mint no more.
     ended: Option<Moment>,
-    /// Complete replicas that this one was compared with since.
-    compared: BTreeSet<NodeId>,
+    /// Until then: replicas known not to mint under it. From then on: complete replicas that this one was compared with. Ascending.
+    replicas: Vec<NodeId>,
+}
+
+impl Open {
+    /// Takes no more memory than it needs: every shard has an open actor for each recent crash.
+    fn add(&mut self, replica: NodeId) {
+        if let Err(at) = self.replicas.binary_search(&replica) {
+            self.replicas.reserve_exact(1);
+            self.replicas.insert(at, replica);
+        }
+    }
+
+    fn has_all(&self, replicas: &BTreeSet<NodeId>) -> bool {
+        replicas.iter().all(|replica| self.replicas.contains(replica))
+    }
+
+    fn end(&mut self, now: Moment) {
+        if self.ended.is_none() {
+            (self.ended, self.replicas) = (Some(now), Vec::new());
+        }
+    }
 }
 
 /// The clock of one replica of a shard.
@@ -183,17 +201,14 @@ impl ShardClock {
         let mut closed = Vec::new();
         let is_at_rest = |actor: &ActorId| *actor != side.actor && (!under_way.contains(actor) || is_hasty);
         for (&actor, open) in self.open.iter_mut().filter(|(actor, _)| is_at_rest(actor)) {
-            if open.sighted <= began {
-                open.is_not_of.insert(side.peer);
-            }
             let counts = side.is_complete || is_on(Mutation::IncompleteReplicaClosesActors);
-            if counts && open.ended.is_some_and(|ended| ended <= began) {
-                open.compared.insert(side.peer);
+            if open.ended.map_or(open.sighted <= began, |ended| counts && ended <= began) {
+                open.add(side.peer);
             }
-            if open.ended.is_none() && others.is_subset(&open.is_not_of) {
-                open.ended = Some(now);
+            if open.has_all(others) {
+                open.end(now);
             }
-            if open.ended.is_some() && others.is_subset(&open.compared) {
+            if open.ended.is_some() && open.has_all(others) {
                 closed.push(actor);
             }
         }
@@ -247,9 +262,8 @@ impl ShardClock {
 
     fn has_ended(&mut self, actor: ActorId) {
         if self.taken_in.time_of(actor) != CLOSED {
-            let ended = Some(self.tick());
-            let open = self.open.entry(actor).or_default();
-            open.ended = open.ended.or(ended);
+            let now = self.tick();
+            self.open.entry(actor).or_default().end(now);
         }
     }
 

@@ -5,21 +5,27 @@
 
 use super::mail::{Mail, PeerAnswered};
 use super::message::{MergeAnswer, MergeRequest};
-use super::{BatchId, States};
-use crate::ids::{NodeId, ShardIndex};
-use crate::limits::{MERGE_BULK_BYTES_MIN, MERGES_PER_MESSAGE_MAX, PIECE_BYTES_MAX, WRITE_TIMEOUT_S};
+use super::short_clock::Omitted;
+use super::{BatchId, States, short_clock};
+use crate::causality::Context;
+use crate::ids::{ActorId, NodeId, ShardIndex};
+use crate::limits::{
+    MERGE_BULK_BYTES_MIN, MERGES_PER_MESSAGE_MAX, PIECE_BYTES_MAX, UNSHARED_ACTORS_MERGES_MAX,
+    WRITE_TIMEOUT_S,
+};
 use crate::store::lane::{LaneHandle, Persist};
 use crate::transport::{Link, OnOutcome, Peers, Subsystem};
 use bytes::Bytes;
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
+use tokio::runtime::Handle;
 
 /// Takes what the shards of one thread send.
 pub(super) struct Courier {
-    peers: Peers,
+    sender: Arc<MergeSender>,
     bags: RefCell<BTreeMap<NodeId, Bag>>,
     /// A node has few lanes.
     batches: RefCell<Vec<(LaneHandle, Vec<Persist>)>>,
@@ -40,6 +46,8 @@ struct Sent {
     peer: NodeId,
     is_durable: bool,
     shard: Arc<Mail>,
+    /// What to send again if the peer cannot restore a shortened clock.
+    whole: Option<(ShardIndex, Arc<States>)>,
 }
 
 impl Drop for Sent {
@@ -51,7 +59,8 @@ impl Drop for Sent {
 
 impl Courier {
     pub(super) fn new(peers: Peers) -> Courier {
-        Courier { peers, bags: RefCell::default(), batches: RefCell::default(), sets_out: Cell::new(false) }
+        let sender = Arc::new(MergeSender { peers, unshared: Mutex::default() });
+        Courier { sender, bags: RefCell::default(), batches: RefCell::default(), sets_out: Cell::new(false) }
     }
 
     /// Has a lane store a batch. Call it on a thread of actors.
@@ -93,14 +102,22 @@ impl Courier {
     pub(super) fn send(
         self: &Rc<Self>,
         shard: ShardIndex,
-        states: &States,
+        states: States,
         batch: BatchId,
         to: Vec<NodeId>,
         mail: &Arc<Mail>,
     ) {
-        let body = Bytes::from(MergeRequest::encode(shard, states));
+        let states = Arc::new(states);
+        // Peers that get the same clock share the bytes.
+        let (mut body, mut encoded) = (Bytes::new(), None);
         for peer in to {
-            let merge = Sent { batch, peer, is_durable: false, shard: Arc::clone(mail) };
+            let short = self.sender.shorten(peer, shard, &states.clock);
+            let whole = short.is_some().then(|| (shard, Arc::clone(&states)));
+            if encoded.as_ref() != Some(&short) {
+                body = MergeRequest::encode_short(shard, &states, short.clone()).into();
+                encoded = Some(short);
+            }
+            let merge = Sent { batch, peer, is_durable: false, shard: Arc::clone(mail), whole };
             if body.len() > PIECE_BYTES_MAX {
                 self.carry(peer, body.clone(), vec![merge]);
             } else {
@@ -124,18 +141,63 @@ impl Courier {
         self.set_out_soon();
     }
 
-    fn carry(&self, peer: NodeId, body: Bytes, mut merges: Vec<Sent>) {
+    fn carry(&self, peer: NodeId, body: Bytes, merges: Vec<Sent>) {
         // What other nodes are told of is on its way to this node's disk, even if the thread stops now.
         self.hand_over_batches();
+        self.sender.send(peer, body, merges);
+    }
+}
+
+/// Sends merges, and repeats those whose shortened clock the peer cannot restore.
+struct MergeSender {
+    peers: Peers,
+    unshared: Mutex<BTreeMap<(NodeId, ShardIndex), Unshared>>,
+}
+
+/// The actors of a shard that either this node or a peer had closed when the peer last listed its own.
+struct Unshared {
+    actors: BTreeSet<ActorId>,
+    merges_left: u32,
+}
+
+impl MergeSender {
+    fn shorten(&self, peer: NodeId, shard: ShardIndex, clock: &Context) -> Option<(Context, Omitted)> {
+        let mut all = self.unshared.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(unshared) = all.get_mut(&(peer, shard)) else {
+            return short_clock::shorten(clock, &BTreeSet::new());
+        };
+        let short = short_clock::shorten(clock, &unshared.actors);
+        unshared.merges_left -= 1;
+        if unshared.merges_left == 0 {
+            all.remove(&(peer, shard));
+        }
+        short
+    }
+
+    fn send(self: &Arc<Self>, peer: NodeId, body: Bytes, merges: Vec<Sent>) {
         let link = if body.len() < MERGE_BULK_BYTES_MIN { Link::Request } else { Link::Bulk };
         let deadline = Duration::from_secs(WRITE_TIMEOUT_S);
+        let (sender, runtime) = (Arc::clone(self), Handle::current());
         let on_outcome: OnOutcome = Box::new(move |outcome| {
             let answers = outcome.ok().and_then(|body| MergeAnswer::decode_all(&body, merges.len()).ok());
-            for (merge, answer) in merges.iter_mut().zip(answers.unwrap_or_default()) {
+            for (mut merge, answer) in merges.into_iter().zip(answers.unwrap_or_default()) {
                 merge.is_durable = answer == MergeAnswer::Stored;
+                if let MergeAnswer::OtherClosedActors(theirs) = answer {
+                    let sender = Arc::clone(&sender);
+                    runtime.spawn(async move { sender.repeat(merge, theirs) });
+                }
             }
         });
         // What is not sent is dropped: its shards hear that it is not durable.
         let _ = self.peers.ask(peer, link, Subsystem::Merge, body, deadline, on_outcome);
+    }
+
+    /// Sends a merge once more, with the whole clock, to a peer that has closed `theirs`.
+    fn repeat(self: &Arc<Self>, mut merge: Sent, theirs: Vec<ActorId>) {
+        let Some((shard, states)) = merge.whole.take() else { return };
+        let actors = short_clock::unshared(&states.clock, theirs);
+        let unshared = Unshared { actors, merges_left: UNSHARED_ACTORS_MERGES_MAX };
+        self.unshared.lock().unwrap_or_else(PoisonError::into_inner).insert((merge.peer, shard), unshared);
+        self.send(merge.peer, MergeRequest::encode(shard, &states).into(), vec![merge]);
     }
 }

@@ -3,17 +3,19 @@
 //! ```text
 //! body    = postcard(Message)+                          the subsystem's byte precedes it
 //! Merge   = 0 ‖ shard varint ‖ clock ‖ states varint ‖ state*
+//! Short   = 1 ‖ shard varint ‖ clock ‖ omitted[16] ‖ states varint ‖ state*    see `short_clock.rs`
 //! clock   = pairs varint ‖ (actor varint ‖ time varint)*   ascending by actor, once for all states
 //! state   = bucket[32] ‖ len ‖ partition key ‖ len ‖ sort key ‖ len ‖ Item::encode, stripped by the clock
-//! answer  = (0 stored | 1 ‖ refusal)+                   one for each message, in their order
+//! answer  = (0 stored | 1 ‖ refusal | 2 ‖ count varint ‖ actor varint*)+       one for each message, in their order
 //! ```
 //!
 //! Variants are only ever appended: their order is the wire. Every length is checked against what is there before anything
 //! is allocated for it; the body itself is no longer than [`crate::limits::MESSAGE_BYTES_MAX`].
 
+use super::short_clock::Omitted;
 use super::{ItemState, States, WriteError};
 use crate::causality::Context;
-use crate::ids::{BucketId, Partition, PartitionKey, ShardIndex, SortKey};
+use crate::ids::{ActorId, BucketId, Partition, PartitionKey, ShardIndex, SortKey};
 use crate::limits::{CLOCK_ACTORS_MAX, MERGES_PER_MESSAGE_MAX, SHARD_COUNT};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -23,6 +25,13 @@ enum Message<'a> {
     Merge {
         shard: ShardIndex,
         clock: Context,
+        #[serde(borrow)]
+        states: Vec<WireState<'a>>,
+    },
+    Short {
+        shard: ShardIndex,
+        clock: Context,
+        omitted: Omitted,
         #[serde(borrow)]
         states: Vec<WireState<'a>>,
     },
@@ -44,15 +53,19 @@ pub struct MergeRequest {
     pub shard: ShardIndex,
     /// The states and the sender's clock.
     pub states: States,
+    /// What that clock leaves out: it has to be restored before the states are merged.
+    pub omitted: Option<Omitted>,
 }
 
 /// What became of a merge.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum MergeAnswer {
     /// The states are merged, and durable.
     Stored,
     /// They are not known to be durable.
     Refused(MergeRefusal),
+    /// Nothing was merged: the replica has closed these actors, and others were omitted. It needs the whole clock.
+    OtherClosedActors(Vec<ActorId>),
 }
 
 /// Why a merge is not known to be durable.
@@ -80,13 +93,25 @@ pub struct MalformedMessage;
 impl MergeRequest {
     /// The bytes that are sent. `states` are those of `shard`.
     pub fn encode(shard: ShardIndex, states: &States) -> Vec<u8> {
+        MergeRequest::encode_short(shard, states, None)
+    }
+
+    /// The same, with `short` in place of the clock if there is one.
+    pub(super) fn encode_short(
+        shard: ShardIndex,
+        states: &States,
+        short: Option<(Context, Omitted)>,
+    ) -> Vec<u8> {
         let wire = states.items.iter().map(|state| WireState {
             bucket: state.partition.bucket,
             partition_key: state.partition.key.as_str(),
             sort_key: state.sort_key.as_str(),
             item: state.encoded(),
         });
-        let message = Message::Merge { shard, clock: states.clock.clone(), states: wire.collect() };
+        let message = match short {
+            Some((clock, omitted)) => Message::Short { shard, clock, omitted, states: wire.collect() },
+            None => Message::Merge { shard, clock: states.clock.clone(), states: wire.collect() },
+        };
         // A slice takes an item at once; what can only be extended takes it byte by byte.
         let size = postcard::serialize_with_flavor(&message, postcard::ser_flavors::Size::default());
         let mut body = vec![0; size.expect("a message is made of what postcard knows")];
@@ -115,7 +140,10 @@ impl MergeRequest {
     fn take<'b>(body: &Bytes, bytes: &'b [u8]) -> Result<(MergeRequest, &'b [u8]), MalformedMessage> {
         let (message, rest) =
             postcard::take_from_bytes::<Message<'_>>(bytes).map_err(|_| MalformedMessage)?;
-        let Message::Merge { shard, clock, states } = message;
+        let (shard, clock, omitted, states) = match message {
+            Message::Merge { shard, clock, states } => (shard, clock, None, states),
+            Message::Short { shard, clock, omitted, states } => (shard, clock, Some(omitted), states),
+        };
         if shard.index() >= SHARD_COUNT || clock.pairs().len() > CLOCK_ACTORS_MAX {
             return Err(MalformedMessage);
         }
@@ -128,7 +156,7 @@ impl MergeRequest {
         };
         let items: Option<Vec<ItemState>> = states.into_iter().map(open).collect();
         let items = items.ok_or(MalformedMessage)?;
-        Ok((MergeRequest { shard, states: States { clock, items } }, rest))
+        Ok((MergeRequest { shard, states: States { clock, items }, omitted }, rest))
     }
 }
 

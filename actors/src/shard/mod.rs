@@ -37,6 +37,7 @@ mod pollers;
 mod quorum;
 mod room;
 mod serve;
+pub mod short_clock;
 mod shown;
 mod stage;
 mod states;

@@ -1,7 +1,7 @@
 //! The side of a merge that stores it.
 
-use super::Shards;
 use super::message::{MergeAnswer, MergeRefusal, MergeRequest};
+use super::{Shards, States, short_clock};
 use crate::ids::{NodeId, ShardIndex};
 use crate::store::Store;
 use crate::transport::{Refusal, Serve};
@@ -31,16 +31,21 @@ impl<S: Store> Serve for MergeServer<S> {
         let (shards, holds) = (self.shards.clone(), Arc::clone(&self.holds));
         async move {
             let merges = MergeRequest::decode(&body).map_err(|_| Refusal::Malformed)?;
-            let are_here: Vec<bool> = merges.iter().map(|merge| holds(merge.shard)).collect();
-            let merges = merges.into_iter().zip(&are_here).filter(|(_, is_here)| **is_here);
-            let mut outcomes = shards.merge_all(merges.map(|(merge, _)| merge).collect()).await.into_iter();
-            // Those that are not here have no outcome.
-            let answer = |is_here: &bool| match is_here.then(|| outcomes.next()).flatten() {
-                None => MergeAnswer::Refused(MergeRefusal::NotHere),
-                Some(Ok(())) => MergeAnswer::Stored,
-                Some(Err(error)) => MergeAnswer::Refused(error.into()),
-            };
-            Ok(MergeAnswer::encode_all(are_here.iter().map(answer)).into())
+            let (mut taken, mut refusals) = (Vec::new(), Vec::new());
+            for merge in merges {
+                let shard = merge.shard;
+                let states = match holds(shard) {
+                    true => with_whole_clock(&shards, merge),
+                    false => Err(MergeAnswer::Refused(MergeRefusal::NotHere)),
+                };
+                refusals.push(states.map(|states| taken.push((shard, states))).err());
+            }
+            let mut outcomes = shards.merge_all(taken).await.into_iter().map(|outcome| match outcome {
+                Ok(()) => MergeAnswer::Stored,
+                Err(error) => MergeAnswer::Refused(error.into()),
+            });
+            let answers = refusals.into_iter().filter_map(|refusal| refusal.or_else(|| outcomes.next()));
+            Ok(MergeAnswer::encode_all(answers).into())
         }
         .boxed()
     }
@@ -51,5 +56,16 @@ impl<S: Store> Serve for MergeServer<S> {
 
     fn link(&self, _: NodeId, _: bool) {
         // The requests of a lost link end by themselves.
+    }
+}
+
+/// The states of a merge with the sender's whole clock, or the answer that asks for it.
+fn with_whole_clock<S: Store>(shards: &Shards<S>, merge: MergeRequest) -> Result<States, MergeAnswer> {
+    let MergeRequest { shard, states, omitted } = merge;
+    let Some(omitted) = omitted else { return Ok(states) };
+    let own = shards.clock(shard);
+    match short_clock::restore(&states.clock, omitted, &own) {
+        Some(clock) => Ok(States { clock, items: states.items }),
+        None => Err(MergeAnswer::OtherClosedActors(short_clock::closed(&own).collect())),
     }
 }

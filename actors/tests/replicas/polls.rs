@@ -67,7 +67,7 @@ fn a_poller_that_hangs_up_frees_its_places_at_the_replicas() {
 async fn changes(cluster: &Cluster, at: usize, seen: &SeenMarker) -> (Vec<String>, SeenMarker) {
     let replicas = &cluster.nodes[at].replicas;
     let (partition, range) = (partition("pk"), KeyRange::all());
-    let changes = replicas.changes(cluster.layout.clone(), &partition, range, seen.clone()).await;
+    let changes = replicas.changes(&partition, range, seen.clone()).await;
     let mut changes = changes.expect("nothing fails here");
     let mut keys = Vec::new();
     loop {
@@ -127,8 +127,8 @@ fn a_change_that_a_replica_takes_in_during_the_poll_is_shown() {
         let (_, marker) = changes(&cluster, 0, &SeenMarker::default()).await;
         cluster.write_only_at(1, "b", Context::empty(), "v").await;
         let replicas = &cluster.nodes[0].replicas;
-        let (layout, range) = (cluster.layout.clone(), KeyRange::all());
-        let changes = replicas.changes(layout, &partition("pk"), range, marker).await;
+        let range = KeyRange::all();
+        let changes = replicas.changes(&partition("pk"), range, marker).await;
         let mut changes = changes.expect("nothing fails here");
         // The other replicas are repaired by reads.
         while [0, 1, 2].iter().any(|at| cluster.held(*at, "b") != ["v"]) {
@@ -154,7 +154,7 @@ impl Follower {
     async fn poll(&mut self, cluster: &Cluster, at: usize) {
         let replicas = &cluster.nodes[at].replicas;
         let (partition, range) = (partition("pk"), KeyRange::all());
-        let changes = replicas.changes(cluster.layout.clone(), &partition, range, self.marker.clone()).await;
+        let changes = replicas.changes(&partition, range, self.marker.clone()).await;
         let mut changes = changes.expect("nothing fails here");
         loop {
             let page = changes.next_page(usize::MAX).await.expect("nothing fails here");

@@ -202,7 +202,7 @@ impl Cluster {
 
     /// Reads the index through node `at`.
     pub(crate) async fn index(&self, at: usize) -> Result<Vec<(String, PartitionCounters)>, ReadError> {
-        let mut pages = self.nodes[at].replicas.index(self.layout.clone(), BUCKET, KeyRange::all(), None);
+        let mut pages = self.nodes[at].replicas.index(BUCKET, KeyRange::all(), None);
         let mut listed = Vec::new();
         loop {
             match pages.next().await? {

@@ -1,10 +1,11 @@
 use crate::world::{Cluster, partition, texts, with_cluster, with_nodes};
 use std::sync::Arc;
-use troupe_actors::causality::{Context, Item, Value};
-use troupe_actors::ids::SortKey;
+use troupe_actors::causality::{CLOSED, Context, Item, Value};
+use troupe_actors::ids::{ActorId, SortKey};
 use troupe_actors::replication::coordinator::CoordinateError;
+use troupe_actors::shard::clock::{Moment, PeerSide};
 use troupe_actors::shard::message::{MergeAnswer, MergeRefusal, MergeRequest};
-use troupe_actors::shard::{BatchPart, ItemState, ItemWrite, MergeServer, States};
+use troupe_actors::shard::{BatchPart, ItemState, ItemWrite, MergeServer, RoundEnd, States};
 use troupe_actors::transport::Serve;
 
 #[test]
@@ -140,5 +141,32 @@ fn of_merges_that_share_a_message_those_of_shards_that_are_elsewhere_are_refused
         let refused = MergeAnswer::Refused(MergeRefusal::NotHere);
         let expected = vec![MergeAnswer::Stored, refused, MergeAnswer::Stored];
         assert_eq!(MergeAnswer::decode_all(&answer, names.len()), Ok(expected));
+    });
+}
+
+#[test]
+fn replicas_acknowledge_writes_whichever_actors_each_has_closed() {
+    with_cluster(async |cluster| {
+        let shard = partition("pk").shard();
+        // Only node 1 can make the quorum.
+        cluster.sever(2);
+        for (at, closed) in [(0, 1..100), (1, 1..100), (1, 100..110), (0, 105..120)] {
+            let (node, peer) = (&cluster.nodes[at], cluster.nodes[2].id);
+            let pairs = closed.clone().map(|actor| (ActorId(actor), CLOSED)).collect();
+            let end = RoundEnd {
+                began: Moment(1),
+                side: PeerSide { peer, actor: ActorId(0), committed: 0, is_complete: true },
+                others: [peer].into(),
+                under_way: [].into(),
+                is_answer: false,
+                clock: Context::from_ascending(pairs).expect("they ascend"),
+            };
+            node.shards.round_is_stored(shard, end).await.expect("the shard runs");
+            for write in 0..3 {
+                let key = format!("{at} {closed:?} {write}");
+                cluster.write(0, &key, Context::empty(), "value").await.expect("node 1 stores it");
+            }
+            assert_eq!(node.shards.clock(shard).time_of(ActorId(closed.start)), CLOSED);
+        }
     });
 }

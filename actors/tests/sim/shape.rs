@@ -28,6 +28,8 @@ pub(crate) enum Part {
     Hangs,
     /// Other numbers of copies than three, or one or two now and then.
     Factors,
+    /// Layout versions that are taken back, some because their new nodes died.
+    Withdrawals,
 }
 
 impl Part {
@@ -73,6 +75,7 @@ impl Part {
         Part::Forgetting,
         Part::Hangs,
         Part::Factors,
+        Part::Withdrawals,
     ];
 }
 
@@ -88,9 +91,9 @@ impl Shape {
         Shape { requests_max: u32::MAX, without: Vec::new() }
     }
 
-    /// Everything but other numbers of copies, which runs that were kept did not have.
+    /// Everything but other numbers of copies and withdrawals, which runs that were kept did not have.
     pub(crate) fn of_kept_runs() -> Shape {
-        Shape { without: vec![Part::Factors], ..Shape::whole() }
+        Shape { without: vec![Part::Factors, Part::Withdrawals], ..Shape::whole() }
     }
 
     pub(crate) fn has(&self, part: Part) -> bool {

@@ -3,15 +3,15 @@ use crate::admin::call::{Call, json};
 use crate::admin::error::{AdminError, AdminResult};
 use crate::admin::model::{
     ApplyClusterLayoutRequest, ApplyClusterLayoutResponse, ClusterLayoutSkipDeadNodesRequest,
-    ClusterLayoutSkipDeadNodesResponse, ClusterLayoutVersion, ClusterLayoutVersionStatus,
+    ClusterLayoutSkipDeadNodesResponse, ClusterLayoutVersion, ClusterLayoutVersionStatus, DownNode,
     GetClusterLayoutHistoryResponse, GetClusterLayoutResponse, LayoutNodeRole, NodeAssignedRole,
     NodeRoleAction, NodeRoleChange, NodeUpdateTrackers, PreviewClusterLayoutChangesResponse,
-    UpdateClusterLayoutRequest,
+    UpdateClusterLayoutRequest, WithdrawClusterLayoutRequest,
 };
 use crate::admin::{Admin, guarantees, search};
 use crate::config::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
-use troupe_actors::control::{Command, ControlSnapshot};
+use troupe_actors::control::{Command, ControlError, ControlSnapshot};
 use troupe_actors::ids::{NodeId, ShardIndex};
 use troupe_actors::layout::{
     Layout, LayoutParameters, LayoutVersion, NodeRole, ParameterChanges, StagedRole,
@@ -157,15 +157,42 @@ pub(super) async fn apply(admin: &Admin, call: &Call) -> AdminResult {
     let applied = snapshot.layout.version();
     let mut message = explain(before.layout.version(), applied);
     let (down, _) = down_nodes::of_version(admin, applied);
-    message.extend(down.iter().map(|node| {
-        format!("Node {} is {}: the change does not end before it is back.", node.id, node.state)
-    }));
+    message.extend(down.iter().map(awaited));
     message.extend(down_nodes::leaving(admin, before.layout.version(), applied).iter().map(|node| {
         format!(
             "Node {node} leaves and is down. To have the change not wait for it: `troupe layout skip-dead-nodes --version {version}`"
         )
     }));
     json(&ApplyClusterLayoutResponse { message, layout: current(admin, &snapshot) })
+}
+
+/// Goes back to the version that is read. Dead nodes that lose their role by that are not waited for.
+pub(super) async fn withdraw(admin: &Admin, call: &Call) -> AdminResult {
+    let WithdrawClusterLayoutRequest { version, dry_run } = call.body()?;
+    let layout = admin.control.snapshot().layout.clone();
+    let (back_to, next) = layout.withdrawal(version).ok_or(ControlError::NotUnderWay(version))?;
+    let leaving: Vec<NodeId> =
+        layout.nodes().into_iter().filter(|node| !next.roles.contains_key(node)).collect();
+    let mut message = vec![format!(
+        "Version {} goes back to the roles and shards of version {back_to}, whose replicas hold every acknowledged write.",
+        next.number
+    )];
+    message.extend(copies_of_each(layout.version(), &next));
+    drop(layout);
+    message.extend(leaving.iter().map(|node| format!("Node {node} loses its role.")));
+    message.extend(leaving.iter().map(|node| guarantees::rotation_advice(&node.to_string())));
+    let (down, _) = down_nodes::of_version(admin, &next);
+    message.extend(down.iter().map(awaited));
+    if !dry_run {
+        let dead = down_nodes::among(admin, &leaving).await;
+        admin.control.change(Command::WithdrawLayout { version, back_to, dead }).await?;
+        log::info!("layout version {version} withdrawn");
+    }
+    json(&ApplyClusterLayoutResponse { message, layout: current(admin, &admin.control.snapshot()) })
+}
+
+fn awaited(node: &DownNode) -> String {
+    format!("Node {} is {}: the change does not end before it is back.", node.id, node.state)
 }
 
 pub(super) async fn revert(admin: &Admin) -> AdminResult {

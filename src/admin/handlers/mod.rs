@@ -87,6 +87,7 @@ pub(super) async fn run(admin: &Admin, name: &str, endpoint: Endpoint, call: &Ca
         Endpoint::SetBucketCors => bucket::set_cors(admin, call).await,
         Endpoint::GetBucketTotals => k2v::bucket_totals(admin, call).await,
         Endpoint::ListConflicts => k2v::conflicts(admin, call).await,
+        Endpoint::WithdrawClusterLayout => layout::withdraw(admin, call).await,
         Endpoint::GetShardMap => k2v::shard_map(admin),
         Endpoint::GetPollers => local::run(admin, call, LocalCall::GetPollers).await,
         Endpoint::GetTop => local::run(admin, call, LocalCall::GetTop { seconds: top::seconds(call)? }).await,

@@ -256,6 +256,17 @@ pub struct DownNode {
     pub stored_partitions: u64,
 }
 
+/// Takes back a layout version that is not read yet.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct WithdrawClusterLayoutRequest {
+    /// The newest version.
+    pub version: u64,
+    /// Only describe the change.
+    #[serde(default)]
+    pub dry_run: bool,
+}
+
 /// Has changes of the layout wait no longer for nodes that are dead.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]

@@ -255,6 +255,10 @@ pub(super) fn operation(endpoint: Endpoint) -> Operation {
                 .with(CONFLICTS)
         }
         Endpoint::GetShardMap => Operation::json::<GetShardMapResponse>("Which nodes hold which shards"),
+        Endpoint::WithdrawClusterLayout => {
+            Operation::json::<ApplyClusterLayoutResponse>("Takes back a layout version that is not read yet")
+                .takes::<WithdrawClusterLayoutRequest>()
+        }
         Endpoint::GetPollers => {
             Operation::json::<MultiResponse<PollersResp>>("How many polls wait at nodes").with(NODE)
         }

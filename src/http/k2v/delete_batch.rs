@@ -17,6 +17,7 @@ use troupe_actors::causality::Item;
 use troupe_actors::ids::{BucketId, Partition, PartitionKey};
 use troupe_actors::limits::PAGE_BYTES_MAX;
 use troupe_actors::replication::delete::{deletion, tombstone};
+use troupe_actors::replication::handle::Replicas;
 use troupe_actors::replication::items::{ItemsReader, Progress};
 use troupe_actors::replication::local::read_items;
 use troupe_actors::replication::page::{PageBudget, PageLimits};
@@ -31,10 +32,10 @@ pub(super) fn serve<S: Store>(service: &Service<S>, request: &Admitted<'_>) -> R
         service.route(request.control, query.partition.shard())?;
     }
     let shards = service.shards.clone();
-    let sources = Sources { replicas: service.replicas.clone(), layout: request.control.layout.clone() };
+    let replicas = service.replicas.clone();
     let room = service.room(request);
     Outcome::later(async move {
-        let answer = delete_batch(&shards, &sources, &room, &queries).await?;
+        let answer = delete_batch(&shards, &replicas, &room, &queries).await?;
         Ok(HttpResponse::Ok().insert_header((CONTENT_TYPE, JSON)).body(answer))
     })
 }
@@ -78,7 +79,7 @@ pub(super) fn parse_delete_batch(body: &[u8], bucket: BucketId) -> Result<Vec<De
 /// Answers the queries one after the other, and each page by page: memory does not grow with what is deleted.
 async fn delete_batch<S: Store>(
     shards: &Shards<S>,
-    sources: &Sources<S>,
+    replicas: &Replicas<S>,
     room: &Room,
     queries: &[DeleteQuery],
 ) -> Result<Vec<u8>, ApiError> {
@@ -88,7 +89,7 @@ async fn delete_batch<S: Store>(
         if at > 0 {
             out.push(b',');
         }
-        let deleted = delete_range(shards, sources, room, query, deleted_so_far > 0).await?;
+        let deleted = delete_range(shards, replicas, room, query, deleted_so_far > 0).await?;
         deleted_so_far += deleted;
         push_answer(&mut out, query, deleted);
     }
@@ -99,7 +100,7 @@ async fn delete_batch<S: Store>(
 /// How many items it deleted. `is_begun`: something was deleted before, so that no error may claim that nothing was.
 async fn delete_range<S: Store>(
     shards: &Shards<S>,
-    sources: &Sources<S>,
+    replicas: &Replicas<S>,
     room: &Room,
     query: &DeleteQuery,
     is_begun: bool,
@@ -110,6 +111,7 @@ async fn delete_range<S: Store>(
     loop {
         let is_begun = is_begun || deleted > 0;
         let partly = |error: ApiError| if is_begun { ApiError::PartlyDeleted } else { error };
+        let sources = &Sources::now(replicas);
         let (progress, tombstones) =
             next_page(shards, sources, room, &query.partition, &mut reader).await.map_err(partly)?;
         if !tombstones.is_empty() {

@@ -10,7 +10,6 @@ use super::pages::{PageEnd, Pages, json_response_from, next_page};
 use super::poll::{Ears, Terms, poll_timeout, wait_for_news};
 use super::request::{parse, range_query};
 use super::service::{Admitted, Outcome, Route, Service};
-use crate::budget::limits::PAGE_BYTES_ESTIMATE;
 use crate::http::error::ApiError;
 use crate::http::held::Room;
 use crate::http::json::push_string;
@@ -18,9 +17,8 @@ use actix_web::HttpResponse;
 use serde::Deserialize;
 use std::sync::Arc;
 use std::time::Duration;
-use troupe_actors::causality::{SeenMarker, TokenKey};
+use troupe_actors::causality::{Item, SeenMarker, TokenKey};
 use troupe_actors::ids::{Partition, PartitionHash};
-use troupe_actors::layout::Layout;
 use troupe_actors::replication::changed::RangeChanges;
 use troupe_actors::replication::changes::{ChangesReader, Verdict};
 use troupe_actors::replication::handle::Replicas;
@@ -35,25 +33,25 @@ pub(super) fn serve<S: Store>(service: &Service<S>, request: &Admitted<'_>) -> R
     let partition = request.partition()?;
     let tokens = request.control.token_key.clone();
     let poll = parse_poll_range(request.body, &partition, &tokens)?;
-    let route = service.route(request.control, partition.shard())?;
-    let (shards, room) = (service.shards.clone(), service.room(request));
+    let is_own = matches!(service.route(request.control, partition.shard())?, Route::Own);
+    let (shards, replicas, room) = (service.shards.clone(), service.replicas.clone(), service.room(request));
     let terms = Terms::new(service, request, partition.shard(), poll.timeout);
-    if let Route::Replicas(_) = route {
-        let (replicas, control) = (service.replicas.clone(), service.control.clone());
-        return Outcome::later(async move {
-            let watched = Watched::Range(poll.partition, poll.range.clone());
-            // A poll may outlive several layouts.
-            let layout = || control.snapshot().layout.clone();
-            let subscribe = async || Ok(Ears::Replicas(replicas.watch(&layout(), watched.clone()).await?));
-            let look =
-                async || news_of_replicas(&poll, &replicas, layout(), &partition, &tokens, &room).await;
-            wait_for_news(subscribe, terms, look).await
-        });
-    }
     Outcome::later(async move {
-        let subscribe =
-            async || Ok(Ears::Own(shards.subscribe_range(poll.partition, poll.range.clone()).await?));
-        wait_for_news(subscribe, terms, async || news(&poll, &shards, &tokens, &room).await).await
+        let subscribe = async || {
+            let range = poll.range.clone();
+            if is_own {
+                return Ok(Ears::Own(shards.subscribe_range(partition.hash, range).await?));
+            }
+            // A poll may outlive several layouts.
+            Ok(Ears::Replicas(
+                replicas.watch(&replicas.layout(), Watched::Range(partition.hash, range)).await?,
+            ))
+        };
+        let look = async || {
+            let pages = ChangedItems::begin(&poll, &partition, &shards, &replicas, &tokens).await?;
+            news(pages, poll.seen.is_none(), &room).await
+        };
+        wait_for_news(subscribe, terms, look).await
     })
 }
 
@@ -70,7 +68,6 @@ range_query! {
 /// What a poll waits for, validated.
 #[derive(Debug)]
 pub(super) struct PollRange {
-    partition: PartitionHash,
     range: KeyRange,
     timeout: Duration,
     /// `None`: the client has seen nothing and waits for nothing.
@@ -86,138 +83,118 @@ pub(super) fn parse_poll_range(
     let mut poll: RawPoll = parse(body)?;
     let listing = poll.take_bounds();
     let seen = poll.seen_marker.map(|marker| tokens.open_marker(partition.hash, &marker)).transpose()?;
-    Ok(PollRange {
-        partition: partition.hash,
-        range: listing.range()?,
-        timeout: poll_timeout(poll.timeout),
-        seen,
-    })
+    Ok(PollRange { range: listing.range()?, timeout: poll_timeout(poll.timeout), seen })
 }
 
-/// The answer, if there is something to say.
+/// The answer, if there is something to say. `is_first`: the client has no marker, and gets one in any case.
 async fn news<S: Store>(
-    poll: &PollRange,
-    shards: &Shards<S>,
-    tokens: &TokenKey,
+    mut pages: ChangedItems<S>,
+    is_first: bool,
     room: &Room,
 ) -> Result<Option<HttpResponse>, ApiError> {
-    let seen = poll.seen.clone().unwrap_or_default();
-    let changes = shards.changes(poll.partition, poll.range.clone(), seen).await?;
-    let mut pages = ChangedItems {
-        store: Arc::clone(shards.store(poll.partition.shard())),
-        tokens: tokens.clone(),
-        partition: poll.partition,
-        reader: ChangesReader::new(poll.range.clone(), changes, poll.seen.is_none()),
-        is_begun: false,
-        has_items: false,
-    };
     let mut first = Vec::new();
     // Nothing is sent before it is known that there is something to send.
     loop {
         // One commit may wake thousands: they look one after the other.
-        let share = room.estimate(PAGE_BYTES_ESTIMATE).await?;
-        let progress = pages.read_page(&mut first)?;
-        match pages.reader.verdict(&progress) {
-            Verdict::News => {
-                let end = end_of(&progress, &mut first);
-                return Ok(Some(json_response_from(first, end, pages, share, room.clone())));
-            }
-            Verdict::NotYet => {
-                drop(share);
-                tokio::task::yield_now().await;
-            }
+        let (end, share) = next_page(&mut pages, &mut first, room).await?;
+        match Verdict::of(pages.has_items, end == PageEnd::Last, is_first) {
+            Verdict::News => return Ok(Some(json_response_from(first, end, pages, share, room.clone()))),
+            Verdict::NotYet => drop(share),
             Verdict::Nothing => return Ok(None),
         }
+        tokio::task::yield_now().await;
     }
 }
 
 /// The items that changed, while they are sent: `{"seenMarker":…,"items":[…]}`.
-struct ChangedItems<S> {
-    store: Arc<S>,
+struct ChangedItems<S: Store> {
+    replicas: Replicas<S>,
+    source: Source<S>,
     tokens: TokenKey,
-    partition: PartitionHash,
-    reader: ChangesReader,
+    partition: Partition,
     is_begun: bool,
     has_items: bool,
 }
 
+/// Where the changes are read.
+enum Source<S: Store> {
+    /// In this node's store, as long as it holds the shard alone. The replicas go on with `rest` and `seen` when that ends.
+    Own { store: Arc<S>, reader: Box<ChangesReader>, rest: KeyRange, seen: SeenMarker },
+    /// At as many replicas as the layout asks for.
+    Replicas(Box<RangeChanges<S>>),
+}
+
 impl<S: Store> ChangedItems<S> {
-    fn read_page(&mut self, out: &mut Vec<u8>) -> Result<Progress, ApiError> {
-        if !std::mem::replace(&mut self.is_begun, true) {
-            push_marker(out, &self.tokens, self.partition, &self.reader.marker);
-        }
-        let (tokens, has_items) = (&self.tokens, &mut self.has_items);
-        let mut budget = PageBudget::new(PageLimits::default());
-        let snapshot = self.store.snapshot()?;
-        let reader = &mut self.reader.items;
-        Ok(read_items(&snapshot, self.partition, reader, &mut budget, &mut |sort_key, item| {
-            if std::mem::replace(has_items, true) {
-                out.push(b',');
-            }
-            push_item(out, self.partition, sort_key, item, tokens);
-        })?)
+    async fn begin(
+        poll: &PollRange,
+        partition: &Partition,
+        shards: &Shards<S>,
+        replicas: &Replicas<S>,
+        tokens: &TokenKey,
+    ) -> Result<ChangedItems<S>, ApiError> {
+        let (rest, seen) = (poll.range.clone(), poll.seen.clone().unwrap_or_default());
+        let layout = replicas.layout();
+        let source = if replicas.is_sole(&layout, partition.shard()) {
+            let changes = shards.changes(partition.hash, rest.clone(), seen.clone()).await?;
+            let reader = Box::new(ChangesReader::new(rest.clone(), changes, poll.seen.is_none()));
+            Source::Own { store: Arc::clone(shards.store(partition.shard())), reader, rest, seen }
+        } else {
+            // Boxed, as every waiting poll would otherwise keep room for it.
+            Source::Replicas(Box::new(Box::pin(replicas.changes(partition, rest, seen)).await?))
+        };
+        let (replicas, tokens, partition) = (replicas.clone(), tokens.clone(), partition.clone());
+        Ok(ChangedItems { replicas, source, tokens, partition, is_begun: false, has_items: false })
     }
 }
 
 impl<S: Store> Pages for ChangedItems<S> {
-    async fn next_page(&mut self, out: &mut Vec<u8>, _: usize) -> Result<PageEnd, ApiError> {
-        let progress = self.read_page(out)?;
-        Ok(end_of(&progress, out))
-    }
-}
-
-/// The answer of several replicas, if there is something to say.
-async fn news_of_replicas<S: Store>(
-    poll: &PollRange,
-    replicas: &Replicas<S>,
-    layout: Layout,
-    partition: &Partition,
-    tokens: &TokenKey,
-    room: &Room,
-) -> Result<Option<HttpResponse>, ApiError> {
-    let (seen, is_first) = (poll.seen.clone().unwrap_or_default(), poll.seen.is_none());
-    let changes = replicas.changes(layout, partition, poll.range.clone(), seen).await?;
-    let (tokens, partition) = (tokens.clone(), poll.partition);
-    let mut pages = ChangedAtReplicas { changes, tokens, partition, is_begun: false, has_items: false };
-    let mut first = Vec::new();
-    // Nothing is sent before it is known that there is something to send.
-    loop {
-        let (end, share) = next_page(&mut pages, &mut first, room).await?;
-        let has_news = pages.has_items || (is_first && end == PageEnd::Last);
-        match end {
-            _ if has_news => return Ok(Some(json_response_from(first, end, pages, share, room.clone()))),
-            PageEnd::More => {}
-            PageEnd::Last => return Ok(None),
-        }
-    }
-}
-
-/// The items that changed at any replica, while they are sent.
-struct ChangedAtReplicas<S: Store> {
-    changes: RangeChanges<S>,
-    tokens: TokenKey,
-    partition: PartitionHash,
-    is_begun: bool,
-    has_items: bool,
-}
-
-impl<S: Store> Pages for ChangedAtReplicas<S> {
     fn waits(&self) -> bool {
-        true
+        matches!(self.source, Source::Replicas(_))
     }
 
     async fn next_page(&mut self, out: &mut Vec<u8>, item_bytes_max: usize) -> Result<PageEnd, ApiError> {
-        let page = self.changes.next_page(item_bytes_max).await?;
-        if !std::mem::replace(&mut self.is_begun, true) {
-            push_marker(out, &self.tokens, self.partition, &self.changes.marker());
-        }
-        for (sort_key, item) in &page.items {
-            if std::mem::replace(&mut self.has_items, true) {
+        let ChangedItems { replicas, source, tokens, partition, is_begun, has_items } = self;
+        let mut begin = |out: &mut Vec<u8>, marker: &SeenMarker| {
+            if !std::mem::replace(is_begun, true) {
+                push_marker(out, tokens, partition.hash, marker);
+            }
+        };
+        let mut show = |out: &mut Vec<u8>, sort_key: &str, item: &Item<'_>| {
+            if std::mem::replace(has_items, true) {
                 out.push(b',');
             }
-            push_item(out, self.partition, sort_key, item, &self.tokens);
-        }
-        Ok(end_of(if page.is_last { &Progress::End } else { &Progress::More }, out))
+            push_item(out, partition.hash, sort_key, item, tokens);
+        };
+        // Held until the page is read.
+        let layout = replicas.layout();
+        let progress = match source {
+            Source::Own { store, reader, rest, .. } if replicas.is_sole(&layout, partition.shard()) => {
+                begin(out, &reader.marker);
+                let mut budget = PageBudget::new(PageLimits::default());
+                read_items(
+                    &store.snapshot()?,
+                    partition.hash,
+                    &mut reader.items,
+                    &mut budget,
+                    &mut |key, item| {
+                        rest.pass(key);
+                        show(out, key, item);
+                    },
+                )?
+            }
+            Source::Own { rest, seen, .. } => {
+                let changes = Box::pin(replicas.changes(partition, rest.clone(), seen.clone())).await?;
+                *source = Source::Replicas(Box::new(changes));
+                Progress::More
+            }
+            Source::Replicas(changes) => {
+                let page = Box::pin(changes.next_page(item_bytes_max)).await?;
+                begin(out, &changes.marker());
+                page.items.iter().for_each(|(key, item)| show(out, key, item));
+                if page.is_last { Progress::End } else { Progress::More }
+            }
+        };
+        Ok(end_of(&progress, out))
     }
 }
 

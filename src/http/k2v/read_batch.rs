@@ -12,6 +12,7 @@ use crate::http::limits::BATCH_QUERIES_MAX;
 use serde::Deserialize;
 use troupe_actors::causality::{Item, TokenKey};
 use troupe_actors::ids::{BucketId, Partition, PartitionKey};
+use troupe_actors::replication::handle::Replicas;
 use troupe_actors::replication::items::{Filter, ItemsReader, Progress};
 use troupe_actors::replication::local::read_items;
 use troupe_actors::replication::page::{PageBudget, PageLimits, Selection};
@@ -26,8 +27,7 @@ pub(super) fn serve<S: Store>(service: &Service<S>, request: &Admitted<'_>) -> R
         service.route(request.control, query.partition.shard())?;
     }
     let tokens = request.control.token_key.clone();
-    let sources = Sources { replicas: service.replicas.clone(), layout: request.control.layout.clone() };
-    let pages = ReadBatchPages::new(service.shards.clone(), sources, tokens, queries);
+    let pages = ReadBatchPages::new(service.shards.clone(), service.replicas.clone(), tokens, queries);
     Outcome::later(json_response(pages, service.room(request)))
 }
 
@@ -96,7 +96,7 @@ impl ReadQuery {
 /// The answers to the queries of a ReadBatch.
 struct ReadBatchPages<S: Store> {
     shards: Shards<S>,
-    sources: Sources<S>,
+    replicas: Replicas<S>,
     tokens: TokenKey,
     queries: std::vec::IntoIter<ReadQuery>,
     current: Option<Current>,
@@ -113,12 +113,12 @@ struct Current {
 impl<S: Store> ReadBatchPages<S> {
     fn new(
         shards: Shards<S>,
-        sources: Sources<S>,
+        replicas: Replicas<S>,
         tokens: TokenKey,
         queries: Vec<ReadQuery>,
     ) -> ReadBatchPages<S> {
         let queries = queries.into_iter();
-        ReadBatchPages { shards, sources, tokens, queries, current: None, is_begun: false }
+        ReadBatchPages { shards, replicas, tokens, queries, current: None, is_begun: false }
     }
 
     /// Begins the answer to the next query; `None` after the last.
@@ -134,11 +134,12 @@ impl<S: Store> ReadBatchPages<S> {
 
 impl<S: Store> Pages for ReadBatchPages<S> {
     fn waits(&self) -> bool {
-        self.sources.wait()
+        Sources::now(&self.replicas).wait()
     }
 
     async fn next_page(&mut self, out: &mut Vec<u8>, item_bytes_max: usize) -> Result<PageEnd, ApiError> {
         let mut budget = PageBudget::new(PageLimits::default());
+        let sources = Sources::now(&self.replicas);
         loop {
             let current = self.current.take().or_else(|| self.begin_next(out));
             let Some(mut current) = current else {
@@ -153,12 +154,12 @@ impl<S: Store> Pages for ReadBatchPages<S> {
                 push_item(out, query.partition.hash, sort_key, item, &self.tokens);
             };
             let partition = &query.partition;
-            let progress = if self.sources.is_sole(partition) {
+            let progress = if sources.is_sole(partition) {
                 let snapshot = self.shards.store(partition.shard()).snapshot()?;
                 read_items(&snapshot, partition.hash, reader, &mut budget, &mut show)?
             } else {
                 let read =
-                    self.sources.read_items(partition, reader, item_bytes_max, &mut budget, &mut show).await;
+                    sources.read_items(partition, reader, item_bytes_max, &mut budget, &mut show).await;
                 match read {
                     Ok(progress) => progress,
                     Err(error) => {

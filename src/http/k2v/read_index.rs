@@ -2,18 +2,22 @@
 
 use super::listing::{Listing, push_bounds, push_tail};
 use super::pages::{PageEnd, Pages, json_response};
-use super::service::{Admitted, Outcome, Route, Service};
+use super::service::{Admitted, Outcome, Service};
+use super::sources::Sources;
 use crate::http::error::ApiError;
 use crate::http::json::{push_bool, push_number, push_optional_number, push_string};
 use crate::http::query::Query;
 use std::sync::Arc;
-use troupe_actors::ids::{BucketId, ShardIndex};
+use troupe_actors::ids::BucketId;
+use troupe_actors::replication::handle::Replicas;
 use troupe_actors::replication::index::{IndexReader, Next};
 use troupe_actors::replication::listed::{IndexPages, Listed};
 use troupe_actors::replication::local::index_page;
 use troupe_actors::replication::page::{PageBudget, PageLimits};
+use troupe_actors::replication::plan::PlanError;
 use troupe_actors::store::Store;
 use troupe_actors::store::counters::PartitionCounters;
+use troupe_actors::store::range::KeyRange;
 
 pub(super) fn serve<S: Store>(service: &Service<S>, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     request.count(None);
@@ -53,15 +57,16 @@ fn non_negative(digits: &str) -> Option<u64> {
 /// The listing while it is sent.
 struct ReadIndexPages<S: Store> {
     listing: Listing,
+    replicas: Replicas<S>,
     source: Source<S>,
     is_begun: bool,
-    has_rows: bool,
+    rows: u64,
 }
 
 /// Where the partitions are counted.
 enum Source<S: Store> {
     /// This node holds every shard alone: each of its stores is a source of the index.
-    Own { reader: IndexReader, stores: Vec<Arc<S>>, bucket: BucketId },
+    Own { reader: IndexReader, stores: Vec<Arc<S>>, bucket: BucketId, rest: KeyRange },
     /// As many replicas as the layout asks for.
     Replicas(Box<IndexPages<S>>),
 }
@@ -73,46 +78,43 @@ impl<S: Store> ReadIndexPages<S> {
         listing: Listing,
     ) -> Result<ReadIndexPages<S>, ApiError> {
         let (bucket, range) = (request.grant.bucket, listing.range()?);
-        let mut elsewhere = None;
-        for shard in ShardIndex::all() {
-            if let Route::Replicas(layout) = service.route(request.control, shard)? {
-                elsewhere = Some(layout);
-                break;
-            }
+        if !request.control.layout.is_assigned() {
+            return Err(PlanError::NoLayout.into());
         }
-        let source = match elsewhere {
-            Some(layout) => {
-                Source::Replicas(Box::new(service.replicas.index(layout, bucket, range, listing.limit)))
-            }
-            None => {
-                let stores = service.shards.stores().to_vec();
-                let reader = IndexReader::new(stores.len(), &range, listing.limit);
-                Source::Own { reader, stores, bucket }
-            }
-        };
-        Ok(ReadIndexPages { listing, source, is_begun: false, has_rows: false })
+        let stores = service.shards.stores().to_vec();
+        let reader = IndexReader::new(stores.len(), &range, listing.limit);
+        let source = Source::Own { reader, stores, bucket, rest: range };
+        Ok(ReadIndexPages { listing, replicas: service.replicas.clone(), source, is_begun: false, rows: 0 })
     }
 }
 
 impl<S: Store> Pages for ReadIndexPages<S> {
     fn waits(&self) -> bool {
-        matches!(self.source, Source::Replicas(_))
+        matches!(self.source, Source::Replicas(_)) || Sources::now(&self.replicas).wait()
     }
 
     async fn next_page(&mut self, out: &mut Vec<u8>, _: usize) -> Result<PageEnd, ApiError> {
         if !std::mem::replace(&mut self.is_begun, true) {
             push_head(out, &self.listing);
         }
-        let has_rows = &mut self.has_rows;
+        let sources = Sources::now(&self.replicas);
+        if let Source::Own { bucket, rest, .. } = &self.source
+            && sources.wait()
+        {
+            let limit = self.listing.limit.map(|limit| limit - self.rows);
+            self.source = Source::Replicas(Box::new(self.replicas.index(*bucket, rest.clone(), limit)));
+        }
+        let rows = &mut self.rows;
         let mut show = |out: &mut Vec<u8>, key: &str, counters| {
-            if std::mem::replace(has_rows, true) {
+            if *rows > 0 {
                 out.push(b',');
             }
+            *rows += 1;
             push_row(out, key, counters);
         };
         let mut budget = PageBudget::new(PageLimits::default());
         let next_start = match &mut self.source {
-            Source::Own { reader, stores, bucket } => loop {
+            Source::Own { reader, stores, bucket, rest } => loop {
                 match reader.proceed() {
                     Next::Ask { .. } if budget.is_spent() => return Ok(PageEnd::More),
                     Next::Ask { source, range } => {
@@ -120,7 +122,10 @@ impl<S: Store> Pages for ReadIndexPages<S> {
                         let rows_max = PageLimits::default().index_rows_max;
                         reader.page(source, index_page(&snapshot, *bucket, &range, rows_max, &mut budget)?);
                     }
-                    Next::Show(key, state) => show(out, &key, state.counters),
+                    Next::Show(key, state) => {
+                        rest.pass(&key);
+                        show(out, &key, state.counters);
+                    }
                     Next::End(next_start) => break next_start,
                 }
             },

@@ -41,7 +41,10 @@ pub(super) fn serve<S: Store>(service: &Service<S>, request: &Admitted<'_>) -> R
     };
     // A large one is read again when there is room for it: a snapshot would not wait so long.
     let (store, tokens, room) = (Arc::clone(store), tokens.clone(), service.room(request));
+    let layout = request.control.layout.clone();
     Outcome::later(async move {
+        // The shard stays here as long as the layout is held.
+        let _layout = layout;
         let share = room.estimate(bytes).await?;
         let snapshot = store.snapshot()?;
         let item = snapshot.item(&key)?.ok_or(ApiError::NoSuchKey)?;

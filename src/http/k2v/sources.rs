@@ -9,13 +9,18 @@ use troupe_actors::replication::items::{ItemsReader, Progress};
 use troupe_actors::replication::page::{PageBudget, PageLimits};
 use troupe_actors::store::Store;
 
-/// The replicas, by the layout that the request came with. It is held as long as the answer is read.
+/// The replicas, by the layout of one page. It is dropped before the page is sent: a slow client holds up no change of the layout.
 pub(super) struct Sources<S: Store> {
     pub(super) replicas: Replicas<S>,
     pub(super) layout: Layout,
 }
 
 impl<S: Store> Sources<S> {
+    /// By the present layout.
+    pub(super) fn now(replicas: &Replicas<S>) -> Sources<S> {
+        Sources { replicas: replicas.clone(), layout: replicas.layout() }
+    }
+
     /// Whether this node's own store is all that is asked about a partition.
     pub(super) fn is_sole(&self, partition: &Partition) -> bool {
         self.replicas.is_sole(&self.layout, partition.shard())

@@ -81,6 +81,22 @@ pub(super) fn apply(
     Ok(delta)
 }
 
+/// Makes the next version a copy of `back_to`, the one that is read.
+pub(super) fn withdraw(
+    state: &ControlState,
+    version: u64,
+    back_to: u64,
+    dead: &[NodeId],
+) -> Result<ControlState, ControlError> {
+    let next = state.layout().withdrawal(version).filter(|(read, _)| *read == back_to);
+    let (_, next) = next.ok_or(ControlError::NotUnderWay(version))?;
+    let mut delta = ControlState::default();
+    let leaving = dead.iter().filter(|node| !next.roles.contains_key(node));
+    delta.skipped.extend(leaving.map(|node| (*node, Skipped { acked: next.number, synced: 0 })));
+    delta.layouts.insert(next.number, Arc::new(next));
+    Ok(delta)
+}
+
 pub(super) fn move_electorate(state: &ControlState, version: u64) -> ControlState {
     let can_vote = state.layouts.get(&version).is_some_and(|version| !version.storage_nodes().is_empty());
     let electorate = if can_vote && version > state.electorate { version } else { 0 };

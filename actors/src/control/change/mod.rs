@@ -58,6 +58,9 @@ pub(super) fn delta_of(
             layout::skip_dead_nodes(state, &nodes, version, may_miss_data)
         }
         Command::ApplyLayout { version } => layout::apply(state, stamp, first, version),
+        Command::WithdrawLayout { version, back_to, dead } => {
+            layout::withdraw(state, version, back_to, &dead)
+        }
         Command::RevertLayout => Ok(layout::revert(state, stamp)),
         Command::MoveElectorate { version } => Ok(layout::move_electorate(state, version)),
     }

@@ -207,3 +207,20 @@ fn a_layout_that_follows_another_one_is_as_if_made_anew() {
         before = after;
     }
 }
+
+#[test]
+fn no_read_depends_on_a_version_before_all_its_shards_are_complete() {
+    let versions = versions(&[&[1, 2, 3], &[3, 4, 5]]);
+    let one_shard = Tracker { synced: BTreeMap::from([(2, [shard()].into_iter().collect())]), ..acked(2) };
+    let layout = Layout::of(versions.clone(), all_say(&[1, 2, 3, 4, 5], &one_shard), 0);
+    assert_eq!(layout.read_set(shard()).nodes.to_vec(), nodes(&[1, 2, 3]));
+    let quorums = |layout: &Layout| -> Vec<_> {
+        layout.other_sets(shard()).iter().map(|set| (set.read_quorum, set.shown_quorum)).collect()
+    };
+    assert_eq!((quorums(&layout), layout.never_read()), (vec![(0, 2)], BTreeSet::from([2])));
+
+    let layout = Layout::of(versions.clone(), all_say(&[1, 2, 3, 4, 5], &synced(2, 2)), 0);
+    assert_eq!((quorums(&layout), layout.never_read()), (vec![(2, 2)], BTreeSet::new()));
+    let layout = Layout::of(versions, all_say(&[3], &Tracker { released: 2, ..acked(2) }), 0);
+    assert_eq!(layout.never_read(), BTreeSet::new(), "node 3 knows more than this node");
+}

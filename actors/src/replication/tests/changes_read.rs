@@ -121,3 +121,17 @@ fn a_deletion_that_is_forgotten_before_it_is_read_has_the_client_begin_again() {
     let gone = ItemsRead { items, upto: None, differing, clock: Context::empty(), hashes };
     assert_eq!(read.step(Event::Read(Ok(gone))), [Effect::Expired]);
 }
+
+#[test]
+fn a_read_goes_on_at_the_replicas_of_a_newer_layout() {
+    let new = [NODES[0], NodeId([4; 32]), NodeId([5; 32])];
+    let mut read = read();
+    read.move_to(Quorums { read: ReplicaSet::new(&new, Consistency::Consistent), others: Vec::new() });
+    let everything = [(new[1], Vec::new()), (new[2], Vec::new())];
+    assert!(matches!(read.next_page().as_slice(), [Effect::List(_, asked)] if *asked == everything));
+    // One of the new replicas is enough.
+    read.step(Event::Listed(vec![Some(ChangedKeys::default()), None]));
+    let effects = read.step(Event::Listed(vec![Some(ChangedKeys::default())]));
+    assert_eq!(effects, [Effect::Read(new[..2].to_vec(), vec![key()])]);
+    assert_eq!(read.marker().seen, [(ActorId(1), 10)]);
+}

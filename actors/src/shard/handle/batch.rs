@@ -4,9 +4,8 @@ use super::Shards;
 use crate::ids::ShardIndex;
 use crate::limits::SHARD_REQUESTS_MAX;
 use crate::shard::mail::Request;
-use crate::shard::message::MergeRequest;
 use crate::shard::tally::Tally;
-use crate::shard::{ItemWrite, WriteError, WritePlan};
+use crate::shard::{ItemWrite, States, WriteError, WritePlan};
 use crate::store::set::lane_of;
 use crate::store::{Snapshot, Store};
 use crate::waits::FollowedWrite;
@@ -41,9 +40,12 @@ impl<S: Store> Shards<S> {
 
     /// Merges what another replica sent of several shards, each in one transaction, and waits for all of them at once. The outcomes are
     /// those that [`Shards::merge`] would have, in the order of the requests.
-    pub(in crate::shard) async fn merge_all(&self, merges: Vec<MergeRequest>) -> Vec<Result<(), WriteError>> {
+    pub(in crate::shard) async fn merge_all(
+        &self,
+        merges: Vec<(ShardIndex, States)>,
+    ) -> Vec<Result<(), WriteError>> {
         let (tally, answers) = Tally::new(merges.len());
-        for (MergeRequest { shard, states }, answer) in merges.into_iter().zip(answers) {
+        for ((shard, states), answer) in merges.into_iter().zip(answers) {
             self.ask_or_answer(shard, Request::Merge { states, answer });
         }
         tally.outcomes().await

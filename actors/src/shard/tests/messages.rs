@@ -47,7 +47,19 @@ fn the_bytes_of_a_merge_never_change() {
     .concat();
     assert_eq!(hex::encode(MergeRequest::encode(index(), &states)), expected);
     let body = Bytes::from(hex::decode(expected).unwrap());
-    assert_eq!(MergeRequest::decode(&body), Ok(vec![MergeRequest { shard: index(), states }]));
+    assert_eq!(MergeRequest::decode(&body), Ok(vec![MergeRequest { shard: index(), states, omitted: None }]));
+}
+
+#[test]
+fn a_merge_is_as_long_after_many_crashes_as_after_one() {
+    let encoded = |crashes: u64| {
+        let mut states = states(Vec::new());
+        (1..crashes).for_each(|crash| _ = states.clock.raise(ActorId(100 + crash), u64::MAX));
+        let short = crate::shard::short_clock::shorten(&states.clock, &[].into());
+        MergeRequest::encode_short(index(), &states, short)
+    };
+    assert_eq!(hex::encode(encoded(1)), "GOLD");
+    assert_eq!(encoded(2_000).len(), encoded(1).len());
 }
 
 #[test]
@@ -61,6 +73,7 @@ fn the_bytes_of_an_answer_never_change() {
     check(MergeAnswer::Refused(MergeRefusal::NoRoom), "0101");
     check(MergeAnswer::Refused(MergeRefusal::NotHere), "0102");
     check(MergeAnswer::Refused(MergeRefusal::Failed), "0103");
+    check(MergeAnswer::OtherClosedActors(vec![ActorId(5), ActorId(9)]), "02020509");
 }
 
 #[test]
@@ -82,7 +95,7 @@ fn a_state_of_another_shard_and_one_that_is_no_item_are_refused() {
 
 #[test]
 fn merges_that_share_a_message_are_read_in_their_order_and_are_not_without_number() {
-    let merge = |key| MergeRequest { shard: index(), states: states(vec![state(key, &[0])]) };
+    let merge = |key| MergeRequest { shard: index(), states: states(vec![state(key, &[0])]), omitted: None };
     let encoded = |merge: &MergeRequest| MergeRequest::encode(merge.shard, &merge.states);
     let merges = vec![merge("a"), merge("b"), merge("a")];
     let body: Vec<u8> = merges.iter().flat_map(encoded).collect();
@@ -97,7 +110,7 @@ fn merges_that_share_a_message_are_read_in_their_order_and_are_not_without_numbe
 #[test]
 fn each_merge_of_a_message_has_its_answer() {
     let answers = [MergeAnswer::Stored, MergeAnswer::Refused(MergeRefusal::NotHere), MergeAnswer::Stored];
-    let body = MergeAnswer::encode_all(answers);
+    let body = MergeAnswer::encode_all(answers.clone());
     assert_eq!(MergeAnswer::decode_all(&body, 3), Ok(answers.to_vec()));
     assert_eq!(MergeAnswer::decode_all(&body, 2), Err(MalformedMessage), "one is left");
     assert_eq!(MergeAnswer::decode_all(&body, 4), Err(MalformedMessage), "one is missing");
@@ -108,7 +121,7 @@ proptest! {
     fn a_merge_is_read_as_it_was_written(keys in prop::collection::vec("\\PC{1,9}", 0..9)) {
         let states = states(keys.iter().map(|key| state(key, &[0])).collect());
         let body = Bytes::from(MergeRequest::encode(index(), &states));
-        prop_assert_eq!(MergeRequest::decode(&body), Ok(vec![MergeRequest { shard: index(), states }]));
+        prop_assert_eq!(MergeRequest::decode(&body), Ok(vec![MergeRequest { shard: index(), states, omitted: None }]));
     }
 
     #[test]

@@ -37,7 +37,7 @@ impl Cluster {
         rest::check_taken(&self.oracle, &last)?;
         self.read_everything()?;
         self.check_polls()?;
-        self.everybody_is_shown()
+        if self.has_newcomers() { self.newcomers_die() } else { self.everybody_is_shown() }
     }
 
     /// What a node holds is what the oracle says it holds.
@@ -82,7 +82,7 @@ impl Cluster {
         Ok(())
     }
 
-    fn everybody_compares(&mut self) -> Result<(), Violation> {
+    pub(super) fn everybody_compares(&mut self) -> Result<(), Violation> {
         self.entropy_works_for(1_000 * (2 * self.entropy_limits.interval_ms + CALM_MS));
         self.come_to_rest()
     }
@@ -108,7 +108,7 @@ impl Cluster {
     }
 
     /// Every item, each through another node.
-    fn read_everything(&mut self) -> Result<(), Violation> {
+    pub(super) fn read_everything(&mut self) -> Result<(), Violation> {
         for at in ItemIndex::all() {
             let node = self.any_with_role();
             self.asks(node, 0, Wish::Read(at))?;
@@ -119,7 +119,7 @@ impl Cluster {
     }
 
     /// One more write to each shard, through any node.
-    fn write_once_more(&mut self) -> Result<Vec<WriteId>, Violation> {
+    pub(super) fn write_once_more(&mut self) -> Result<Vec<WriteId>, Violation> {
         let mut ids = Vec::new();
         for partition in [0, PARTITION_COUNT - 1] {
             let Some(item) = ItemIndex::all().find(|item| item.partition() == partition) else { continue };

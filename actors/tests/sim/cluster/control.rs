@@ -89,7 +89,7 @@ impl Cluster {
     /// A node for a client to ask. The first one never loses its role.
     pub(super) fn any_with_role(&mut self) -> usize {
         let node = self.random.below(self.machines.len());
-        if self.lacks_role(node) { 0 } else { node }
+        if self.lacks_role(node) || self.newcomers.is_dead(node) { 0 } else { node }
     }
 
     /// What the actor does at each of its ticks, but for links.

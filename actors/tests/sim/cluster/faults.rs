@@ -30,6 +30,7 @@ impl Cluster {
             return Ok(());
         }
         self.may_hang();
+        self.may_withdraw()?;
         let node = self.random.below(self.machines.len());
         match self.random.below(14) {
             0..3 if self.shape.has(Part::Crashes) => self.crash(node)?,
@@ -129,7 +130,7 @@ impl Cluster {
     }
 
     pub(super) fn start(&mut self, node: usize) -> Result<(), Violation> {
-        if self.machines[node].process.is_some() {
+        if self.machines[node].process.is_some() || self.newcomers.is_dead(node) {
             return Ok(());
         }
         let (fresh, which) = (Epoch(self.random.next()), self.random.below(16));

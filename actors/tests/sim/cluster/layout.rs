@@ -4,7 +4,7 @@
 use super::world::Cluster;
 use crate::keyspace::SHARDS;
 use std::collections::BTreeSet;
-use troupe_actors::antientropy::{EntropyView, Held, ShardView};
+use troupe_actors::antientropy::{EntropyView, Held};
 use troupe_actors::control::Event;
 use troupe_actors::ids::{NodeId, ShardIndex};
 use troupe_actors::layout::{Layout, ReplicaSet, ShardSet};
@@ -42,19 +42,13 @@ impl View {
     }
 }
 
-/// The sets that a read does not go by, all of which have to hold what it shows.
-pub(super) fn other_holders(layout: &Layout, shard: ShardIndex) -> Vec<ReplicaSet> {
-    let read = layout.read_set(shard);
-    layout.write_sets(shard).iter().filter(|set| *set != read).cloned().collect()
-}
-
 /// Whether clients may rely on what a read has shown although nobody acknowledged it: of each live version a write quorum could be asked
 /// to hold it. Where a read needs fewer, it goes on without the nodes that are `out` of reach.
 pub(super) fn is_promised(layout: &Layout, shard: ShardIndex, out: &BTreeSet<NodeId>) -> bool {
     let is_held = |set: &ReplicaSet| {
         set.read_quorum == set.write_quorum || set.nodes.len() - set.count(out) >= set.write_quorum
     };
-    layout.write_sets(shard).iter().all(is_held)
+    is_held(layout.read_set(shard)) && layout.other_sets(shard).iter().all(is_held)
 }
 
 impl Cluster {
@@ -96,17 +90,7 @@ impl Cluster {
 
     /// What anti-entropy of a node is told of the layout.
     pub(super) fn entropy_view(&self, node: usize) -> EntropyView {
-        let (layout, own) = (self.layout_of(node), self.node_id(node));
-        let comparing_all = layout.comparing_all();
-        let view = |shard: &ShardIndex| {
-            let sets = layout.live_replicas(*shard).into_iter();
-            let sets = sets.map(|(version, nodes)| (version, nodes.iter().copied().collect()));
-            let (sets, comparing_all) = (sets.collect(), comparing_all.clone());
-            (*shard, ShardView { sets, comparing_all, ..ShardView::default() })
-        };
-        let held = SHARDS.iter().filter(|shard| layout.is_holder(own, **shard));
-        let acked = layout.sync_version().unwrap_or_else(|| layout.oldest_live());
-        EntropyView { shards: held.map(view).collect(), acked }
+        EntropyView::of(&self.layout_of(node), self.node_id(node), SHARDS.iter().copied())
     }
 
     /// Tells the control plane what is complete here. Of the shards that this world does without nobody has anything.
@@ -135,9 +119,9 @@ impl Cluster {
         replicas.filter(|(node, shard)| !is_complete(*node, *shard)).collect()
     }
 
-    /// Whether every node shows the same version, and no other one.
+    /// Whether every node that is not dead shows the same version, and no other one.
     pub(super) fn is_settled(&self) -> bool {
-        (0..self.machines.len()).all(|node| {
+        (0..self.machines.len()).filter(|node| !self.newcomers.is_dead(*node)).all(|node| {
             let layout = self.layout_of(node);
             layout.oldest_live() == self.layout.newest && layout.version().number == self.layout.newest
         })

@@ -34,6 +34,7 @@ mod machine;
 mod members;
 mod memory;
 mod network;
+mod newcomers;
 mod operators;
 mod polls;
 mod promises;

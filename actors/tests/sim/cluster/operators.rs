@@ -33,7 +33,12 @@ pub(crate) struct Operators {
 }
 
 impl Cluster {
-    fn command(&mut self, node: usize, command: Command, promise: Option<Promise>) -> Result<(), Violation> {
+    pub(super) fn command(
+        &mut self,
+        node: usize,
+        command: Command,
+        promise: Option<Promise>,
+    ) -> Result<(), Violation> {
         self.operators.asked_ever += 1;
         self.operators.is_spreading = true;
         let request = self.operators.asked_ever;
@@ -74,12 +79,12 @@ impl Cluster {
         Ok(self.layout.newest == 1 && self.is_settled() && all_serve)
     }
 
-    fn storage_role(&mut self) -> StagedRole {
+    pub(super) fn storage_role(&mut self) -> StagedRole {
         let capacity_bytes = Some(1_000_000 * self.random.between(1, 4));
         StagedRole::Assign(NodeRole { zone: "here".to_owned(), capacity_bytes, tags: Vec::new() })
     }
 
-    fn stage_and_apply(
+    pub(super) fn stage_and_apply(
         &mut self,
         node: usize,
         roles: Vec<(NodeId, StagedRole)>,

@@ -3,7 +3,7 @@
 use super::client::Reply;
 use super::frame::{Answer, Ask, Then};
 use super::invariants::{held, readable};
-use super::layout::{is_promised, other_holders};
+use super::layout::is_promised;
 use super::machine::Inside;
 use super::polls::Asker;
 use super::shards::Origin;
@@ -56,7 +56,7 @@ impl Cluster {
         let set = layout.read_set(SHARDS[at.shard()]).clone();
         let candidates = self.reachable(node, &set.nodes);
         let out = set.nodes.iter().filter(|replica| !candidates.contains(replica)).copied().collect();
-        let others = other_holders(&layout, SHARDS[at.shard()]);
+        let others = layout.other_sets(SHARDS[at.shard()]);
         let (core, effects) = ItemRead::start(candidates, &set, others);
         let (promised, known) = (self.promises.of(at), History::default());
         if let Some(process) = &mut self.machines[node].process {
@@ -158,7 +158,10 @@ impl Cluster {
                     self.repair(node, request, &replicas, &item)?;
                 }
                 Effect::Answer(item) => self.read_ends(node, request, &item)?,
-                Effect::Unavailable => self.read_fails(node, request)?,
+                Effect::Unavailable => {
+                    self.newcomers.check_unavailable()?;
+                    self.read_fails(node, request)?;
+                }
             }
         }
         Ok(())

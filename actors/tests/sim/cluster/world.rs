@@ -10,6 +10,7 @@ use super::layout::View;
 use super::machine::{Inside, Machine};
 use super::members::Members;
 use super::network::Network;
+use super::newcomers::Newcomers;
 use super::operators::Operators;
 use super::promises::Promises;
 use crate::invariants::{Violation, rest};
@@ -69,6 +70,7 @@ pub(crate) struct Cluster {
     pub(super) network: Network,
     pub(super) members: Members,
     pub(super) hangs: Hangs,
+    pub(super) newcomers: Newcomers,
     pub(super) shape: Shape,
     pub(super) habits: Habits,
     pub(super) clients: Vec<Client>,
@@ -110,6 +112,7 @@ pub(crate) fn run(seed: u64, mutation: Option<Mutation>, shape: &Shape, is_recor
         network: Network::new(&mut random),
         members: Members::new(seed),
         hangs: Hangs::new(seed),
+        newcomers: Newcomers::new(seed),
         machines,
         shape: shape.clone(),
         habits: Habits::drawn(&mut random),
@@ -170,7 +173,7 @@ impl Cluster {
     }
 
     /// The next thing happens; `false` if there is none.
-    fn go_on(&mut self) -> Result<bool, Violation> {
+    pub(super) fn go_on(&mut self) -> Result<bool, Violation> {
         let before_us = self.scheduler.now_us();
         let Some(message) = self.scheduler.next() else { return Ok(false) };
         self.busy_us += (self.scheduler.now_us() - before_us).min(BUSY_US_MAX);
