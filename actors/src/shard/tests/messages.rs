@@ -58,7 +58,7 @@ fn a_merge_is_as_long_after_many_crashes_as_after_one() {
         let short = crate::shard::short_clock::shorten(&states.clock, &[].into());
         MergeRequest::encode_short(index(), &states, short)
     };
-    assert_eq!(hex::encode(encoded(1)), "GOLD");
+    assert_eq!(hex::encode(encoded(1)), "019c070105ac026b5106e92a608e47766955aac0bd67c300");
     assert_eq!(encoded(2_000).len(), encoded(1).len());
 }
 

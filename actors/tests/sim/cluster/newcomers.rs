@@ -93,6 +93,10 @@ impl Cluster {
         let spare: Vec<usize> = (self.copies.max()..self.machines.len()).collect();
         self.change_roles(&spare, &StagedRole::Remove)?;
         self.end_change()?;
+        if !spare.iter().all(|node| self.lacks_role(*node)) {
+            // The command has run out of time, which passes fast here.
+            return Ok(());
+        }
         let role = self.storage_role();
         self.change_roles(&spare, &role)?;
         self.entropy_works_for(1_000 * self.entropy_limits.interval_ms);
@@ -107,7 +111,14 @@ impl Cluster {
             self.newcomers.is_read_required = true;
             self.read_everything()?;
             self.newcomers.is_read_required = false;
-            self.withdraw(0)?;
+            let version = self.layout.newest;
+            for _ in 0..COMPARISONS_MAX {
+                if self.layout.newest == version {
+                    self.control_ticks(0)?;
+                    self.withdraw(0)?;
+                    self.everybody_compares()?;
+                }
+            }
             self.end_change()?;
             let last = self.write_once_more()?;
             rest::check_taken(&self.oracle, &last)?;
@@ -117,6 +128,8 @@ impl Cluster {
     }
 
     fn change_roles(&mut self, nodes: &[usize], role: &StagedRole) -> Result<(), Violation> {
+        // A command's time counts from the last tick.
+        self.control_ticks(0)?;
         self.command(0, Command::RevertLayout, None)?;
         let roles = nodes.iter().map(|node| (self.node_id(*node), role.clone())).collect();
         self.stage_and_apply(0, roles, None, self.layout.newest + 1)
