@@ -62,6 +62,37 @@ spec:
       port: 3904
       targetPort: k2v
 ---
+# Who may connect, if the cluster's network plugin enforces policies. The kubelet's probes are always allowed.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: troupe
+  labels:
+    app.kubernetes.io/name: troupe
+spec:
+  podSelector:
+    matchLabels:
+      app.kubernetes.io/name: troupe
+  policyTypes: [Ingress]
+  ingress:
+    # Any client: requests are signed.
+    - ports:
+        - port: 3904
+    # Only the other nodes.
+    - ports:
+        - port: 3901
+      from:
+        - podSelector:
+            matchLabels:
+              app.kubernetes.io/name: troupe
+    # The admin port: name the namespace of your Prometheus and your admin tools.
+    - ports:
+        - port: 3903
+      from:
+        - namespaceSelector:
+            matchLabels:
+              kubernetes.io/metadata.name: monitoring
+---
 # A quorum of two stays while machines are drained.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -99,6 +130,8 @@ spec:
         prometheus.io/scrape: "true"
         prometheus.io/port: "3903"
     spec:
+      # Nodes never call the Kubernetes API.
+      automountServiceAccountToken: false
       # It is not ready for five seconds, then drains for ten at most.
       terminationGracePeriodSeconds: 40
       securityContext:

@@ -41,7 +41,14 @@ def main(files):
     assert headless["clusterIP"] == "None" and headless["selector"] == labels
     assert find(documents, "Service", "troupe")["spec"]["selector"] == labels
     assert find(documents, "PodDisruptionBudget", "troupe")["spec"]["selector"]["matchLabels"] == labels
-    ports = {port["name"] for port in container["ports"]}
+    assert nodes["template"]["spec"]["automountServiceAccountToken"] is False
+    ports = {port["name"]: port["containerPort"] for port in container["ports"]}
+    policy = find(documents, "NetworkPolicy", "troupe")["spec"]
+    assert policy["podSelector"]["matchLabels"] == labels
+    sources = {port["port"]: rule.get("from") for rule in policy["ingress"] for port in rule["ports"]}
+    assert sources.keys() == set(ports.values())
+    assert sources[ports["rpc"]] == [{"podSelector": {"matchLabels": labels}}], "others than nodes reach the port between nodes"
+    assert sources[ports["admin"]], "every pod reaches the admin port"
     for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
         assert container[probe]["httpGet"]["port"] in ports, probe
     volumes = {v["name"]: v for v in nodes["template"]["spec"]["volumes"]}
