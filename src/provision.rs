@@ -170,12 +170,13 @@ async fn bucket_called(control: &Control, name: &Alias) -> Result<BucketId, Prov
     Ok(id)
 }
 
+/// The key may create buckets, so a developer who mistypes a name is told that the bucket does not exist.
 async fn create_key(control: &Control, name: &FreeText) -> Result<Credentials, ProvisionError> {
     let (id, secret) = (KeyId(rand::random()), SecretKey::from_random(rand::random()));
     let fresh = Credentials { id, secret: secret.clone() };
     let name = name.clone();
     control
-        .change(Command::CreateKey { id, secret, name, expires_ms: None, may_create_buckets: false })
+        .change(Command::CreateKey { id, secret, name, expires_ms: None, may_create_buckets: true })
         .await?;
     Ok(fresh)
 }

@@ -22,7 +22,7 @@ pub enum Error {
     /// There is no such item; it was never written.
     #[error("there is no such item ({0})")]
     NoSuchKey(Box<RemoteError>),
-    /// There is no such bucket.
+    /// There is no such bucket. Troupe tells only keys that may create buckets; others get [`Error::AccessDenied`].
     #[error("there is no such bucket ({0})")]
     NoSuchBucket(Box<RemoteError>),
     /// The access key is unknown, the secret is wrong, or the key lacks the permission.

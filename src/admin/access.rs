@@ -1,6 +1,5 @@
 //! Which caller may call which endpoint.
 
-use super::dates::rfc3339;
 use super::endpoint::Endpoint;
 use super::error::AdminError;
 use crate::config::Secret;
@@ -39,26 +38,6 @@ pub(super) enum Caller {
     Token { id: AdminTokenId, scope: Vec<String>, expires_ms: Option<u64> },
     /// No particular caller: the call is open to all, or to the token for `/metrics`.
     Reader,
-}
-
-impl Caller {
-    /// Whether the caller may make a token with this scope and expiration, or change one into it: a token that could hand
-    /// out more than it has would have everything.
-    pub(super) fn check_within(&self, scope: &[String], expires_ms: Option<u64>) -> Result<(), AdminError> {
-        let (own, own_expires_ms) = match self {
-            Caller::Operator => return Ok(()),
-            Caller::Token { scope, expires_ms, .. } => (scope.as_slice(), *expires_ms),
-            Caller::Reader => (&[][..], None),
-        };
-        let is_in_scope = scope.iter().all(|name| allows(own, name));
-        let is_in_time = own_expires_ms.is_none_or(|own| expires_ms.is_some_and(|expires| expires <= own));
-        if is_in_scope && is_in_time {
-            return Ok(());
-        }
-        let expires =
-            own_expires_ms.map(|ms| format!(" and an `expiration` of {} at the latest", rfc3339(ms)));
-        Err(AdminError::BeyondCaller { scope: own.join(", "), expires: expires.unwrap_or_default() })
-    }
 }
 
 impl PortTokens {

@@ -1,6 +1,8 @@
 //! The parts of a call that handlers ask for.
 
+use super::Admin;
 use super::access::Caller;
+use super::dates::rfc3339;
 use super::error::{AdminError, AdminResult};
 use actix_web::web::{Bytes, Query};
 use actix_web::{HttpRequest, HttpResponse};
@@ -8,11 +10,13 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use troupe_actors::clock::WallMs;
+use troupe_actors::control::{Command, ControlError};
 
 /// A call that was let in.
 pub(super) struct Call {
     /// For calls that check their token again.
     pub(super) head: HttpRequest,
+    endpoint: &'static str,
     query: BTreeMap<String, String>,
     body: Bytes,
     pub(super) caller: Caller,
@@ -22,13 +26,35 @@ pub(super) struct Call {
 impl Call {
     pub(super) fn new(
         head: &HttpRequest,
+        endpoint: &'static str,
         body: Bytes,
         caller: Caller,
         now: WallMs,
     ) -> Result<Call, AdminError> {
         let query = Query::<BTreeMap<String, String>>::from_query(head.query_string());
         let query = query.map_err(|e| AdminError::Query(e.to_string()))?.into_inner();
-        Ok(Call { head: head.clone(), query, body, caller, now })
+        Ok(Call { head: head.clone(), endpoint, query, body, caller, now })
+    }
+
+    /// Asks for a change in the caller's name. The control plane checks a token again when it decides.
+    pub(super) async fn change(&self, admin: &Admin, command: Command) -> Result<(), AdminError> {
+        let (token, scope, expires_ms) = match &self.caller {
+            Caller::Operator => return Ok(admin.control.change(command).await?),
+            Caller::Token { id, scope, expires_ms } => (*id, scope, *expires_ms),
+            Caller::Reader => return Err(AdminError::TokenRefused),
+        };
+        let command = Command::ByToken { token, endpoint: self.endpoint, command: Box::new(command) };
+        match admin.control.change(command).await {
+            Err(ControlError::StrongerToken) => {
+                let expires =
+                    expires_ms.map(|ms| format!(" and an `expiration` of {} at the latest", rfc3339(ms)));
+                Err(AdminError::BeyondCaller {
+                    scope: scope.join(", "),
+                    expires: expires.unwrap_or_default(),
+                })
+            }
+            outcome => Ok(outcome?),
+        }
     }
 
     pub(super) fn parameter(&self, name: &str) -> Option<&str> {

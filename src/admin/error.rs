@@ -54,7 +54,7 @@ pub(super) enum AdminError {
     #[error("the token is unknown, has expired, or its scope does not cover this call")]
     TokenRefused,
     #[error(
-        "a token hands out no more than it has: give a `scope` out of [{scope}]{expires}, or use a token that has more"
+        "this token makes, changes and deletes only tokens with a `scope` out of [{scope}]{expires}: for others, use a token that has more"
     )]
     BeyondCaller { scope: String, expires: String },
     #[error("{endpoint} is not offered: {reason}")]
@@ -159,6 +159,7 @@ fn control_kind(error: &ControlError) -> (StatusCode, &'static str) {
         | ControlError::NothingStaged
         | ControlError::NoSuchLayoutVersion { .. }
         | ControlError::Assignment(_) => (StatusCode::BAD_REQUEST, "InvalidRequest"),
+        ControlError::TokenRevoked | ControlError::StrongerToken => (StatusCode::FORBIDDEN, "AccessDenied"),
         ControlError::NotClosed(_) => (StatusCode::CONFLICT, "BucketNotClosed"),
         ControlError::OtherSecret(_) => (StatusCode::CONFLICT, "KeyAlreadyExists"),
         ControlError::NoMajority { .. }

@@ -22,3 +22,7 @@ pub(super) const SNAPSHOT_PIECE_BYTES: u64 = 256 << 10;
 
 /// Snapshots that are downloaded from a node at the same time: each takes the room of a copy of the store. Beyond it: 503.
 pub(crate) const SNAPSHOT_DOWNLOADS_MAX: usize = 1;
+
+/// Requested snapshots that a node keeps: a week of daily ones, and the next. Each takes the room of a copy of the store.
+/// Further requests are refused until an operator removes one.
+pub(crate) const SNAPSHOTS_REQUESTED_MAX: usize = 8;

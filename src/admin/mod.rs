@@ -96,8 +96,8 @@ async fn answer(request: HttpRequest, payload: web::Payload, admin: web::Data<Ad
 }
 
 async fn dispatch(request: &HttpRequest, payload: web::Payload, admin: &Admin) -> AdminResult {
-    let now = wall_now();
-    let (name, endpoint, caller) = admit(admin, request.method(), request.path(), request.headers(), now)?;
+    let check = || admit(admin, request.method(), request.path(), request.headers(), wall_now());
+    check()?;
     let body = payload.to_bytes_limited(BODY_BYTES_MAX);
     let body = match tokio::time::timeout(BODY_TIMEOUT, body).await {
         Ok(Ok(Ok(body))) => body,
@@ -105,8 +105,15 @@ async fn dispatch(request: &HttpRequest, payload: web::Payload, admin: &Admin) -
         Ok(Err(_)) => return Err(AdminError::Body(format!("it has more than {BODY_BYTES_MAX} bytes"))),
         Err(_) => return Err(AdminError::BodyTimeout),
     };
-    let call = Call::new(request, body, caller, now)?;
-    handlers::run(admin, name, endpoint, &call).await
+    // The token may have been revoked while the body arrived.
+    let (name, endpoint, caller) = check()?;
+    let call = Call::new(request, name, body, caller, wall_now())?;
+    let answer = handlers::run(admin, name, endpoint, &call).await;
+    // A read may have waited. A change that was made is reported, also one that revoked its own token.
+    if request.method().is_safe() {
+        check()?;
+    }
+    answer
 }
 
 /// Everything that is known before the body is read.

@@ -243,6 +243,12 @@ pub struct BucketUsage {
     pub values: u64,
     /// Their total length.
     pub bytes: u64,
+    /// What `maxObjects` limits: items, deleted ones included until their tombstones are forgotten.
+    #[serde(default, rename = "storedItems")]
+    pub stored_items: u64,
+    /// What `maxSize` limits: their keys, values and overhead.
+    #[serde(default, rename = "storedBytes")]
+    pub stored_bytes: u64,
 }
 
 impl BucketUsage {
@@ -255,6 +261,8 @@ impl BucketUsage {
             conflicts: self.conflicts.saturating_add(other.conflicts),
             values: self.values.saturating_add(other.values),
             bytes: self.bytes.saturating_add(other.bytes),
+            stored_items: self.stored_items.saturating_add(other.stored_items),
+            stored_bytes: self.stored_bytes.saturating_add(other.stored_bytes),
         }
     }
 }

@@ -54,10 +54,10 @@ pub(super) enum BucketCommand {
 
 #[derive(Debug, Args)]
 pub(super) struct QuotaArgs {
-    /// Most bytes of values, such as 10GiB; `none` for any number
+    /// Most bytes of keys and values, such as 10GiB; `none` for any number
     #[arg(long, value_name = "SIZE", value_parser = bound::<Bytes>, required_unless_present = "max_objects")]
     max_size: Option<Bound<Bytes>>,
-    /// Most items that are not only tombstones; `none` for any number
+    /// Most items, recently deleted ones included; `none` for any number
     #[arg(long, value_name = "COUNT", value_parser = bound::<u64>)]
     max_objects: Option<Bound<u64>>,
     /// The bucket: a name, an id, or the beginning of an id
@@ -184,6 +184,7 @@ fn show(bucket: &GetBucketInfoResponse) -> Report {
         ("Partitions", bucket.partitions.to_string()),
         ("Items", bucket.objects.to_string()),
         ("Size", format!("{} ({} bytes)", Bytes(bucket.bytes), bucket.bytes)),
+        ("Quota used", format!("{} items, {} bytes", bucket.stored_items, bucket.stored_bytes)),
         ("Quota of items", or_none(bucket.quotas.max_objects.map(|max| max.to_string()))),
         ("Quota of size", or_none(bucket.quotas.max_size.map(|max| format!("{} ({max} bytes)", Bytes(max))))),
         ("CORS rules", bucket.cors_rules.len().to_string()),

@@ -80,7 +80,7 @@ pub(super) struct SetArgs {
 pub(super) struct AllowArgs {
     /// An id, a name, or the beginning of an id
     key: String,
-    /// Create buckets through S3, which Troupe does not speak
+    /// Learn which buckets exist: a missing one is a 404 instead of a 403. Troupe has no S3 to create them with
     #[arg(long, required = true)]
     create_bucket: bool,
 }

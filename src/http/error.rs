@@ -29,7 +29,7 @@ pub(crate) enum ApiError {
     #[error(transparent)]
     Mismatch(Mismatch),
     /// The access key may not do this.
-    #[error("the access key may not {} this bucket", access_verb(*.needed))]
+    #[error("the access key may not {} this bucket, or there is no bucket of this name", access_verb(*.needed))]
     Forbidden { needed: Access },
     /// Nothing has this name for this access key.
     #[error("there is no bucket of this name")]
@@ -122,6 +122,9 @@ pub(crate) enum ApiError {
     /// The bucket takes no writes any more.
     #[error("the bucket is being deleted and takes no writes: nothing was stored")]
     BucketClosing,
+    /// The bucket was closed between the last check and the commit.
+    #[error("the deletion of the bucket began during the write: the write may or may not be kept")]
+    BucketClosedMeanwhile,
     /// The shard is not stored here.
     #[error(transparent)]
     Plan(#[from] PlanError),
@@ -209,6 +212,7 @@ impl ApiError {
             E::BucketClosing => (StatusCode::CONFLICT, "OperationAborted"),
             E::Poll(PollError::MarkerExpired) => (StatusCode::BAD_REQUEST, "SeenMarkerExpired"),
             E::CutOff
+            | E::BucketClosedMeanwhile
             | E::Replicas(ReadError::Unavailable | ReadError::NeedsRoom(_))
             | E::Watch(WatchError::Poll(_) | WatchError::Unavailable)
             | E::BodiesBusy

@@ -7,12 +7,15 @@
 //!
 //! The second way is that of requests whose signature covers the hash of the body without stating it.
 //! Nothing of the body is parsed and nothing is done before signature and digest are right (invariant 11).
+//!
+//! Key and permission are checked again after the body. Each check takes its own control snapshot: one that was kept while a
+//! client is waited for would miss a revocation, and would block a change of the layout.
 
 use super::body::{Body, UnreadBody, announced_length};
 use super::cors;
 use super::denial;
 use super::error::ApiError;
-use super::grant::{Grant, live_key};
+use super::grant::{Grant, check_standing, live_key};
 use super::held::hold;
 use super::k2v::{self, Admitted, Outcome, Service};
 use super::limits::{BATCH_ITEMS_MAX, BATCH_QUERIES_MAX, ELEMENT_BYTES, UNUSED_BODY_BYTES_MAX};
@@ -20,7 +23,9 @@ use super::preconditions;
 use super::query::Query;
 use super::request_log::Asked;
 use super::route::{Call, Target, route};
-use super::sigv4::{self, Authentication, RequestHead, SigV4Error, VerifierConfig, authenticate, diagnose};
+use super::sigv4::{
+    self, Authenticated, Authentication, RequestHead, SigV4Error, VerifierConfig, authenticate, diagnose,
+};
 use crate::budget::limits::UNCOUNTED_BYTES_MAX;
 use crate::budget::{Budget, NoRoom, Owner, Share};
 use crate::metrics::{CallKind, Denials, Top};
@@ -36,7 +41,7 @@ use std::cell::OnceCell;
 use std::sync::Arc;
 use troupe_actors::clock::wall_now;
 use troupe_actors::control::{AccessKey, ControlSnapshot, KeyId};
-use troupe_actors::ids::{BucketId, Partition};
+use troupe_actors::ids::Partition;
 use troupe_actors::limits::SORT_KEY_BYTES_MAX;
 use troupe_actors::store::Store;
 
@@ -79,7 +84,7 @@ impl sigv4::AccessKey for AccessKey {
 #[derive(Default)]
 struct Trail {
     call: Option<Call>,
-    bucket: Option<BucketId>,
+    grant: Option<Grant>,
     key: Option<KeyId>,
     is_poll: bool,
     first_partition: OnceCell<Partition>,
@@ -121,7 +126,11 @@ impl<S: Store> Gateway<S> {
                     // Nothing is left of the body: a range and a marker, which are short.
                     trail.share = None;
                 }
-                later.await
+                let answer = later.await;
+                match trail.grant {
+                    Some(grant) => grant.release(&self.service.control, answer),
+                    None => answer,
+                }
             }
             Err(error) => Err(error),
         };
@@ -141,7 +150,7 @@ impl<S: Store> Gateway<S> {
             None if request.method() == Method::OPTIONS => CallKind::Options,
             None => CallKind::Unknown,
         };
-        let asked = Asked { call, bucket: trail.bucket, key: trail.key };
+        let asked = Asked { call, bucket: trail.grant.map(|grant| grant.bucket), key: trail.key };
         Served { response, asked, refusal, is_poll: trail.is_poll, partition: trail.first_partition.take() }
     }
 
@@ -155,36 +164,36 @@ impl<S: Store> Gateway<S> {
         if request.method() == Method::OPTIONS {
             return self.preflight(request).map(Outcome::Now);
         }
-        self.check_standing()?;
-        let control = self.service.control.snapshot();
+        check_standing(&self.service.control)?;
         let head = RequestHead::of(request);
         // Parsed at once, reported later: an unsigned request learns nothing of what is wrong with it.
         let routed = Routed::parse(&head);
         trail.call = routed.as_ref().ok().map(|routed| routed.call);
-        let (routed, grant, mut body) = match self.authenticate(&head, &control)? {
+        let (routed, key, mut body) = match self.authenticate(&head)? {
             Authentication::Proven(signed) => {
-                trail.key = Some(signed.key.id);
+                trail.key = Some(signed.key);
                 let routed = routed?;
-                let grant = routed.grant(&control, signed.key)?;
-                let body = self.read_body(body, Some(routed.call), Owner::Key(signed.key.id)).await?;
+                routed.grant(&self.service.control.snapshot(), signed.key)?;
+                let body = self.read_body(body, Some(routed.call), Owner::Key(signed.key)).await?;
                 signed.payload.check(&body.bytes)?;
-                (routed, grant, body)
+                (routed, signed.key, body)
             }
             Authentication::Unproven(unproven) => {
                 let call = routed.as_ref().ok().map(|routed| routed.call);
                 let mut body = self.read_body(body, call, Owner::Anonymous).await?;
-                let key = unproven
-                    .prove(&body.bytes)
-                    .map_err(|error| self.explain(error, &head, &body.bytes, &control))?;
-                body.share.belongs_to(Owner::Key(key.id));
-                trail.key = Some(key.id);
-                let routed = routed?;
-                let grant = routed.grant(&control, key)?;
-                (routed, grant, body)
+                let key = unproven.prove(&body.bytes).map_err(|error| {
+                    self.explain(error, &head, &body.bytes, &self.service.control.snapshot())
+                })?;
+                body.share.belongs_to(Owner::Key(key));
+                trail.key = Some(key);
+                (routed?, key, body)
             }
         };
+        check_standing(&self.service.control)?;
+        let control = self.service.control.snapshot();
+        let grant = routed.grant(&control, key)?;
         let Routed { target, query, call } = routed;
-        (trail.is_poll, trail.bucket) = (call.is_poll(), Some(grant.bucket));
+        (trail.is_poll, trail.grant) = (call.is_poll(), Some(grant));
         let bytes = body.bytes.len() + bytes_when_parsed(call, &body.bytes);
         if bytes > UNCOUNTED_BYTES_MAX {
             body.share.grow_to(bytes).map_err(|NoRoom| ApiError::BodiesBusy)?;
@@ -225,14 +234,13 @@ impl<S: Store> Gateway<S> {
         if request.method() == Method::OPTIONS {
             return Ok(());
         }
-        self.check_standing()?;
-        let control = self.service.control.snapshot();
+        check_standing(&self.service.control)?;
         let head = head_of(request);
         let routed = Routed::parse(&head);
-        let call = match self.authenticate(&head, &control)? {
+        let call = match self.authenticate(&head)? {
             Authentication::Proven(signed) => {
                 let routed = routed?;
-                routed.grant(&control, signed.key)?;
+                routed.grant(&self.service.control.snapshot(), signed.key)?;
                 Some(routed.call)
             }
             Authentication::Unproven(_) => routed.ok().map(|routed| routed.call),
@@ -244,21 +252,20 @@ impl<S: Store> Gateway<S> {
         }
     }
 
-    /// A node that does not know what the others know lets nobody in: a key may have been deleted.
-    fn check_standing(&self) -> Result<(), ApiError> {
-        if self.service.control.serves() { Ok(()) } else { Err(ApiError::CutOff) }
-    }
-
-    fn authenticate<'a>(
-        &'a self,
-        head: &RequestHead<'_, HeaderMap>,
-        control: &'a ControlSnapshot,
-    ) -> Result<Authentication<'a, &'a AccessKey>, ApiError> {
+    fn authenticate(&self, head: &RequestHead<'_, HeaderMap>) -> Result<Authentication<'_, KeyId>, ApiError> {
+        let control = &*self.service.control.snapshot();
         let now = wall_now();
         let now_s = i64::try_from(now.0 / 1000).unwrap_or(i64::MAX);
         let find_key = |id: &str| live_key(control, id.parse().ok()?, now);
-        authenticate(head, now_s, &self.verifier, find_key)
-            .map_err(|error| self.explain(error, head, b"", control))
+        match authenticate(head, now_s, &self.verifier, find_key) {
+            Ok(Authentication::Proven(Authenticated { key, payload })) => {
+                Ok(Authentication::Proven(Authenticated { key: key.id, payload }))
+            }
+            Ok(Authentication::Unproven(unproven)) => {
+                Ok(Authentication::Unproven(unproven.map(|key| key.id)))
+            }
+            Err(error) => Err(self.explain(error, head, b"", control)),
+        }
     }
 
     /// Adds the cause to the error of a signature that does not match. `body` is empty unless it was read.
@@ -309,9 +316,9 @@ impl<S: Store> Gateway<S> {
     fn preflight(&self, request: &HttpRequest) -> Result<HttpResponse, ApiError> {
         let control = self.service.control.snapshot();
         let target = Target::parse(request.uri().path())?;
-        // The request is unsigned, so only global aliases and ids are known here.
-        let bucket = control.resolve_global(&target.bucket).ok_or(ApiError::NoSuchBucket)?;
-        cors::preflight(&bucket.cors_rules, request.headers())
+        // The request is unsigned, so only global aliases and ids are known here. A missing bucket looks like one without rules.
+        let bucket = control.resolve_global(&target.bucket);
+        cors::preflight(bucket.map_or(&[], |bucket| &bucket.cors_rules), request.headers())
     }
 
     fn decorate(&self, request: &HttpRequest, origin: &str, response: &mut HttpResponse) {
@@ -366,7 +373,8 @@ impl<'a> Routed<'a> {
         Ok(Routed { target, query, call })
     }
 
-    fn grant(&self, control: &ControlSnapshot, key: &AccessKey) -> Result<Grant, ApiError> {
+    fn grant(&self, control: &ControlSnapshot, key: KeyId) -> Result<Grant, ApiError> {
+        let key = live_key(control, key, wall_now()).ok_or(SigV4Error::AccessDenied)?;
         Grant::new(control, key, &self.target.bucket, self.call.access())
     }
 }

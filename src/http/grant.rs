@@ -1,10 +1,16 @@
-//! What a key may do with a bucket, when a request comes and again when a poll is answered.
+//! What a key may do with a bucket: when a request comes, and again after everything that the request waits for.
 
 use super::error::ApiError;
 use super::route::Access;
 use super::sigv4::SigV4Error;
-use troupe_actors::clock::WallMs;
-use troupe_actors::control::{AccessKey, ControlSnapshot, KeyId};
+use actix_web::HttpResponse;
+use actix_web::body::{BodySize, BoxBody, MessageBody};
+use actix_web::http::StatusCode;
+use bytes::Bytes;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use troupe_actors::clock::{WallMs, wall_now};
+use troupe_actors::control::{AccessKey, Bucket, Control, ControlSnapshot, KeyId};
 use troupe_actors::ids::BucketId;
 
 /// The permission that a request was let in by.
@@ -25,19 +31,39 @@ impl Grant {
         name: &str,
         access: Access,
     ) -> Result<Grant, ApiError> {
-        let bucket = control.resolve_bucket(name, key).ok_or(ApiError::NoSuchBucket)?;
-        check_permission(key, bucket.id, access)?;
-        if bucket.closed.is_some() && matches!(access, Access::Write) {
-            return Err(ApiError::BucketClosing);
-        }
-        Ok(Grant { bucket: bucket.id, key: key.id, access })
+        let bucket = authorise(key, control.resolve_bucket(name, key), access)?;
+        Ok(Grant { bucket, key: key.id, access })
     }
 
-    /// Whether it still stands. The error is the one that the same request would get now.
-    pub(crate) fn check(&self, control: &ControlSnapshot, now: WallMs) -> Result<(), ApiError> {
-        let key = live_key(control, self.key, now).ok_or(SigV4Error::AccessDenied)?;
-        control.bucket(self.bucket).ok_or(ApiError::NoSuchBucket)?;
-        check_permission(key, self.bucket, self.access)
+    /// Whether it still stands in the newest snapshot. The error is the one that the same request would get now.
+    pub(crate) fn check(&self, control: &Control) -> Result<(), ApiError> {
+        let control = control.snapshot();
+        let key = live_key(&control, self.key, wall_now()).ok_or(SigV4Error::AccessDenied)?;
+        authorise(key, control.bucket(self.bucket), self.access).map(drop)
+    }
+
+    /// What the client gets of an answer that the request had to wait for.
+    pub(crate) fn release(
+        self,
+        control: &Control,
+        answer: Result<HttpResponse, ApiError>,
+    ) -> Result<HttpResponse, ApiError> {
+        if matches!(self.access, Access::Write) {
+            // A deletion closes the bucket and then looks for items. It finds this write only if the bucket is still open.
+            let is_open =
+                control.snapshot().bucket(self.bucket).is_some_and(|bucket| bucket.closed.is_none());
+            return if is_open { answer } else { answer.and(Err(ApiError::BucketClosedMeanwhile)) };
+        }
+        self.check(control)?;
+        let response = answer?;
+        if response.status() != StatusCode::NOT_MODIFIED {
+            check_standing(control)?;
+        }
+        if response.body().size() != BodySize::Stream {
+            return Ok(response);
+        }
+        Ok(response
+            .map_body(|_, body| BoxBody::new(Revocable { body, grant: self, control: control.clone() })))
     }
 }
 
@@ -46,11 +72,52 @@ pub(crate) fn live_key(control: &ControlSnapshot, id: KeyId, now: WallMs) -> Opt
     control.key_by_id(id).filter(|key| !key.is_expired(now.0))
 }
 
-fn check_permission(key: &AccessKey, bucket: BucketId, needed: Access) -> Result<(), ApiError> {
-    let permissions = key.permissions(bucket);
-    let is_allowed = match needed {
-        Access::Read => permissions.read,
-        Access::Write => permissions.write,
+/// A node that does not know what the others know serves nobody: a key may have been deleted.
+pub(crate) fn check_standing(control: &Control) -> Result<(), ApiError> {
+    if control.serves() { Ok(()) } else { Err(ApiError::CutOff) }
+}
+
+fn authorise(key: &AccessKey, bucket: Option<&Bucket>, needed: Access) -> Result<BucketId, ApiError> {
+    let Some(bucket) = bucket else {
+        // The right to create buckets includes knowing which names are free.
+        return Err(if key.may_create_buckets {
+            ApiError::NoSuchBucket
+        } else {
+            ApiError::Forbidden { needed }
+        });
     };
-    if is_allowed { Ok(()) } else { Err(ApiError::Forbidden { needed }) }
+    let permissions = key.permissions(bucket.id);
+    match needed {
+        Access::Read if permissions.read => Ok(bucket.id),
+        Access::Write if permissions.write && bucket.closed.is_none() => Ok(bucket.id),
+        Access::Write if permissions.write => Err(ApiError::BucketClosing),
+        Access::Read | Access::Write => Err(ApiError::Forbidden { needed }),
+    }
+}
+
+/// A streamed answer that breaks off when its grant ends.
+struct Revocable {
+    body: BoxBody,
+    grant: Grant,
+    control: Control,
+}
+
+impl MessageBody for Revocable {
+    type Error = <BoxBody as MessageBody>::Error;
+
+    fn size(&self) -> BodySize {
+        BodySize::Stream
+    }
+
+    fn poll_next(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Bytes, Self::Error>>> {
+        let page = Pin::new(&mut self.body).poll_next(context);
+        // Checked after the page was read, so that it holds nothing that was written after a revocation.
+        match check_standing(&self.control).and_then(|()| self.grant.check(&self.control)) {
+            Ok(()) => page,
+            Err(error) => Poll::Ready(Some(Err(error.into()))),
+        }
+    }
 }

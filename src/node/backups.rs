@@ -10,7 +10,7 @@
 
 use super::{archive, identity};
 use crate::admin::SnapshotArchive;
-use crate::admin::limits::SNAPSHOT_DOWNLOADS_MAX;
+use crate::admin::limits::{SNAPSHOT_DOWNLOADS_MAX, SNAPSHOTS_REQUESTED_MAX};
 use crate::config::{Bytes, SnapshotConfig};
 use jiff::Timestamp;
 use jiff::civil::DateTime;
@@ -57,6 +57,10 @@ pub(super) enum SnapshotError {
     Stopping,
     #[error("a node sends one snapshot at a time: try again when the other download has ended")]
     Downloading,
+    #[error("a node takes one requested snapshot at a time: try again when the other one is finished")]
+    Busy,
+    #[error("a node keeps at most {SNAPSHOTS_REQUESTED_MAX} requested snapshots: move or remove some in {}", dir.display())]
+    TooMany { dir: PathBuf },
     #[error("{}: {source}", path.display())]
     Io { path: PathBuf, source: io::Error },
     #[error(transparent)]
@@ -78,6 +82,8 @@ struct Parts {
     taking: Mutex<()>,
     progress: Mutex<SnapshotProgress>,
     downloads: Arc<Semaphore>,
+    /// Held by a request, so that requests do not queue up on threads.
+    requested: Semaphore,
 }
 
 /// How far a snapshot is, and what became of those before.
@@ -108,6 +114,7 @@ impl Backups {
             taking: Mutex::new(()),
             progress: Mutex::default(),
             downloads: Arc::new(Semaphore::new(SNAPSHOT_DOWNLOADS_MAX)),
+            requested: Semaphore::new(1),
         }))
     }
 
@@ -117,6 +124,10 @@ impl Backups {
 
     /// Takes one, and says where it is. Blocks until it is durable.
     pub(super) fn take(&self) -> Result<PathBuf, SnapshotError> {
+        let _permit = self.0.requested.try_acquire().map_err(|_| SnapshotError::Busy)?;
+        if of_kind(&self.0.dir, "").len() >= SNAPSHOTS_REQUESTED_MAX {
+            return Err(SnapshotError::TooMany { dir: self.0.dir.clone() });
+        }
         self.0.take("")
     }
 
@@ -171,7 +182,7 @@ impl Parts {
 
     fn take_automatic(&self) -> Result<PathBuf, SnapshotError> {
         let path = self.take(AUTOMATIC)?;
-        let mut older = automatic(&self.dir);
+        let mut older = of_kind(&self.dir, AUTOMATIC);
         older.truncate(older.len().saturating_sub(AUTOMATIC_MAX));
         for (_, path) in older {
             discard(&path).map_err(|source| SnapshotError::Io { path, source })?;
@@ -181,7 +192,7 @@ impl Parts {
 
     /// How long the newest automatic one stays young enough. One of the future says nothing: the clock was wrong.
     fn until_due(&self, interval: Duration) -> Duration {
-        let newest = automatic(&self.dir).pop();
+        let newest = of_kind(&self.dir, AUTOMATIC).pop();
         let age = newest.and_then(|(taken, _)| SystemTime::now().duration_since(taken).ok());
         age.map_or(Duration::ZERO, |age| interval.saturating_sub(age))
     }
@@ -282,10 +293,10 @@ impl Parts {
     }
 }
 
-/// Automatic snapshots and when they were taken, the newest last.
-fn automatic(dir: &Path) -> Vec<(SystemTime, PathBuf)> {
+/// The snapshots of one kind and when they were taken, the newest last.
+fn of_kind(dir: &Path, kind: &str) -> Vec<(SystemTime, PathBuf)> {
     let taken = |name: &OsStr| {
-        let name = name.to_str()?.strip_suffix(AUTOMATIC)?;
+        let name = name.to_str()?.strip_suffix(kind)?;
         let taken = DateTime::strptime(NAME_FORMAT, name).ok()?.to_zoned(TimeZone::UTC).ok()?;
         Some(SystemTime::from(taken.timestamp()))
     };
@@ -354,7 +365,7 @@ mod tests {
             "20300131T120002Z-auto.partial",
         ];
         taken.iter().for_each(|name| fs::create_dir(dir.path().join(name)).unwrap());
-        let found = automatic(dir.path());
+        let found = of_kind(dir.path(), AUTOMATIC);
         let names: Vec<_> =
             found.iter().map(|(_, path)| path.file_name().unwrap().to_str().unwrap()).collect();
         assert_eq!(names, ["20291231T235959Z-auto", "20300131T120001Z-auto"]);

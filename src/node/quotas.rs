@@ -105,7 +105,7 @@ impl Heard {
 
 impl From<BucketUsage> for Held {
     fn from(usage: BucketUsage) -> Held {
-        Held { items: usage.entries, bytes: usage.bytes }
+        Held { items: usage.stored_items, bytes: usage.stored_bytes }
     }
 }
 

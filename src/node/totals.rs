@@ -130,12 +130,14 @@ impl Found {
 
 /// A sum as the admin API tells it.
 pub(super) fn usage(total: BucketTotal) -> BucketUsage {
-    let BucketTotal { partitions, counters } = total;
+    let BucketTotal { partitions, counters, stored_items, stored_bytes } = total;
     BucketUsage {
         partitions,
         entries: counters.entries,
         conflicts: counters.conflicts,
         values: counters.values,
         bytes: counters.bytes,
+        stored_items,
+        stored_bytes,
     }
 }

@@ -193,6 +193,7 @@ fn a_bucket_goes_by_its_name_or_by_its_id_in_hex() {
     let id = node.admin().bucket_id(&node.bucket);
     assert_eq!(id.len(), 64);
     assert!(client.in_bucket(&id).read(&pk, "sk").holds(&[Some("same bucket")]));
+    node.admin().allow_creating_buckets(&node.credentials);
     check_error(&client.in_bucket(&unique("missing")).get(&pk, "sk"), 404, "NoSuchBucket");
     check_error(&client.in_bucket(&"0".repeat(64)).get(&pk, "sk"), 404, "NoSuchBucket");
 }

@@ -118,7 +118,7 @@ fn a_bucket_and_a_key_are_made_allowed_and_taken_back() {
     operated.run(&["bucket", "alias", "photos", "pictures"]);
     assert!(operated.client(&key, "pictures").read("pk", "sk").holds(&[Some("x")]));
     operated.run(&["bucket", "unalias", "photos"]);
-    check_error(&client.get("pk", "sk"), 404, "NoSuchBucket");
+    check_error(&client.get("pk", "sk"), 403, "AccessDenied");
     operated.run(&["bucket", "deny", "pictures", "--write", "--key", &key.key_id]);
     let client = operated.client(&key, "pictures");
     check_error(&client.put("pk", "sk", None, "y"), 403, "AccessDenied");
@@ -158,7 +158,7 @@ fn a_key_is_imported_and_a_bucket_with_items_is_not_deleted() {
     assert!(refusal.contains("empty"), "{refusal}");
     client.delete("pk", "sk", Some(&written.token)).expect(204);
     operated.run(&["bucket", "delete", "full", "--yes"]);
-    check_error(&client.get("pk", "sk"), 404, "NoSuchBucket");
+    check_error(&client.get("pk", "sk"), 403, "AccessDenied");
 }
 
 #[test]

@@ -74,7 +74,7 @@ fn a_bucket_without_rules_refuses_every_preflight() {
     check_error(&preflight(&client, &path, "https://app.example", "GET", ""), 403, "AccessDenied");
     let missing = format!("/{}/pk", unique("no-such-bucket"));
     let answer = preflight(&client, &missing, "https://app.example", "GET", "");
-    assert!(matches!(answer.status, 403 | 404), "{answer}");
+    check_error(&answer, 403, "AccessDenied");
 }
 
 #[test]

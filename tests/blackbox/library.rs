@@ -40,6 +40,7 @@ async fn an_item_goes_through_its_life() {
 async fn refusals_are_told_apart() {
     let node = shared_node();
     let (own, pk) = (bucket(&node), unique("refused"));
+    node.admin().allow_creating_buckets(&node.credentials);
     let elsewhere = own.client().bucket("no-such-bucket").read_item(&pk, "s").await;
     assert!(matches!(elsewhere, Err(Error::NoSuchBucket(_))), "{elsewhere:?}");
     let forged = own.insert_item(&pk, "s", "v", Some(&"AAAAAAAAAAA".into())).await;

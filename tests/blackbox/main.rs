@@ -49,7 +49,7 @@ mod read_batch;
 mod remote;
 mod repairs;
 mod restart;
-mod revoked_polls;
+mod revocation;
 mod rolling;
 mod scripts;
 mod service_manager;

@@ -200,3 +200,13 @@ fn what_one_node_is_told_all_nodes_know_and_any_of_them_serves() {
         std::thread::sleep(Duration::from_millis(50));
     }
 }
+
+#[test]
+fn connecting_does_not_tell_open_ports_from_closed_ones() {
+    let a = start(Home::new(), free_address(), SECRET, &[]);
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let ports = serde_json::json!([silent.local_addr().unwrap(), a.node.addr, "127.0.0.1:1"]);
+    let outcomes = a.node.admin().post("/v2/ConnectClusterNodes", &[], &ports).expect(200).json();
+    assert_eq!(outcomes[0]["success"], false);
+    assert_eq!([&outcomes[1], &outcomes[2]], [&outcomes[0]; 2]);
+}

@@ -117,3 +117,18 @@ fn a_local_alias_wins_over_a_global_one_for_its_key_alone() {
     assert!(everybody.in_bucket(&local).read("pk", "sk").holds(&[Some("local")]));
     assert!(insider.in_bucket(&global).read("pk", "sk").holds(&[Some("global")]));
 }
+
+#[test]
+fn a_missing_bucket_looks_like_a_forbidden_one_unless_the_key_may_create_buckets() {
+    let node = shared_node();
+    let key = node.admin().create_key(&unique("curious"), &node.credentials.region);
+    let existing = node.client().with_key(&key);
+    let missing = existing.in_bucket(&unique("missing"));
+    let [of_existing, of_missing] = [&existing, &missing].map(|client| {
+        [client.get("pk", "sk"), client.put("pk", "sk", None, "x")]
+            .map(|answer| check_error(&answer, 403, "AccessDenied"))
+    });
+    assert_eq!(of_existing, of_missing);
+    node.admin().allow_creating_buckets(&key);
+    check_error(&missing.get("pk", "sk"), 404, "NoSuchBucket");
+}

@@ -94,3 +94,16 @@ fn automatic_snapshots_come_by_themselves_and_the_latest_two_are_kept() {
     assert!((2..=3).contains(&whole().len()), "{:?}", names());
     assert!(!names().contains("20200101T000000Z.partial"));
 }
+
+#[test]
+fn a_node_keeps_eight_requested_snapshots_and_refuses_more_until_one_is_removed() {
+    let node = Node::dev();
+    let first = take(&node);
+    for day in 1..8 {
+        fs::create_dir(first.with_file_name(format!("2020010{day}T000000Z"))).unwrap();
+    }
+    let answer = node.admin().post("/v2/CreateMetadataSnapshot", &[], &serde_json::Value::Null);
+    assert!(answer.json()["error"].to_string().contains("at most 8 requested snapshots"), "{answer}");
+    fs::remove_dir_all(first).unwrap();
+    take(&node);
+}

@@ -58,6 +58,7 @@ fn who_has_not_signed_learns_nothing_of_what_is_wrong_with_the_request() {
         let answer = client.exchange(&wrong.sign_as(request.clone(), &unstated()));
         check_error(&answer, 403, "AccessDenied");
     }
+    node.admin().allow_creating_buckets(&node.credentials);
     let request = client.raw("PUT", "/no-such-bucket/pk", "sort_key=sk").with_body("value");
     check_error(&client.exchange(&sign(&client, request)), 404, "NoSuchBucket");
 }

@@ -34,6 +34,7 @@ mod quotas;
 mod read_your_writes;
 mod repairs;
 mod replacement;
+mod slow_clients;
 mod snapshots;
 mod top;
 mod trust;

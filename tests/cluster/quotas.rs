@@ -33,10 +33,8 @@ fn nodes_that_write_together_stop_at_the_quota_and_agree_on_what_is_held() {
     }
     assert!(objects() >= ITEMS_MAX);
     let client = cluster.client(2);
-    for n in 0..=objects() - ITEMS_MAX {
-        let pk = format!("pk{n}");
-        client.delete(&pk, "sk", Some(&client.read(&pk, "sk").token)).expect(204);
-    }
+    client.delete("pk0", "sk", Some(&client.read("pk0", "sk").token)).expect(204);
+    cluster.command(0, &["bucket", "set-quotas", "--max-objects", "none", BUCKET]);
     wait_until("there is room again", || match write(0) {
         answer if answer.status == 204 => Ok(()),
         answer => Err(answer.to_string()),
@@ -67,13 +65,28 @@ fn what_a_bucket_holds_is_known_exactly_while_a_node_is_away() {
             if told == [89, 89 * 5, 89] { Ok(()) } else { Err(info.to_string()) }
         });
     }
-    cluster.command(1, &["bucket", "set-quotas", "--max-objects", "89", BUCKET]);
-    // The node may let some in before it hears of the quota.
-    let mut held = 89;
+    cluster.command(1, &["bucket", "set-quotas", "--max-objects", "90", BUCKET]);
+    // The node may let some in before it hears of the quota. The tombstone counts.
+    let mut held = 90;
     wait_until("the quota is held to the item", || {
         let answer = cluster.client(1).put(&format!("more{held}"), "sk", None, "value");
         held += u32::from(answer.status == 204);
         let is_exact = answer.status == 403 && answer.text().contains(&format!("holds {held},"));
         if is_exact { Ok(()) } else { Err(answer.to_string()) }
     });
+}
+
+#[test]
+fn a_batch_is_judged_as_a_whole_also_where_other_nodes_coordinate_its_parts() {
+    let cluster = Cluster::start(4);
+    cluster.command(0, &["bucket", "set-quotas", "--max-objects", &ITEMS_MAX.to_string(), BUCKET]);
+    for at in 0..4 {
+        wait_until("the node knows the quota", || {
+            let info = cluster.admin(at).get("/v2/GetBucketInfo", &[("globalAlias", BUCKET)]).json();
+            if info["quotas"]["maxObjects"] == ITEMS_MAX { Ok(()) } else { Err(info.to_string()) }
+        });
+    }
+    let batch = (0..=ITEMS_MAX).map(|n| serde_json::json!({ "pk": n.to_string(), "sk": "sk", "v": "" }));
+    let said = check_error(&cluster.client(0).insert_batch(&batch.collect()), 403, "QuotaExceeded");
+    assert!(said.contains("holds 0,"), "{said}");
 }

@@ -202,6 +202,23 @@ pub enum Command {
         /// Its number.
         version: u64,
     },
+    /// A command of an admin token. The token is checked against the state that the command changes, so no change is decided
+    /// after the token's revocation.
+    ByToken {
+        /// The caller.
+        token: AdminTokenId,
+        /// The endpoint that its scope must cover.
+        endpoint: &'static str,
+        /// The change.
+        command: Box<Command>,
+    },
+}
+
+impl Command {
+    /// The change itself, without its caller.
+    pub(super) fn change(&self) -> &Command {
+        if let Command::ByToken { command, .. } = self { command } else { self }
+    }
 }
 
 /// Why a change was not made. Unless it says otherwise, nothing happened.
@@ -216,6 +233,12 @@ pub enum ControlError {
     /// No admin token has this id.
     #[error("there is no admin token {0}")]
     NoSuchAdminToken(AdminTokenId),
+    /// The caller's admin token was revoked while the command waited.
+    #[error("the admin token was deleted, has expired, or no longer covers this call: nothing was changed")]
+    TokenRevoked,
+    /// The command makes, changes or deletes an admin token that is stronger than the caller's.
+    #[error("an admin token manages only tokens within its own scope and expiration: use a stronger one")]
+    StrongerToken,
     /// The name is not one of the bucket's.
     #[error("`{0}` is not a name of this bucket")]
     NoSuchAlias(Alias),

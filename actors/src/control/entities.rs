@@ -80,9 +80,9 @@ impl Merge for BucketState {
 /// What a bucket may hold at most.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct Quotas {
-    /// Bytes of values.
+    /// Bytes of keys, values and overhead.
     pub bytes_max: Option<u64>,
-    /// Items that are not only tombstones.
+    /// Items, deleted ones included until their tombstones are forgotten.
     pub items_max: Option<u64>,
 }
 

@@ -38,3 +38,6 @@ pub const RESTORE_STEP_ROWS: usize = 10_000;
 
 /// Shards whose partitions are made anew at the same time. All of their rows are held in memory, and for each time the whole index is read.
 pub const RESTORE_SHARDS_MAX: usize = 16;
+
+/// What a quota charges for each item besides its keys and siblings, in bytes: about the hash, head and context of its row.
+pub const QUOTA_ITEM_BYTES: i64 = 48;

@@ -14,6 +14,7 @@ use crate::layout::Layout;
 use crate::limits::SIGNAL_RETRY_MS;
 use crate::shard::{Changes, PollError, Shards, Since, Subscription, Watched};
 use crate::store::Store;
+use crate::store::totals::Growth;
 use crate::transport::{NotSent, Peers, Refusal, Serve, Subsystem};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -173,11 +174,12 @@ impl<S: Store> Inner<S> {
         let outcome = if is_check {
             self.shards.check(shard, writes, plan).await
         } else {
-            self.shards.write(shard, writes, plan).await
+            self.shards.write(shard, writes, plan).await.map(|()| Growth::default())
         };
         drop(layout);
         Ok(match outcome {
-            Ok(()) => WriteAnswer::Stored,
+            Ok(Growth { items: 0, bytes: 0 }) => WriteAnswer::Stored,
+            Ok(growth) => WriteAnswer::Fits(growth),
             Err(error) => {
                 let refusal = WriteRefusal::of(&error);
                 if matches!(refusal, WriteRefusal::NotRead) {

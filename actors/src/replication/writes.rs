@@ -9,6 +9,7 @@ use crate::layout::Layout;
 use crate::limits::COORDINATE_TIMEOUT_S;
 use crate::shard::{BatchPart, ItemWrite, WriteError, WritePlan};
 use crate::store::Store;
+use crate::store::totals::Growth;
 use crate::transport::{Link, Subsystem};
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
@@ -26,7 +27,7 @@ impl<S: Store> Replicas<S> {
         shard: ShardIndex,
         writes: Arc<Vec<ItemWrite>>,
     ) -> Result<(), CoordinateError> {
-        self.coordinate(layout, BatchPart { shard, writes }, false).await
+        self.coordinate(layout, BatchPart { shard, writes }, None).await
     }
 
     /// Writes the parts of one client's batch, each as [`Replicas::write`] does. What became of each, in no order.
@@ -41,7 +42,7 @@ impl<S: Store> Replicas<S> {
         for part in parts {
             match self.plan_here(layout, part.shard) {
                 Some(plan) => here.push((part, plan)),
-                None => elsewhere.push(self.coordinate(layout, part, false)),
+                None => elsewhere.push(self.coordinate(layout, part, None)),
             }
         }
         let of_here: Vec<BatchPart> = here.iter().map(|(part, _)| part.clone()).collect();
@@ -57,8 +58,8 @@ impl<S: Store> Replicas<S> {
         outcomes
     }
 
-    /// Whether any part of a batch would be refused as things stand. New items would not: snapshots say so, and save the way to their
-    /// shards and back.
+    /// Whether any part of a batch would be refused as things stand, or all of them together exceed the bucket's quota. New items of a
+    /// bucket without a quota are not refused: snapshots say so, and save the way to their shards and back.
     ///
     /// # Errors
     /// As [`Replicas::write`].
@@ -69,8 +70,18 @@ impl<S: Store> Replicas<S> {
         let (single, mut asked): (Vec<_>, Vec<_>) = parts.iter().partition(single);
         let are_new = self.inner.shards.take_as_new(single.iter().map(|part| &part.writes[0]));
         asked.extend(single.into_iter().zip(are_new).filter(|(_, is_new)| !is_new).map(|(part, _)| part));
-        let checks = asked.into_iter().map(|part| self.coordinate(layout, part.clone(), true));
-        join_all(checks).await.into_iter().collect()
+        let mut growths = vec![Growth::default(); asked.len()];
+        let checks = asked
+            .into_iter()
+            .zip(&mut growths)
+            .map(|(part, growth)| self.coordinate(layout, part.clone(), Some(growth)));
+        join_all(checks).await.into_iter().collect::<Result<(), _>>()?;
+        let Some(room) = parts.first().and_then(|part| self.inner.shards.room_of(&part.writes)) else {
+            return Ok(());
+        };
+        // Parts commit in any order, or fail: one that shrinks makes no room for the others.
+        let growths = growths.into_iter().map(|growth| Growth { bytes: growth.bytes.max(0), ..growth });
+        Ok(room.check(growths.fold(Growth::default(), Growth::and)).map_err(WriteError::from)?)
     }
 
     /// The plan of a write that this node is the first to coordinate, and can at once.
@@ -89,14 +100,15 @@ impl<S: Store> Replicas<S> {
         plan.is_sole_replica(node) || can_be_acknowledged(plan, node, &self.inner.peers.links())
     }
 
+    /// With `check` nothing is written, and it receives what the part needs of the quota.
     async fn coordinate(
         &self,
         layout: &Layout,
         part: BatchPart,
-        is_check: bool,
+        check: Option<&mut Growth>,
     ) -> Result<(), CoordinateError> {
         let (coordination, first) = self.coordination(layout, part.shard);
-        self.go_on(layout, part, is_check, coordination, first).await
+        self.go_on(layout, part, check, coordination, first).await
     }
 
     /// This node was the first to be asked, and refused.
@@ -108,7 +120,7 @@ impl<S: Store> Replicas<S> {
     ) -> Result<(), CoordinateError> {
         let (mut coordination, _) = self.coordination(layout, part.shard);
         let next = coordination.step(Outcome::Own(Err(error)));
-        self.go_on(layout, part, false, coordination, next).await
+        self.go_on(layout, part, None, coordination, next).await
     }
 
     fn coordination(&self, layout: &Layout, shard: ShardIndex) -> (Coordination, Effect) {
@@ -120,7 +132,7 @@ impl<S: Store> Replicas<S> {
         &self,
         layout: &Layout,
         part: BatchPart,
-        is_check: bool,
+        mut check: Option<&mut Growth>,
         mut coordination: Coordination,
         mut effect: Effect,
     ) -> Result<(), CoordinateError> {
@@ -134,33 +146,40 @@ impl<S: Store> Replicas<S> {
                 }
             };
             let outcome = if node == self.inner.node {
-                self.write_here(layout, part.clone(), is_check).await
+                self.write_here(layout, part.clone(), check.as_deref_mut()).await
             } else {
-                let body = body.get_or_insert_with(|| coordinate_body(layout, &part.writes, is_check));
-                self.write_at(node, body.clone()).await
+                let body = body.get_or_insert_with(|| coordinate_body(layout, &part.writes, check.is_some()));
+                self.write_at(node, body.clone(), check.as_deref_mut()).await
             };
             effect = coordination.step(outcome);
         }
     }
 
-    async fn write_here(&self, layout: &Layout, part: BatchPart, is_check: bool) -> Outcome {
+    async fn write_here(&self, layout: &Layout, part: BatchPart, check: Option<&mut Growth>) -> Outcome {
         let BatchPart { shard, writes } = part;
         // A layout that does not give this node the shard does not name it as a candidate.
         let plan = write_plan(layout, self.inner.node, shard).ok().filter(|plan| self.reaches_enough(plan));
         let Some(plan) = plan else { return Outcome::Refused(WriteRefusal::NotCoordinator) };
         let shards = &self.inner.shards;
-        Outcome::Own(if is_check {
-            shards.check(shard, writes, plan).await
+        Outcome::Own(if let Some(check) = check {
+            shards.check(shard, writes, plan).await.map(|growth| *check = growth)
         } else {
             shards.write(shard, writes, plan).await
         })
     }
 
-    async fn write_at(&self, node: NodeId, body: Bytes) -> Outcome {
+    async fn write_at(&self, node: NodeId, body: Bytes, check: Option<&mut Growth>) -> Outcome {
         let deadline = Duration::from_secs(COORDINATE_TIMEOUT_S);
         let answer = self.inner.peers.request(node, Link::Request, Subsystem::Replication, body, deadline);
         match answer.await.map(|answer| WriteAnswer::decode(&answer)) {
             Ok(Ok(WriteAnswer::Stored)) => Outcome::Stored,
+            Ok(Ok(WriteAnswer::Fits(growth))) => match check {
+                Some(check) => {
+                    *check = growth;
+                    Outcome::Stored
+                }
+                None => Outcome::Refused(WriteRefusal::Unknown),
+            },
             Ok(Ok(WriteAnswer::Refused(refusal))) => Outcome::Refused(refusal),
             Ok(Err(_)) => Outcome::Refused(WriteRefusal::Unknown),
             Err(error) => Outcome::NoAnswer(error),

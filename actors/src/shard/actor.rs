@@ -15,6 +15,7 @@ use crate::clock::wall_now;
 use crate::ids::{NodeId, ShardIndex};
 use crate::limits::PEER_TICK_MS;
 use crate::store::lane::{LaneHandle, Owner, Persist, PersistError, Persisted, Room};
+use crate::store::totals::Growth;
 use crate::store::{Snapshot, Store, Write};
 use crate::waits::FollowedWrite;
 use actix::prelude::*;
@@ -314,7 +315,7 @@ impl<S: Store> ShardActor<S> {
         request
     }
 
-    fn check(&mut self, writes: &[ItemWrite], plan: &WritePlan) -> Result<(), WriteError> {
+    fn check(&mut self, writes: &[ItemWrite], plan: &WritePlan) -> Result<Growth, WriteError> {
         let snapshot = self.parts.store.snapshot().map_err(WriteError::NotRead)?;
         let mut lookup = Lookup::new(&snapshot, writes.len());
         self.core.check(wall_now(), writes, plan, &mut |key| lookup.item(key))

@@ -11,14 +11,14 @@ use super::in_flight::Batches;
 use super::merge::StageMerge;
 use super::overlay::Overlay;
 use super::pollers::Pollers;
-use super::stage::{ReadItem, ReadRow, Stage, Staged, Step};
+use super::stage::{Applied, ReadItem, ReadRow, Stage, Staged, Step};
 use super::{
     BatchId, Effect, Event, Fence, ItemState, ItemWrite, PollError, ShardClock, StagedMerge, States,
     UnknownCause, WriteError, WritePlan,
 };
-use crate::causality::{Context, Dot, Item, SeenMarker};
+use crate::causality::{Context, Item, SeenMarker};
 use crate::clock::WallMs;
-use crate::ids::{ActorId, ItemKey, NodeId, PartitionHash, ShardIndex};
+use crate::ids::{ActorId, NodeId, PartitionHash, ShardIndex};
 use crate::limits::{
     ACTOR_HISTORY_MAX, CONCURRENT_VALUES_MAX_DEFAULT, ITEM_BYTES_MAX_DEFAULT, RECENT_CHANGES_MAX,
     SHARD_POLLERS_MAX, SHARD_WRITES_IN_FLIGHT_MAX, TOMBSTONE_DELAY_MS_DEFAULT,
@@ -26,6 +26,7 @@ use crate::limits::{
 use crate::mutation::{Mutation, is_on};
 use crate::store::lane::PersistError;
 use crate::store::range::KeyRange;
+use crate::store::totals::Growth;
 use crate::store::{Epoch, Position, ShardMeta, ShardState, Write};
 
 /// The bounds of a shard. An operator may set the first two; the simulator sets all of them so low that they are met.
@@ -177,7 +178,7 @@ impl ShardCore {
     ) -> Result<Staged, WriteError> {
         let peers = plan.peers_of(self.node);
         let (mut puts, mut states) = (Vec::new(), Vec::new());
-        let (dots, bytes) = self.stage_items(now, writes, &plan, read, &mut |step| {
+        let Applied { dots, bytes, .. } = self.stage_items(now, writes, &plan, read, &mut |step| {
             let (partition, sort_key) = (step.write.partition.clone(), step.key.sort_key.clone());
             let put = Write::put_item(partition, sort_key, step.changed, &step.old, &step.new);
             if !peers.is_empty() {
@@ -243,6 +244,7 @@ impl ShardCore {
     }
 
     /// Whether the writes would be refused as things stand, without writing: judged as [`ShardCore::stage`] does.
+    /// Returns what they need of the bucket's quota.
     ///
     /// # Errors
     /// What [`ShardCore::stage`] would fail with.
@@ -252,8 +254,8 @@ impl ShardCore {
         writes: &[ItemWrite],
         plan: &WritePlan,
         read: ReadItem<'_, '_>,
-    ) -> Result<(), WriteError> {
-        self.stage_items(now, writes, plan, read, &mut |_| ()).map(drop)
+    ) -> Result<Growth, WriteError> {
+        self.stage_items(now, writes, plan, read, &mut |_| ()).map(|applied| applied.growth)
     }
 
     /// What changed in a range since `marker`, and a marker for what a snapshot taken from now on shows.
@@ -323,7 +325,7 @@ impl ShardCore {
         plan: &WritePlan,
         read: ReadItem<'_, '_>,
         keep: &mut dyn FnMut(Step<'_>),
-    ) -> Result<(Vec<(Dot, ItemKey)>, usize), WriteError> {
+    ) -> Result<Applied, WriteError> {
         if self.in_flight.len() >= SHARD_WRITES_IN_FLIGHT_MAX {
             return Err(WriteError::Overloaded);
         }

@@ -23,6 +23,7 @@ use crate::limits::{WATERMARK_STEP_MS, WRITE_TIMEOUT_S};
 use crate::store::lane::LaneHandle;
 use crate::store::range::KeyRange;
 use crate::store::set::lane_of;
+use crate::store::totals::Growth;
 use crate::store::{ShardMeta, Snapshot, Store, StoreError};
 use crate::transport::Peers;
 use crate::waits::FollowedWrite;
@@ -237,7 +238,7 @@ impl<S: Store> Shards<S> {
     }
 
     /// What the bucket of a request's writes may still take, if it has a quota. They are all of one bucket.
-    fn room_of(&self, writes: &[ItemWrite]) -> Option<BucketRoom> {
+    pub(crate) fn room_of(&self, writes: &[ItemWrite]) -> Option<BucketRoom> {
         let (rooms, write) = self.inner.rooms.get().zip(writes.first())?;
         rooms(write.partition.bucket)
     }
@@ -248,6 +249,7 @@ impl<S: Store> Shards<S> {
     }
 
     /// Whether writes of one shard would be refused as things stand: a batch that spans shards asks them all first.
+    /// Returns what they need of the bucket's quota.
     ///
     /// # Errors
     /// What [`Shards::write`] would fail with.
@@ -256,7 +258,7 @@ impl<S: Store> Shards<S> {
         shard: ShardIndex,
         writes: Arc<Vec<ItemWrite>>,
         plan: WritePlan,
-    ) -> Result<(), WriteError> {
+    ) -> Result<Growth, WriteError> {
         self.wait_for_a_look(shard).await?;
         let (answer, answered) = oneshot::channel();
         let plan = WritePlan { room: self.room_of(&writes), ..plan };

@@ -13,6 +13,7 @@ use crate::ids::{NodeId, Partition, PartitionHash, SortKey};
 use crate::limits::SHARD_REQUESTS_MAX;
 use crate::store::lane::{OnPersisted, Persisted};
 use crate::store::range::KeyRange;
+use crate::store::totals::Growth;
 use crate::waits::FollowedWrite;
 use std::collections::VecDeque;
 use std::fmt;
@@ -26,7 +27,11 @@ pub(super) enum Request {
     /// Write items, all in one transaction.
     Write { writes: Arc<Vec<ItemWrite>>, plan: WritePlan, followed: Option<FollowedWrite>, answer: Answer },
     /// Say whether they would be refused, without writing.
-    Check { writes: Arc<Vec<ItemWrite>>, plan: WritePlan, answer: oneshot::Sender<Result<(), WriteError>> },
+    Check {
+        writes: Arc<Vec<ItemWrite>>,
+        plan: WritePlan,
+        answer: oneshot::Sender<Result<Growth, WriteError>>,
+    },
     /// Merge what another replica sent, and answer once it is durable.
     Merge { states: States, answer: Answer },
     /// The same, of states that replace damaged rows.

@@ -1,7 +1,7 @@
 //! Quotas: what a bucket may still take.
 
 use crate::ids::BucketId;
-use crate::store::counters::CountersDelta;
+use crate::store::totals::Growth;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -9,9 +9,9 @@ use std::sync::Arc;
 /// counted yet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct BucketRoom {
-    /// Most items that are not only tombstones.
+    /// Most items, deleted ones included.
     pub items_max: Option<u64>,
-    /// Most bytes of values.
+    /// Most bytes of keys, values and overhead.
     pub bytes_max: Option<u64>,
     /// Items that it holds.
     pub items: u64,
@@ -27,7 +27,8 @@ pub type Rooms = Arc<dyn Fn(BucketId) -> Option<BucketRoom> + Send + Sync>;
 pub enum QuotaExceeded {
     /// Too many items.
     #[error(
-        "the bucket may hold {max} items and holds {used}, nothing was stored: delete items, or have its quota raised"
+        "the bucket may hold {max} items and holds {used}, nothing was stored: have its quota raised, or delete items \
+         and wait until their tombstones are forgotten (a day by default)"
     )]
     Items {
         /// The quota.
@@ -37,7 +38,7 @@ pub enum QuotaExceeded {
     },
     /// Too many bytes.
     #[error(
-        "the bucket may hold {max} bytes of values and holds {used}, nothing was stored: delete items, or have its quota \
+        "the bucket may hold {max} bytes of keys and values and holds {used}, nothing was stored: delete items, or have its quota \
          raised"
     )]
     Bytes {
@@ -50,12 +51,12 @@ pub enum QuotaExceeded {
 
 impl BucketRoom {
     /// Refuses what the bucket grows by, if it does not fit. What makes it smaller always fits.
-    pub(super) fn check(self, growth: CountersDelta) -> Result<(), QuotaExceeded> {
+    pub(crate) fn check(self, growth: Growth) -> Result<(), QuotaExceeded> {
         let fits = |max: Option<u64>, used: u64, growth: i64| {
             growth <= 0 || max.is_none_or(|max| used.saturating_add_signed(growth) <= max)
         };
         let BucketRoom { items_max, bytes_max, items, bytes } = self;
-        if !fits(items_max, items, growth.entries) {
+        if !fits(items_max, items, growth.items) {
             return Err(QuotaExceeded::Items { max: items_max.unwrap_or_default(), used: items });
         }
         if !fits(bytes_max, bytes, growth.bytes) {
@@ -72,7 +73,7 @@ mod tests {
     #[test]
     fn growth_must_fit_and_whatever_shrinks_does() {
         let room = BucketRoom { items_max: Some(10), bytes_max: Some(100), items: 9, bytes: 200 };
-        let growth = |entries, bytes| CountersDelta { entries, bytes, ..CountersDelta::default() };
+        let growth = |items, bytes| Growth { items, bytes };
         assert_eq!(room.check(growth(1, 0)), Ok(()));
         assert_eq!(room.check(growth(2, 0)), Err(QuotaExceeded::Items { max: 10, used: 9 }));
         assert_eq!(room.check(growth(0, 1)), Err(QuotaExceeded::Bytes { max: 100, used: 200 }));

@@ -11,7 +11,8 @@ use crate::clock::WallMs;
 use crate::ids::{ItemKey, NodeId};
 use crate::limits::{BATCH_BYTES_MAX, SHARD_BYTES_IN_FLIGHT_MAX, TOKEN_ACTORS_MAX};
 use crate::mutation::{Mutation, is_on};
-use crate::store::counters::CountersDelta;
+use crate::store::partition::PartitionDelta;
+use crate::store::totals::Growth;
 use crate::store::{Position, StoreError, StoredItem, Write};
 
 /// What a shard asks its store for: the item as a snapshot shows it that was taken after every earlier event of the
@@ -71,21 +72,30 @@ pub(super) struct Step<'i> {
     pub(super) changed: Position,
 }
 
+/// The result of applying a request's writes.
+pub(super) struct Applied {
+    /// In the order of minting.
+    pub(super) dots: Vec<(Dot, ItemKey)>,
+    /// Bytes of rows that the new states have.
+    pub(super) bytes: usize,
+    /// What must fit into the bucket's quota; zero without one.
+    pub(super) growth: Growth,
+}
+
 impl Stage<'_> {
-    /// Applies the writes, those to one item in the client's order, and shows each item's step to `keep`. Gives the
-    /// dots in the order of minting, and how many bytes of rows the new states have.
+    /// Applies the writes, those to one item in the client's order, and shows each item's step to `keep`.
     pub(super) fn run(
         &mut self,
         writes: &[ItemWrite],
         read: ReadItem<'_, '_>,
         keep: &mut dyn FnMut(Step<'_>),
-    ) -> Result<(Vec<(Dot, ItemKey)>, usize), WriteError> {
+    ) -> Result<Applied, WriteError> {
         let mut by_item: Vec<&ItemWrite> = writes.iter().collect();
         // Stable: two writes to one item stay in their order.
         by_item.sort_by(|a, b| (a.partition.hash, &a.sort_key).cmp(&(b.partition.hash, &b.sort_key)));
         let mut dots = Vec::with_capacity(writes.len());
         let (mut bytes, mut items) = (0, 0_usize);
-        let mut growth = CountersDelta::default();
+        let mut growth = Growth::default();
         for of_item in
             by_item.chunk_by(|a, b| a.partition.hash == b.partition.hash && a.sort_key == b.sort_key)
         {
@@ -107,15 +117,14 @@ impl Stage<'_> {
             bytes += names + new.encoded_bytes();
             self.refuse_if_too_large(items, bytes)?;
             if self.room.is_some() {
-                // No sum over a batch comes near to what has no number.
-                growth = growth.checked_add(CountersDelta::between(&old, &new)).unwrap_or(growth);
+                growth = growth.and(charge(of_item, &old, &new));
             }
             keep(Step { key, write: of_item[0], old, new, changed });
         }
         if let Some(room) = self.room {
             room.check(growth)?;
         }
-        Ok((dots, bytes))
+        Ok(Applied { dots, bytes, growth })
     }
 
     /// One write to one item.
@@ -162,4 +171,13 @@ impl Stage<'_> {
             Ok(())
         }
     }
+}
+
+/// What the writes to one item need of the quota. Deleting a stored item needs nothing, even if a stale token leaves the
+/// tombstone beside other siblings: their number has its own limit.
+fn charge(writes: &[&ItemWrite], old: &Item<'_>, new: &Item<'_>) -> Growth {
+    let ItemWrite { partition, sort_key, .. } = writes[0];
+    let growth = Growth::of(partition, PartitionDelta::between(partition.hash, sort_key, old, new));
+    let is_deletion = !old.is_empty() && writes.iter().all(|write| write.value.bytes().is_none());
+    if is_deletion { Growth { bytes: growth.bytes.min(0), ..growth } } else { growth }
 }

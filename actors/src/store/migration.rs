@@ -4,18 +4,20 @@
 //! Formats 1 and 2 had items without a head, partitions without rows and digest, and no names. The names of a partition of
 //! which only tombstones are left are known nowhere: no other replica of it exists, so that its tombstones are dropped.
 
-use super::keys::environment::{self, FORMAT, FORMAT_KEY};
+use super::keys::environment::{self, FORMAT, FORMAT_KEY, SUMS_KEY};
 use super::keys::migration::{self as row, Phase};
 use super::keys::{items, names, partitions, shards};
-use super::partition::PartitionState;
+use super::partition::{PartitionState, StoredPartition};
+use super::range::KeyRange;
+use super::row_sums::RowSums;
 use super::rows::{Keyspace, RowChange, RowView};
 use super::tree::Tree;
-use super::{CommitError, ItemRow, Position, StoreError};
+use super::{CommitError, ItemRow, Position, Snapshot, StoreError, partition_rows};
 use crate::causality::Item;
-use crate::ids::{PartitionHash, SortKey};
+use crate::ids::{Partition, PartitionHash, SortKey};
 use crate::limits::MIGRATION_STEP_BYTES_MAX;
 use crate::store::counters::PartitionCounters;
-use std::ops::Bound;
+use std::ops::{Bound, ControlFlow};
 
 /// Brings a tree to today's format, if it is of an earlier one. Its journal must hold nothing that the tree lacks.
 ///
@@ -25,7 +27,7 @@ pub(crate) fn run<T: Tree>(tree: &T) -> Result<(), CommitError> {
     if !is_due(tree)? {
         return Ok(());
     }
-    log::info!("the store is brought to format {FORMAT}: from one before 3 that reads and writes all of it");
+    log::info!("the store is brought to format {FORMAT}: that reads all of it");
     while step(tree, MIGRATION_STEP_BYTES_MAX)? {}
     log::info!("the store has format {FORMAT}");
     Ok(())
@@ -42,12 +44,12 @@ fn pending(view: &impl RowView) -> Result<Option<Phase>, StoreError> {
     let format = environment::decode_format(format).ok_or_else(|| corrupt(FORMAT_KEY))?;
     match format {
         0..3 => return Ok(Some(Phase::Partitions { after: Vec::new() })),
-        // Only the rows of shards differ.
         3 => return Ok(Some(Phase::Shards)),
         _ => {}
     }
     let phase = view.row(Keyspace::Environment, row::KEY)?;
-    phase.map(|phase| row::decode(phase).ok_or_else(|| corrupt(row::KEY))).transpose()
+    let phase = phase.map(|phase| row::decode(phase).ok_or_else(|| corrupt(row::KEY))).transpose()?;
+    Ok(phase.or((format == 4).then_some(Phase::Sizes { after: Vec::new() })))
 }
 
 /// One transaction. Whether there may be more to do.
@@ -59,16 +61,13 @@ fn step<T: Tree>(tree: &T, bytes_max: usize) -> Result<bool, CommitError> {
         Phase::Partitions { after } => step.partitions(&view, after)?,
         Phase::Items { after, state } => step.items(&view, after, state)?,
         Phase::Shards => step.shards(&view)?,
+        Phase::Sizes { after } => step.sizes(&view, after)?,
     };
+    step.follow_sums(&view)?;
     drop(view);
     step.put(Keyspace::Environment, FORMAT_KEY, environment::encode_format(FORMAT).to_vec());
     step.change(Keyspace::Environment, row::KEY, next.as_ref().map(row::encode));
-    let mut rows = step.rows.iter().map(|(keyspace, key, value)| RowChange {
-        keyspace: *keyspace,
-        key,
-        value: value.as_deref(),
-    });
-    tree.apply(&mut rows)?;
+    tree.apply(&mut step.changes())?;
     Ok(next.is_some())
 }
 
@@ -79,6 +78,27 @@ struct Step {
 }
 
 impl Step {
+    fn changes(&self) -> impl Iterator<Item = RowChange<'_>> {
+        self.rows.iter().map(|(keyspace, key, value)| RowChange {
+            keyspace: *keyspace,
+            key,
+            value: value.as_deref(),
+        })
+    }
+
+    /// Updates the tree's row sums, if it has any. Otherwise the changed rows would look like damage.
+    fn follow_sums(&mut self, view: &impl RowView) -> Result<(), StoreError> {
+        if view.row(Keyspace::Environment, SUMS_KEY)?.is_some() {
+            let before = RowSums::read(view)?;
+            let mut after = before.clone();
+            after.follow(view, self.changes())?;
+            for (key, row) in after.rows_since(Some(&before)) {
+                self.put(Keyspace::Environment, &key, row);
+            }
+        }
+        Ok(())
+    }
+
     fn put(&mut self, keyspace: Keyspace, key: &[u8], value: Vec<u8>) {
         self.change(keyspace, key, Some(value));
     }
@@ -133,7 +153,7 @@ impl Step {
             } else {
                 let sort_key = items::sort_key(key).and_then(|sort_key| SortKey::new(sort_key).ok());
                 let sort_key = sort_key.ok_or_else(|| items::corrupt(key))?;
-                state = with(state, self.item(key, hash, &sort_key, value));
+                state = state.and(self.item(key, hash, &sort_key, value));
             }
             after = key.to_vec();
         }
@@ -164,17 +184,21 @@ impl Step {
         let Some(hash) = items::hash_of(after) else { return Ok(()) };
         let Some(named) = view.row(Keyspace::Names, &hash.0)? else { return Ok(()) };
         let named = names::decode(hash, named).ok_or_else(|| StoreError::corrupt(names::NAME, &hash.0))?;
+        self.put_partition(&named.partition, state);
+        Ok(())
+    }
+
+    fn put_partition(&mut self, partition: &Partition, state: PartitionState) {
         let mut key = Vec::with_capacity(64);
-        partitions::write_key(&mut key, &named.partition);
+        partitions::write_key(&mut key, partition);
         if state.is_listed() {
             self.put_state(&key, state);
         } else {
             let mut unlisted = Vec::new();
-            names::encode(&named.partition, Some(state), &mut unlisted);
-            self.put(Keyspace::Names, &hash.0, unlisted);
+            names::encode(partition, Some(state), &mut unlisted);
+            self.put(Keyspace::Names, &partition.hash.0, unlisted);
             self.change(Keyspace::Partitions, &key, None);
         }
-        Ok(())
     }
 
     fn put_state(&mut self, key: &[u8], state: PartitionState) {
@@ -191,8 +215,41 @@ impl Step {
                 shards::shard_of(key).zip(meta).ok_or_else(|| StoreError::corrupt(shards::NAME, key))?;
             self.put(Keyspace::Shards, key, shards::encode(shard, &meta));
         }
+        Ok(Some(Phase::Sizes { after: Vec::new() }))
+    }
+
+    /// Damaged rows are skipped: they are counted when they are restored or replaced.
+    fn sizes(&mut self, view: &impl RowView, mut after: Vec<u8>) -> Result<Option<Phase>, StoreError> {
+        for row in view.range(Keyspace::Names, behind(&after), false)? {
+            let (key, value) = row?;
+            if !self.takes(key, value) {
+                return Ok(Some(Phase::Sizes { after }));
+            }
+            match names::hash_of(key).map(|hash| partition_rows::of_names(view, hash, value)) {
+                Some(Ok(StoredPartition { partition, state })) => {
+                    let stored_bytes = size_of_rows(view, partition.hash)?;
+                    self.put_partition(&partition, PartitionState { stored_bytes, ..state });
+                }
+                Some(Err(error @ StoreError::Unreadable(_))) => return Err(error),
+                Some(Err(StoreError::Corrupt { .. })) | None => {}
+            }
+            after = key.to_vec();
+        }
         Ok(None)
     }
+}
+
+fn size_of_rows(view: &impl RowView, hash: PartitionHash) -> Result<u64, StoreError> {
+    let (mut bytes, mut unreadable) = (0, None);
+    view.scan_items(hash, &KeyRange::all(), &mut |sort_key, shown| {
+        match shown {
+            Ok(stored) => bytes += PartitionState::of(hash, sort_key, &stored.item).stored_bytes,
+            Err(StoreError::Corrupt { .. }) => {}
+            Err(error @ StoreError::Unreadable(_)) => unreadable = Some(error),
+        }
+        ControlFlow::Continue(())
+    })?;
+    unreadable.map_or(Ok(bytes), Err)
 }
 
 fn behind(after: &[u8]) -> (Bound<Vec<u8>>, Bound<Vec<u8>>) {
@@ -204,17 +261,6 @@ fn behind(after: &[u8]) -> (Bound<Vec<u8>>, Bound<Vec<u8>>) {
 fn decode_counters(row: &[u8]) -> Option<PartitionCounters> {
     let (counters, rest) = postcard::take_from_bytes(row).ok()?;
     rest.is_empty().then_some(counters)
-}
-
-fn with(sum: PartitionState, one: PartitionState) -> PartitionState {
-    let (a, b) = (sum.counters, one.counters);
-    let counters = PartitionCounters {
-        entries: a.entries + b.entries,
-        conflicts: a.conflicts + b.conflicts,
-        values: a.values + b.values,
-        bytes: a.bytes + b.bytes,
-    };
-    PartitionState { counters, rows: sum.rows + one.rows, digest: sum.digest ^ one.digest }
 }
 
 #[cfg(test)]

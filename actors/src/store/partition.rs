@@ -1,11 +1,11 @@
-//! What a partition is kept with beside its items: its counters, how many rows it has, and its digest.
+//! What a partition is kept with beside its items: its counters, how many rows it has, their size, and its digest.
 //!
 //! All of it changes in the transaction of the item. Where it lies depends on what the partition holds:
 //!
 //! | the partition has | row in `names` | row in `partitions` |
 //! |---|---|---|
-//! | an item that is not only tombstones | its names | counters, rows, digest |
-//! | rows, but only tombstones | its names, rows, digest | none: a listing does not come across it |
+//! | an item that is not only tombstones | its names | counters, rows, digest, size |
+//! | rows, but only tombstones | its names, rows, digest, size | none: a listing does not come across it |
 //! | no row | none | none |
 
 use super::counters::{CountersDelta, PartitionCounters};
@@ -13,6 +13,9 @@ use super::digest::item_digest;
 use crate::causality::Item;
 use crate::ids::{Partition, PartitionHash, SortKey};
 use serde::{Deserialize, Serialize};
+
+/// What each value or tombstone adds to `stored_bytes` for its dot and its length. Changing it needs a migration.
+const SIBLING_BYTES: usize = 16;
 
 /// What a partition holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -24,6 +27,10 @@ pub struct PartitionState {
     /// XOR of the items' digests ([`item_digest`]).
     #[serde(with = "postcard::fixint::le")]
     pub digest: u64,
+    /// The size of the rows: sort keys and all siblings, equal ones and tombstones included. Rows of formats before 5 lack
+    /// it, so each keyspace encodes it separately.
+    #[serde(skip)]
+    pub stored_bytes: u64,
 }
 
 /// A change of a [`PartitionState`].
@@ -35,6 +42,8 @@ pub struct PartitionDelta {
     pub rows: i64,
     /// XOR of the digests before and after.
     pub digest: u64,
+    /// Change of `stored_bytes`.
+    pub stored_bytes: i64,
 }
 
 impl PartitionState {
@@ -44,6 +53,7 @@ impl PartitionState {
             counters: PartitionCounters::of(item),
             rows: u64::from(!item.is_empty()),
             digest: item_digest(partition, sort_key, item),
+            stored_bytes: stored_bytes(sort_key, item),
         }
     }
 
@@ -54,6 +64,7 @@ impl PartitionState {
             counters: self.counters.checked_add(delta.counters)?,
             rows: self.rows.checked_add_signed(delta.rows)?,
             digest: self.digest ^ delta.digest,
+            stored_bytes: self.stored_bytes.checked_add_signed(delta.stored_bytes)?,
         };
         (state.rows > 0 || !state.is_listed()).then_some(state)
     }
@@ -64,6 +75,7 @@ impl PartitionState {
         PartitionDelta {
             counters: self.counters.to(other.counters),
             rows: change(other.rows, self.rows),
+            stored_bytes: change(other.stored_bytes, self.stored_bytes),
             digest: self.digest ^ other.digest,
         }
     }
@@ -74,6 +86,7 @@ impl PartitionState {
         PartitionState {
             counters: self.counters.and(other.counters),
             rows: self.rows.saturating_add(other.rows),
+            stored_bytes: self.stored_bytes.saturating_add(other.stored_bytes),
             digest: self.digest ^ other.digest,
         }
     }
@@ -90,6 +103,7 @@ impl PartitionDelta {
         Some(PartitionDelta {
             counters: self.counters.checked_add(other.counters)?,
             rows: self.rows.checked_add(other.rows)?,
+            stored_bytes: self.stored_bytes.checked_add(other.stored_bytes)?,
             digest: self.digest ^ other.digest,
         })
     }
@@ -102,10 +116,12 @@ impl PartitionDelta {
         new: &Item<'_>,
     ) -> PartitionDelta {
         let digest = |item: &Item<'_>| item_digest(partition, sort_key.as_str(), item);
+        let size = |item: &Item<'_>| stored_bytes(sort_key.as_str(), item).cast_signed();
         PartitionDelta {
             counters: CountersDelta::between(old, new),
             rows: i64::from(!new.is_empty()) - i64::from(!old.is_empty()),
             digest: digest(old) ^ digest(new),
+            stored_bytes: size(new) - size(old),
         }
     }
 }
@@ -117,6 +133,12 @@ pub struct StoredPartition {
     pub partition: Partition,
     /// What it holds.
     pub state: PartitionState,
+}
+
+/// Leaves out the item's context, which differs between replicas that hold the same values.
+fn stored_bytes(sort_key: &str, item: &Item<'_>) -> u64 {
+    let siblings = item.siblings().map(|(_, value)| SIBLING_BYTES + value.bytes().map_or(0, <[u8]>::len));
+    if item.is_empty() { 0 } else { (sort_key.len() + siblings.sum::<usize>()) as u64 }
 }
 
 #[cfg(test)]

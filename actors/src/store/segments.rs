@@ -129,22 +129,24 @@ impl SegmentDigests {
         for row in view.range(Keyspace::Partitions, everything(), false)? {
             let (key, row) = row?;
             stock.sums.toggle(Keyspace::Partitions, key, row);
-            let read = partitions::hash_of(key).zip(partitions::decode(row)).zip(partitions::bucket_of(key));
-            let Some(((hash, state), bucket)) = read else {
+            let Some((partition, state)) = partitions::partition_of(key).zip(partitions::decode(row)) else {
                 stock.unreadable = Some(StoreError::corrupt(partitions::NAME, key));
                 continue;
             };
-            change(&mut shards, hash, state.digest);
-            buckets.add(bucket, hash.shard(), state.counters);
+            change(&mut shards, partition.hash, state.digest);
+            buckets.add(&partition, state);
         }
         for row in view.range(Keyspace::Names, everything(), false)? {
             let (key, row) = row?;
             stock.sums.toggle(Keyspace::Names, key, row);
-            let Some((hash, digest)) = names::hash_of(key).zip(names::unlisted_digest(row)) else {
+            let Some(named) = names::hash_of(key).and_then(|hash| names::decode(hash, row)) else {
                 stock.unreadable = Some(StoreError::corrupt(names::NAME, key));
                 continue;
             };
-            change(&mut shards, hash, digest);
+            if let Some(state) = named.unlisted {
+                change(&mut shards, named.partition.hash, state.digest);
+                buckets.add(&named.partition, state);
+            }
         }
         for row in view.range(Keyspace::Shards, everything(), false)? {
             let (key, row) = row?;
@@ -166,8 +168,7 @@ impl SegmentDigests {
         }
         drop(shards);
         let changes = group.partitions.iter().zip(listings);
-        self.buckets
-            .committed(changes.map(|((partition, delta), listing)| (*partition, delta.counters, *listing)));
+        self.buckets.committed(changes.map(|((partition, delta), listing)| (*partition, *delta, *listing)));
     }
 
     fn read(&self) -> RwLockReadGuard<'_, BTreeMap<ShardIndex, ShardDigests>> {

@@ -1,10 +1,13 @@
 //! What each bucket holds in a store: the sums of its partitions' counters, kept in memory so that nobody has to scan them.
 //!
-//! They are kept for each shard in which a bucket has something, some 60 bytes each: replicas hold different shards, so that what
+//! They are kept for each shard in which a bucket has something, some 80 bytes each: replicas hold different shards, so that what
 //! the whole cluster holds can only be put together out of shards.
 
-use super::counters::{CountersDelta, PartitionCounters};
+use super::counters::PartitionCounters;
+use super::partition::{PartitionDelta, PartitionState};
 use crate::ids::{BucketId, Partition, ShardIndex};
+use crate::limits::QUOTA_ITEM_BYTES;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
@@ -15,6 +18,38 @@ pub struct BucketTotal {
     pub partitions: u64,
     /// The sums of their counters.
     pub counters: PartitionCounters,
+    /// Items, deleted ones included until their tombstones are forgotten.
+    pub stored_items: u64,
+    /// Their keys, values and overhead.
+    pub stored_bytes: u64,
+}
+
+/// A change of the totals that quotas limit.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Growth {
+    /// Change of [`BucketTotal::stored_items`].
+    pub items: i64,
+    /// Change of [`BucketTotal::stored_bytes`].
+    pub bytes: i64,
+}
+
+impl Growth {
+    /// What a change of a partition means for its bucket. Each item is charged for the partition key.
+    pub(crate) fn of(partition: &Partition, delta: PartitionDelta) -> Growth {
+        let per_item = QUOTA_ITEM_BYTES + partition.key.as_str().len() as i64;
+        Growth {
+            items: delta.rows,
+            bytes: delta.rows.saturating_mul(per_item).saturating_add(delta.stored_bytes),
+        }
+    }
+
+    /// Both together.
+    pub(crate) fn and(self, other: Growth) -> Growth {
+        Growth {
+            items: self.items.saturating_add(other.items),
+            bytes: self.bytes.saturating_add(other.bytes),
+        }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -65,11 +100,11 @@ impl BucketTotals {
     /// Takes over what a group changed, after its commit.
     pub(super) fn committed<'p>(
         &self,
-        changes: impl Iterator<Item = (&'p Partition, CountersDelta, Listing)>,
+        changes: impl Iterator<Item = (&'p Partition, PartitionDelta, Listing)>,
     ) {
         let mut totals = self.write();
         for (partition, delta, listing) in changes {
-            totals.change(partition.bucket, partition.shard(), delta, listing);
+            totals.change(partition, delta, listing);
         }
     }
 
@@ -83,17 +118,24 @@ impl BucketTotals {
 }
 
 impl Totals {
-    /// Counts a partition that the index shows.
-    pub(super) fn add(&mut self, bucket: BucketId, shard: ShardIndex, counters: PartitionCounters) {
-        self.change(bucket, shard, PartitionCounters::default().to(counters), Listing::Begins);
+    /// Counts a partition that has rows.
+    pub(super) fn add(&mut self, partition: &Partition, state: PartitionState) {
+        self.change(
+            partition,
+            PartitionState::default().to(state),
+            Listing::between(false, state.is_listed()),
+        );
     }
 
-    fn change(&mut self, bucket: BucketId, shard: ShardIndex, delta: CountersDelta, listing: Listing) {
+    fn change(&mut self, partition: &Partition, delta: PartitionDelta, listing: Listing) {
+        let (bucket, shard, growth) = (partition.bucket, partition.shard(), Growth::of(partition, delta));
         let of_bucket = self.0.entry(bucket).or_default();
         let of_shard = of_bucket.shards.entry(shard).or_default();
         for total in [&mut of_bucket.sum, of_shard] {
             // The commit checked each partition's counters: their sum does not fall below zero either.
-            total.counters = total.counters.checked_add(delta).unwrap_or_default();
+            total.counters = total.counters.checked_add(delta.counters).unwrap_or_default();
+            total.stored_items = total.stored_items.saturating_add_signed(growth.items);
+            total.stored_bytes = total.stored_bytes.saturating_add_signed(growth.bytes);
             total.partitions = match listing {
                 Listing::Begins => total.partitions + 1,
                 Listing::Stays => total.partitions,
@@ -116,6 +158,8 @@ impl BucketTotal {
         BucketTotal {
             partitions: self.partitions.saturating_add(other.partitions),
             counters: self.counters.and(other.counters),
+            stored_items: self.stored_items.saturating_add(other.stored_items),
+            stored_bytes: self.stored_bytes.saturating_add(other.stored_bytes),
         }
     }
 }

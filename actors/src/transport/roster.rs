@@ -97,6 +97,8 @@ pub(crate) struct Problem {
     pub(crate) text: String,
     /// What a node there said, if it turned this one away.
     pub(crate) goodbye: Option<Goodbye>,
+    /// Whether a node answered there.
+    pub(crate) is_of_node: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -175,7 +177,7 @@ impl Roster {
         }
     }
 
-    /// What became of `addr`: who is linked there, or what was wrong; `None` while it is tried.
+    /// What became of `addr`: who is linked there, or what was wrong; `None` until a node answers there.
     pub(crate) fn outcome(&self, addr: &str) -> Option<Result<NodeId, String>> {
         let Some(target) = self.targets.get(addr) else {
             return Some(
@@ -183,7 +185,8 @@ impl Roster {
             );
         };
         if let Some(problem) = &target.problem {
-            return Some(Err(problem.text.clone()));
+            // A closed port, a silent one and another service must look alike, also in time: callers could scan ports.
+            return problem.is_of_node.then(|| Err(problem.text.clone()));
         }
         let node = target.node()?;
         if node == self.own {

@@ -158,7 +158,9 @@ impl Tcp {
         hub.wanted.notify_one();
         let patience = Duration::from_millis(CONNECT_MS_MAX);
         let outcome = tokio::time::timeout(patience, self.outcome_at(&peer.addr, changes)).await;
-        let outcome = outcome.unwrap_or_else(|_| Err(format!("nobody answers there within {patience:?}")));
+        let outcome = outcome.unwrap_or_else(|_| {
+            Err(format!("no node answers there within {patience:?}: this node's log has the reason"))
+        });
         if outcome.is_err() {
             let mut roster = hub.roster();
             if is_new {

@@ -114,6 +114,7 @@ impl Model {
             sum.counters.values += one.counters.values;
             sum.counters.bytes += one.counters.bytes;
             sum.rows += one.rows;
+            sum.stored_bytes += one.stored_bytes;
             sum.digest ^= one.digest;
         }
         partitions

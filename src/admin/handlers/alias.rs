@@ -17,7 +17,7 @@ pub(super) async fn add(admin: &Admin, call: &Call) -> AdminResult {
         Name::Global(alias) => Command::AddGlobalAlias { id, alias },
         Name::Local(key, alias) => Command::AddLocalAlias { id, key, alias },
     };
-    admin.control.change(command).await?;
+    call.change(admin, command).await?;
     log::info!("bucket {id}: name added");
     info(admin, id).await
 }
@@ -28,7 +28,7 @@ pub(super) async fn remove(admin: &Admin, call: &Call) -> AdminResult {
         Name::Global(alias) => Command::RemoveGlobalAlias { id, alias },
         Name::Local(key, alias) => Command::RemoveLocalAlias { id, key, alias },
     };
-    admin.control.change(command).await?;
+    call.change(admin, command).await?;
     log::info!("bucket {id}: name removed");
     info(admin, id).await
 }

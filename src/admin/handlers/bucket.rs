@@ -44,7 +44,9 @@ pub(super) async fn get(admin: &Admin, call: &Call) -> AdminResult {
         (None, None, Some(text)) => search::bucket(&snapshot, text)?,
         _ => return Err(AdminError::OneOf("`id`, `globalAlias` and `search`")),
     };
-    info(admin, bucket.id).await
+    let id = bucket.id;
+    drop(snapshot);
+    info(admin, id).await
 }
 
 pub(super) async fn create(admin: &Admin, call: &Call) -> AdminResult {
@@ -61,7 +63,7 @@ pub(super) async fn create(admin: &Admin, call: &Call) -> AdminResult {
             ))
         })
         .transpose()?;
-    admin.control.change(Command::CreateBucket { id, global_alias, local_alias }).await?;
+    call.change(admin, Command::CreateBucket { id, global_alias, local_alias }).await?;
     log::info!("bucket {id} created");
     // Nobody is asked what it holds: it exists, whoever can be reached.
     info_with(admin, id, BucketUsage::default())
@@ -77,7 +79,7 @@ pub(super) async fn update(admin: &Admin, call: &Call) -> AdminResult {
         return refuse("Troupe serves no websites");
     }
     if let Some(quotas) = asked.quotas {
-        admin.control.change(Command::SetQuotas { id, quotas: quotas.into() }).await?;
+        call.change(admin, Command::SetQuotas { id, quotas: quotas.into() }).await?;
         log::info!("bucket {id}: quotas changed");
     }
     info(admin, id).await
@@ -87,16 +89,16 @@ pub(super) async fn set_cors(admin: &Admin, call: &Call) -> AdminResult {
     let id = existing(&admin.control.snapshot(), call.needed("id")?)?.id;
     let SetBucketCorsRequest { cors_rules } = call.body()?;
     let rules = cors_rules.into_iter().map(Into::into).collect();
-    admin.control.change(Command::SetCorsRules { id, rules }).await?;
+    call.change(admin, Command::SetCorsRules { id, rules }).await?;
     log::info!("bucket {id}: CORS rules changed");
     info(admin, id).await
 }
 
-/// A write that was let in before the deletion may still land in the bucket, where it cannot be read.
+/// A write that commits after the bucket was closed is not acknowledged.
 pub(super) async fn delete(admin: &Admin, call: &Call) -> AdminResult {
     let id = existing(&admin.control.snapshot(), call.needed("id")?)?.id;
     // Closed first: nobody puts something in between the look and the deletion. Should this call end here, another node ends what it began.
-    admin.control.change(Command::CloseBucket { id }).await?;
+    call.change(admin, Command::CloseBucket { id }).await?;
     if !end_deletion(&admin.control, admin.view.as_ref(), id).await? {
         return Err(AdminError::BucketNotEmpty(id));
     }
@@ -133,6 +135,8 @@ fn info_with(admin: &Admin, id: BucketId, usage: BucketUsage) -> AdminResult {
         unfinished_multipart_upload_bytes: 0,
         quotas: bucket.quotas.into(),
         partitions: usage.partitions,
+        stored_items: usage.stored_items,
+        stored_bytes: usage.stored_bytes,
         cors_rules: bucket.cors_rules.iter().cloned().map(Into::into).collect(),
     })
 }

@@ -55,7 +55,7 @@ pub(super) async fn create(admin: &Admin, call: &Call) -> AdminResult {
         expires_ms: expiration(asked.expiration.as_deref(), asked.never_expires)?.flatten(),
         may_create_buckets: may(asked.allow) && !may(asked.deny),
     };
-    admin.control.change(command).await?;
+    call.change(admin, command).await?;
     log::info!("access key {id} created");
     info_by_id(admin, id, Secret::Shown, call.now)
 }
@@ -70,7 +70,7 @@ pub(super) async fn import(admin: &Admin, call: &Call) -> AdminResult {
         expires_ms: None,
         may_create_buckets: false,
     };
-    admin.control.change(command).await?;
+    call.change(admin, command).await?;
     log::info!("access key {id} imported");
     info_by_id(admin, id, Secret::Kept, call.now)
 }
@@ -87,14 +87,14 @@ pub(super) async fn update(admin: &Admin, call: &Call) -> AdminResult {
     };
     let name: Option<FreeText> = asked.name.map(|name| name.parse()).transpose()?;
     let expires_ms = expiration(asked.expiration.as_deref(), asked.never_expires)?;
-    admin.control.change(Command::UpdateKey { id, name, expires_ms, may_create_buckets }).await?;
+    call.change(admin, Command::UpdateKey { id, name, expires_ms, may_create_buckets }).await?;
     log::info!("access key {id} changed");
     info_by_id(admin, id, Secret::Kept, call.now)
 }
 
 pub(super) async fn delete(admin: &Admin, call: &Call) -> AdminResult {
     let id = existing(&admin.control.snapshot(), call.needed("id")?)?.id;
-    admin.control.change(Command::DeleteKey { id }).await?;
+    call.change(admin, Command::DeleteKey { id }).await?;
     log::info!("access key {id} deleted");
     json(&())
 }

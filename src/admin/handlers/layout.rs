@@ -88,7 +88,7 @@ pub(super) async fn skip_dead_nodes(admin: &Admin, call: &Call) -> AdminResult {
     let nodes = down_nodes::among(admin, &Vec::from_iter(nodes)).await;
     let (version, may_miss_data) = (asked.version, asked.allow_missing_data);
     let ids: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
-    admin.control.change(Command::SkipDeadNodes { nodes, version, may_miss_data }).await?;
+    call.change(admin, Command::SkipDeadNodes { nodes, version, may_miss_data }).await?;
     if !ids.is_empty() {
         log::warn!("layout version {version} waits no longer for {}", ids.join(", "));
     }
@@ -102,7 +102,7 @@ pub(super) async fn update(admin: &Admin, call: &Call) -> AdminResult {
     let asked: UpdateClusterLayoutRequest = call.body()?;
     let roles = asked.roles.into_iter().map(staged).collect::<Result<_, _>>()?;
     let parameters = asked.parameters.map(Into::into);
-    admin.control.change(Command::StageLayout { roles, parameters }).await?;
+    call.change(admin, Command::StageLayout { roles, parameters }).await?;
     get(admin)
 }
 
@@ -150,17 +150,17 @@ pub(super) fn preview(admin: &Admin, call: &Call) -> AdminResult {
 /// command `troupe layout apply` that refuses because of them. A node may also end right after any check.
 pub(super) async fn apply(admin: &Admin, call: &Call) -> AdminResult {
     let ApplyClusterLayoutRequest { version } = call.body()?;
-    let before = admin.control.snapshot();
-    admin.control.change(Command::ApplyLayout { version }).await?;
+    let before = admin.control.snapshot().layout.version().clone();
+    call.change(admin, Command::ApplyLayout { version }).await?;
     log::info!("layout version {version} applied");
     let snapshot = admin.control.snapshot();
     let applied = snapshot.layout.version();
-    let mut message = explain(before.layout.version(), applied);
+    let mut message = explain(&before, applied);
     let (down, _) = down_nodes::of_version(admin, applied);
     message.extend(down.iter().map(|node| {
         format!("Node {} is {}: the change does not end before it is back.", node.id, node.state)
     }));
-    message.extend(down_nodes::leaving(admin, before.layout.version(), applied).iter().map(|node| {
+    message.extend(down_nodes::leaving(admin, &before, applied).iter().map(|node| {
         format!(
             "Node {node} leaves and is down. To have the change not wait for it: `troupe layout skip-dead-nodes --version {version}`"
         )
@@ -168,8 +168,8 @@ pub(super) async fn apply(admin: &Admin, call: &Call) -> AdminResult {
     json(&ApplyClusterLayoutResponse { message, layout: current(admin, &snapshot) })
 }
 
-pub(super) async fn revert(admin: &Admin) -> AdminResult {
-    admin.control.change(Command::RevertLayout).await?;
+pub(super) async fn revert(admin: &Admin, call: &Call) -> AdminResult {
+    call.change(admin, Command::RevertLayout).await?;
     log::info!("staged layout changes reverted");
     get(admin)
 }

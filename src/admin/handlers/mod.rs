@@ -38,7 +38,7 @@ pub(super) async fn run(admin: &Admin, name: &str, endpoint: Endpoint, call: &Ca
         Endpoint::UpdateClusterLayout => layout::update(admin, call).await,
         Endpoint::PreviewClusterLayoutChanges => layout::preview(admin, call),
         Endpoint::ApplyClusterLayout => layout::apply(admin, call).await,
-        Endpoint::RevertClusterLayout => layout::revert(admin).await,
+        Endpoint::RevertClusterLayout => layout::revert(admin, call).await,
         Endpoint::ClusterLayoutSkipDeadNodes => layout::skip_dead_nodes(admin, call).await,
         Endpoint::ListBuckets => bucket::list(admin, call).await,
         Endpoint::GetBucketInfo => bucket::get(admin, call).await,

@@ -8,14 +8,14 @@ use troupe_actors::ids::BucketId;
 
 pub(super) async fn allow(admin: &Admin, call: &Call) -> AdminResult {
     let (key, id, permissions) = read(admin, call)?;
-    admin.control.change(Command::Allow { key, id, permissions }).await?;
+    call.change(admin, Command::Allow { key, id, permissions }).await?;
     log::info!("bucket {id}: key {key} is allowed {}", words(permissions));
     info(admin, id).await
 }
 
 pub(super) async fn deny(admin: &Admin, call: &Call) -> AdminResult {
     let (key, id, permissions) = read(admin, call)?;
-    admin.control.change(Command::Deny { key, id, permissions }).await?;
+    call.change(admin, Command::Deny { key, id, permissions }).await?;
     log::info!("bucket {id}: key {key} is denied {}", words(permissions));
     info(admin, id).await
 }

@@ -46,7 +46,6 @@ pub(super) async fn create(admin: &Admin, call: &Call) -> AdminResult {
     let secret_token = format!("{id}.{}", URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>()));
     let expires_ms = expiration(asked.expiration.as_deref(), asked.never_expires)?.flatten();
     let scope = asked.scope.unwrap_or_else(|| vec!["*".to_owned()]);
-    call.caller.check_within(&scope, expires_ms)?;
     let command = Command::CreateAdminToken {
         id,
         secret_sha256: Sha256::digest(&secret_token).into(),
@@ -54,7 +53,7 @@ pub(super) async fn create(admin: &Admin, call: &Call) -> AdminResult {
         expires_ms,
         scope,
     };
-    admin.control.change(command).await?;
+    call.change(admin, command).await?;
     log::info!("admin token {id} created");
     json(&CreateAdminTokenResponse { secret_token, info: info_by_id(admin, id, call.now)? })
 }
@@ -65,19 +64,14 @@ pub(super) async fn update(admin: &Admin, call: &Call) -> AdminResult {
     let name = asked.name.map(|name| name.parse()).transpose()?;
     let expires_ms = expiration(asked.expiration.as_deref(), asked.never_expires)?;
     let scope = asked.scope;
-    let snapshot = admin.control.snapshot();
-    let before = snapshot.admin_token(id).ok_or_else(|| AdminError::NoTokenFound(id.to_string()))?;
-    let (scope_after, expires_after) =
-        (scope.as_ref().unwrap_or(&before.scope), expires_ms.unwrap_or(before.expires_ms));
-    call.caller.check_within(scope_after, expires_after)?;
-    admin.control.change(Command::UpdateAdminToken { id, name, expires_ms, scope }).await?;
+    call.change(admin, Command::UpdateAdminToken { id, name, expires_ms, scope }).await?;
     log::info!("admin token {id} changed");
     json(&info_by_id(admin, id, call.now)?)
 }
 
 pub(super) async fn delete(admin: &Admin, call: &Call) -> AdminResult {
     let id = token_id(call)?;
-    admin.control.change(Command::DeleteAdminToken { id }).await?;
+    call.change(admin, Command::DeleteAdminToken { id }).await?;
     log::info!("admin token {id} deleted");
     json(&())
 }

@@ -65,6 +65,12 @@ pub struct GetBucketInfoResponse {
     /// Ours: partitions that hold at least one such item.
     #[serde(default)]
     pub partitions: u64,
+    /// What counts towards `maxObjects`.
+    #[serde(default)]
+    pub stored_items: u64,
+    /// What counts towards `maxSize`.
+    #[serde(default)]
+    pub stored_bytes: u64,
     /// Ours: what browsers of other origins may do.
     #[serde(default)]
     pub cors_rules: Vec<ApiCorsRule>,
@@ -99,10 +105,10 @@ pub struct GetBucketInfoKey {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ApiBucketQuotas {
-    /// Bytes of values.
+    /// Bytes of keys, values and overhead.
     #[serde(default)]
     pub max_size: Option<u64>,
-    /// Items that are not only tombstones.
+    /// Items, deleted ones included until their tombstones are forgotten.
     #[serde(default)]
     pub max_objects: Option<u64>,
 }

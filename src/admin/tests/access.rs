@@ -154,3 +154,18 @@ async fn a_token_hands_out_no_more_than_its_own_time() {
     assert_eq!(call(&api, "/v2/CreateAdminToken", &token, within.clone()).await, 200);
     assert_eq!(call(&api, &myself, &token, within).await, 200);
 }
+
+#[actix_web::test]
+async fn a_token_neither_weakens_nor_deletes_a_stronger_one() {
+    let api = Api::new(Access::Port, tokens()).await;
+    let own =
+        json!({ "scope": ["UpdateAdminToken", "DeleteAdminToken"], "expiration": "2100-01-01T00:00:00Z" });
+    let (_, token) = made(&api, own.clone()).await;
+    let weak = json!({ "scope": ["UpdateAdminToken"], "expiration": "2020-01-01T00:00:00Z" });
+    let (wider, longer) = (json!({ "expiration": own["expiration"] }), json!({ "scope": own["scope"] }));
+    for (other, status) in [(wider, 403), (longer, 403), (own, 200)] {
+        let (id, _) = made(&api, other).await;
+        assert_eq!(call(&api, &format!("/v2/UpdateAdminToken?id={id}"), &token, weak.clone()).await, status);
+        assert_eq!(call(&api, &format!("/v2/DeleteAdminToken?id={id}"), &token, Value::Null).await, status);
+    }
+}

@@ -30,7 +30,11 @@ async fn key(api: &Api, name: &str) -> String {
 async fn a_bucket_is_made_listed_described_and_deleted() {
     let api = Api::on_socket().await;
     let made = api.post("/v2/CreateBucket", json!({ "globalAlias": "photos" })).await;
-    check_fields(&made, &BUCKET_FIELDS, &["websiteConfig", "partitions", "corsRules"]);
+    check_fields(
+        &made,
+        &BUCKET_FIELDS,
+        &["websiteConfig", "partitions", "storedItems", "storedBytes", "corsRules"],
+    );
     let id = made["id"].as_str().unwrap();
     assert_eq!(id.len(), 64);
     assert_eq!(made["globalAliases"], json!(["photos"]));
@@ -60,7 +64,15 @@ async fn a_bucket_is_made_listed_described_and_deleted() {
 async fn a_bucket_that_holds_items_is_not_deleted() {
     let api = Api::on_socket().await;
     let id = bucket(&api, "photos").await;
-    api.fill_buckets(BucketUsage { partitions: 1, entries: 2, conflicts: 1, values: 3, bytes: 30 });
+    api.fill_buckets(BucketUsage {
+        partitions: 1,
+        entries: 2,
+        conflicts: 1,
+        values: 3,
+        bytes: 30,
+        stored_items: 4,
+        stored_bytes: 310,
+    });
     let info = api.get("/v2/GetBucketInfo?globalAlias=photos").await;
     assert_eq!((&info["objects"], &info["bytes"], &info["partitions"]), (&json!(2), &json!(30), &json!(1)));
     let (status, code, _) = api.refused("POST", &format!("/v2/DeleteBucket?id={id}"), json!({})).await;
@@ -204,7 +216,15 @@ async fn half_a_request_is_refused_with_what_is_missing() {
 async fn what_only_a_k2v_store_has_is_below_paths_of_its_own() {
     let api = Api::on_socket().await;
     let id = bucket(&api, "photos").await;
-    let usage = BucketUsage { partitions: 1, entries: 2, conflicts: 1, values: 3, bytes: 30 };
+    let usage = BucketUsage {
+        partitions: 1,
+        entries: 2,
+        conflicts: 1,
+        values: 3,
+        bytes: 30,
+        stored_items: 4,
+        stored_bytes: 310,
+    };
     api.fill_buckets(usage);
     let totals = api.get(&format!("/troupe/v1/GetBucketTotals?id={id}")).await;
     assert_eq!(serde_json::from_value::<BucketUsage>(totals).unwrap(), usage);

@@ -6,6 +6,7 @@ use super::request::{null_is_false, parse_list, range_query};
 use super::service::{Admitted, JSON, Outcome, Service};
 use super::sources::Sources;
 use crate::http::error::ApiError;
+use crate::http::grant::Grant;
 use crate::http::held::Room;
 use crate::http::json::{push_bool, push_number, push_string};
 use crate::http::limits::BATCH_QUERIES_MAX;
@@ -31,10 +32,10 @@ pub(super) fn serve<S: Store>(service: &Service<S>, request: &Admitted<'_>) -> R
         service.route(request.control, query.partition.shard())?;
     }
     let shards = service.shards.clone();
-    let sources = Sources { replicas: service.replicas.clone(), layout: request.control.layout.clone() };
-    let room = service.room(request);
+    let sources = Sources { replicas: service.replicas.clone(), control: service.control.clone() };
+    let (room, grant) = (service.room(request), request.grant);
     Outcome::later(async move {
-        let answer = delete_batch(&shards, &sources, &room, &queries).await?;
+        let answer = delete_batch(&shards, &sources, &room, grant, &queries).await?;
         Ok(HttpResponse::Ok().insert_header((CONTENT_TYPE, JSON)).body(answer))
     })
 }
@@ -80,6 +81,7 @@ async fn delete_batch<S: Store>(
     shards: &Shards<S>,
     sources: &Sources<S>,
     room: &Room,
+    grant: Grant,
     queries: &[DeleteQuery],
 ) -> Result<Vec<u8>, ApiError> {
     let mut out = vec![b'['];
@@ -88,7 +90,7 @@ async fn delete_batch<S: Store>(
         if at > 0 {
             out.push(b',');
         }
-        let deleted = delete_range(shards, sources, room, query, deleted_so_far > 0).await?;
+        let deleted = delete_range(shards, sources, room, grant, query, deleted_so_far > 0).await?;
         deleted_so_far += deleted;
         push_answer(&mut out, query, deleted);
     }
@@ -101,6 +103,7 @@ async fn delete_range<S: Store>(
     shards: &Shards<S>,
     sources: &Sources<S>,
     room: &Room,
+    grant: Grant,
     query: &DeleteQuery,
     is_begun: bool,
 ) -> Result<u64, ApiError> {
@@ -112,11 +115,18 @@ async fn delete_range<S: Store>(
         let partly = |error: ApiError| if is_begun { ApiError::PartlyDeleted } else { error };
         let (progress, tombstones) =
             next_page(shards, sources, room, &query.partition, &mut reader).await.map_err(partly)?;
+        grant.check(&sources.control).map_err(partly)?;
         if !tombstones.is_empty() {
             let count = tombstones.len() as u64;
-            sources.replicas.write(&sources.layout, shard, Arc::new(tombstones)).await.map_err(|error| {
-                if error.is_certainly_not_stored() { partly(error.into()) } else { ApiError::PartlyDeleted }
-            })?;
+            sources.replicas.write(&sources.layout(), shard, Arc::new(tombstones)).await.map_err(
+                |error| {
+                    if error.is_certainly_not_stored() {
+                        partly(error.into())
+                    } else {
+                        ApiError::PartlyDeleted
+                    }
+                },
+            )?;
             deleted += count;
         }
         match progress {
@@ -137,7 +147,7 @@ async fn next_page<S: Store>(
     let mut tombstones = Vec::new();
     let mut budget = PageBudget::new(PageLimits::default());
     let mut show = |sort_key: &str, item: &Item<'_>| tombstones.push(tombstone(partition, sort_key, item));
-    let progress = if sources.is_sole(partition) {
+    let progress = if let Some(_layout) = sources.sole(partition) {
         let snapshot = shards.store(partition.shard()).snapshot()?;
         read_items(&snapshot, partition.hash, reader, &mut budget, &mut show)?
     } else {

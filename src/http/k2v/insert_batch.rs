@@ -13,9 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use troupe_actors::causality::{Context, TokenKey, Value};
 use troupe_actors::ids::{BucketId, Partition, PartitionKey, ShardIndex, SortKey};
-use troupe_actors::layout::Layout;
 use troupe_actors::replication::coordinator::CoordinateError;
-use troupe_actors::replication::handle::Replicas;
 use troupe_actors::shard::{BatchPart, ItemWrite};
 use troupe_actors::store::Store;
 
@@ -28,9 +26,15 @@ pub(super) fn serve<S: Store>(service: &Service<S>, request: &Admitted<'_>) -> R
         service.route(request.control, shard)?;
         parts.push(BatchPart { shard, writes: Arc::new(writes) });
     }
-    let (replicas, layout) = (service.replicas.clone(), request.control.layout.clone());
+    let (replicas, control, grant) = (service.replicas.clone(), service.control.clone(), request.grant);
+    let layout = request.control.layout.clone();
     Outcome::later(async move {
-        insert_batch(&replicas, &layout, parts).await?;
+        // All shards are asked before the first one writes, so that a refusal that can be foreseen stores nothing.
+        if parts.len() > 1 {
+            replicas.check_all(&layout, &parts).await?;
+        }
+        grant.check(&control)?;
+        outcome_of_parts(replicas.write_all(&layout, parts).await)?;
         Ok(HttpResponse::NoContent().finish())
     })
 }
@@ -87,19 +91,6 @@ pub(super) fn parse_insert_batch(
         last = Some(partition);
     }
     Ok(writes)
-}
-
-/// Writes a batch, each shard's part in one transaction. If it spans shards, all of them are asked before the first
-/// one writes, so that a refusal that can be foreseen stores nothing.
-async fn insert_batch<S: Store>(
-    replicas: &Replicas<S>,
-    layout: &Layout,
-    parts: Vec<BatchPart>,
-) -> Result<(), ApiError> {
-    if parts.len() > 1 {
-        replicas.check_all(layout, &parts).await?;
-    }
-    outcome_of_parts(replicas.write_all(layout, parts).await)
 }
 
 /// One answer for all parts: an error that says "nothing was stored" is only true if no part was.

@@ -9,7 +9,6 @@ use actix_web::HttpResponse;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use troupe_actors::clock::wall_now;
 use troupe_actors::control::Control;
 use troupe_actors::ids::{NodeId, ShardIndex};
 use troupe_actors::replication::poll::{Effect, Event, PollCore};
@@ -70,8 +69,8 @@ impl Readers {
     }
 }
 
-/// Answers with the first news that `read` finds; 304 when the time is over or the node stops. Either only if the key may
-/// still read by then.
+/// Answers with the first news that `read` finds; 304 when the time is over or the node stops. The grant is checked
+/// whenever the poll wakes.
 pub(super) async fn wait_for_news(
     subscribe: impl AsyncFn() -> Result<Ears, ApiError>,
     mut terms: Terms,
@@ -91,6 +90,7 @@ pub(super) async fn wait_for_news(
                 Event::Subscribed
             }
             Effect::Look => {
+                terms.grant.check(&terms.control)?;
                 news = read().await?;
                 Event::Looked { has_news: news.is_some() }
             }
@@ -106,7 +106,6 @@ pub(super) async fn wait_for_news(
                 () = terms.stopping.wait() => Event::TimeIsUp,
             },
             Effect::AnswerNews | Effect::AnswerNotModified => {
-                terms.grant.check(&terms.control.snapshot(), wall_now())?;
                 return Ok(news.unwrap_or_else(|| HttpResponse::NotModified().finish()));
             }
         };

@@ -26,7 +26,7 @@ pub(super) fn serve<S: Store>(service: &Service<S>, request: &Admitted<'_>) -> R
         service.route(request.control, query.partition.shard())?;
     }
     let tokens = request.control.token_key.clone();
-    let sources = Sources { replicas: service.replicas.clone(), layout: request.control.layout.clone() };
+    let sources = Sources { replicas: service.replicas.clone(), control: service.control.clone() };
     let pages = ReadBatchPages::new(service.shards.clone(), sources, tokens, queries);
     Outcome::later(json_response(pages, service.room(request)))
 }
@@ -153,7 +153,7 @@ impl<S: Store> Pages for ReadBatchPages<S> {
                 push_item(out, query.partition.hash, sort_key, item, &self.tokens);
             };
             let partition = &query.partition;
-            let progress = if self.sources.is_sole(partition) {
+            let progress = if let Some(_layout) = self.sources.sole(partition) {
                 let snapshot = self.shards.store(partition.shard()).snapshot()?;
                 read_items(&snapshot, partition.hash, reader, &mut budget, &mut show)?
             } else {

@@ -11,8 +11,8 @@ use actix_web::http::header::{CONTENT_TYPE, HeaderValue};
 use actix_web::{HttpResponse, HttpResponseBuilder};
 use std::sync::Arc;
 use troupe_actors::causality::{Item, TokenKey, Value};
+use troupe_actors::control::Control;
 use troupe_actors::ids::{ItemKey, Partition};
-use troupe_actors::layout::Layout;
 use troupe_actors::replication::handle::Replicas;
 use troupe_actors::store::{Snapshot, Store};
 
@@ -25,10 +25,11 @@ pub(super) fn serve<S: Store>(service: &Service<S>, request: &Admitted<'_>) -> R
     let shard = partition.shard();
     let route = service.route(request.control, shard)?;
     let key = ItemKey { partition: partition.hash, sort_key };
-    if let Route::Replicas(layout) = route {
+    if let Route::Replicas(_) = route {
+        let control = service.control.clone();
         let (replicas, room) = (service.replicas.clone(), service.room(request));
         let tokens = request.control.token_key.clone();
-        return Outcome::later(read_at_replicas(replicas, layout, partition, key, accept, tokens, room));
+        return Outcome::later(read_at_replicas(replicas, control, partition, key, accept, tokens, room));
     }
     let store = service.shards.store(shard);
     let tokens = &request.control.token_key;
@@ -52,7 +53,7 @@ pub(super) fn serve<S: Store>(service: &Service<S>, request: &Admitted<'_>) -> R
 /// Answers with the item as a quorum of its replicas holds it.
 async fn read_at_replicas<S: Store>(
     replicas: Replicas<S>,
-    layout: Layout,
+    control: Control,
     partition: Partition,
     key: ItemKey,
     accept: Accept,
@@ -61,6 +62,8 @@ async fn read_at_replicas<S: Store>(
 ) -> Result<HttpResponse, ApiError> {
     let (item, share) = room
         .read(UNCOUNTED_BYTES_MAX, async |bytes_max| {
+            // No layout is held while the read waits for room.
+            let layout = control.snapshot().layout.clone();
             Ok(replicas.item(&layout, &partition, &key.sort_key, bytes_max).await?)
         })
         .await?;

@@ -2,6 +2,7 @@
 
 use crate::http::error::ApiError;
 use troupe_actors::causality::Item;
+use troupe_actors::control::Control;
 use troupe_actors::ids::{Partition, ShardIndex};
 use troupe_actors::layout::Layout;
 use troupe_actors::replication::handle::Replicas;
@@ -9,21 +10,27 @@ use troupe_actors::replication::items::{ItemsReader, Progress};
 use troupe_actors::replication::page::{PageBudget, PageLimits};
 use troupe_actors::store::Store;
 
-/// The replicas, by the layout that the request came with. It is held as long as the answer is read.
+/// The replicas, by the layout at the time of each page: a slow client must not block a change of the layout.
 pub(super) struct Sources<S: Store> {
     pub(super) replicas: Replicas<S>,
-    pub(super) layout: Layout,
+    pub(super) control: Control,
 }
 
 impl<S: Store> Sources<S> {
-    /// Whether this node's own store is all that is asked about a partition.
-    pub(super) fn is_sole(&self, partition: &Partition) -> bool {
-        self.replicas.is_sole(&self.layout, partition.shard())
+    /// The newest layout.
+    pub(super) fn layout(&self) -> Layout {
+        self.control.snapshot().layout.clone()
+    }
+
+    /// The layout, if this node's own store is all that is asked about a partition. Hold it while the store is read.
+    pub(super) fn sole(&self, partition: &Partition) -> Option<Layout> {
+        Some(self.layout()).filter(|layout| self.replicas.is_sole(layout, partition.shard()))
     }
 
     /// Whether other nodes are asked about anything.
     pub(super) fn wait(&self) -> bool {
-        !ShardIndex::all().all(|shard| self.replicas.is_sole(&self.layout, shard))
+        let layout = self.layout();
+        !ShardIndex::all().all(|shard| self.replicas.is_sole(&layout, shard))
     }
 
     /// Lets a reader read what a quorum of the partition's replicas holds, until the page is full or nothing is left.
@@ -41,7 +48,7 @@ impl<S: Store> Sources<S> {
     ) -> Result<Progress, ApiError> {
         let limits = PageLimits { item_bytes_max, ..PageLimits::default() };
         while let Some(ask) = reader.ask(budget) {
-            let page = self.replicas.page(&self.layout, partition, ask, limits).await?;
+            let page = self.replicas.page(&self.layout(), partition, ask, limits).await?;
             let progress = reader.step(page, budget, show);
             if progress != Progress::More || budget.is_spent() {
                 return Ok(progress);

@@ -36,7 +36,12 @@ pub struct Unproven<'a, K> {
     pub(super) proof: Box<Proof<'a>>,
 }
 
-impl<K> Unproven<'_, K> {
+impl<'a, K> Unproven<'a, K> {
+    /// Replaces the key, so that it need not stay borrowed while the body arrives.
+    pub fn map<L>(self, map: impl FnOnce(K) -> L) -> Unproven<'a, L> {
+        Unproven { key: map(self.key), proof: self.proof }
+    }
+
     /// The key that signed the request, if this is the body that was signed.
     ///
     /// # Errors

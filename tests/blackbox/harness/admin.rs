@@ -103,6 +103,12 @@ impl Admin {
         }
     }
 
+    /// Lets the key learn that a bucket does not exist.
+    pub(crate) fn allow_creating_buckets(&self, key: &Credentials) {
+        self.post("/v2/UpdateKey", &[("id", &key.key_id)], &json!({ "allow": { "createBucket": true } }))
+            .expect(200);
+    }
+
     pub(crate) fn allow(&self, bucket_id: &str, key: &Credentials, permissions: &[&str]) {
         self.change_permissions("/v2/AllowBucketKey", bucket_id, key, permissions);
     }

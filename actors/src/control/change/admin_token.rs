@@ -1,4 +1,4 @@
-use crate::control::command::ControlError;
+use crate::control::command::{Command, ControlError};
 use crate::control::entities::AdminTokenState;
 use crate::control::merge::{Latest, Lifetime, Stamp};
 use crate::control::names::{AdminTokenId, FreeText};
@@ -62,6 +62,44 @@ pub(super) fn delete(state: &ControlState, id: AdminTokenId) -> Result<ControlSt
     let mut delta = ControlState::default();
     delta.admin_tokens.insert(id, Lifetime::Deleted);
     Ok(delta)
+}
+
+/// The token, if it may call `endpoint` at the time of `stamp`.
+pub(super) fn authorise<'s>(
+    state: &'s ControlState,
+    stamp: Stamp,
+    id: AdminTokenId,
+    endpoint: &str,
+) -> Result<&'s AdminTokenState, ControlError> {
+    let token = live(state, id).map_err(|_| ControlError::TokenRevoked)?;
+    let is_in_time = token.expires_ms.get().is_none_or(|expires| stamp.time_ms < expires);
+    if is_in_time && allows(token, endpoint) { Ok(token) } else { Err(ControlError::TokenRevoked) }
+}
+
+/// Refuses a command about a token that has, before or after it, a wider scope or a later end than `caller`.
+pub(super) fn check_within(
+    state: &ControlState,
+    caller: &AdminTokenState,
+    command: &Command,
+) -> Result<(), ControlError> {
+    let covers = |scope: &[String]| scope.iter().all(|name| allows(caller, name));
+    let outlives =
+        |end: Option<u64>| caller.expires_ms.get().is_none_or(|own| end.is_some_and(|end| end <= own));
+    let manages =
+        |id| live(state, id).map(|token| covers(token.scope.get()) && outlives(*token.expires_ms.get()));
+    let is_within = match command {
+        Command::CreateAdminToken { scope, expires_ms, .. } => covers(scope) && outlives(*expires_ms),
+        Command::UpdateAdminToken { id, scope, expires_ms, .. } => {
+            manages(*id)? && scope.as_deref().is_none_or(covers) && expires_ms.is_none_or(outlives)
+        }
+        Command::DeleteAdminToken { id } => manages(*id)?,
+        _ => true,
+    };
+    if is_within { Ok(()) } else { Err(ControlError::StrongerToken) }
+}
+
+fn allows(token: &AdminTokenState, endpoint: &str) -> bool {
+    token.scope.get().iter().any(|allowed| allowed == "*" || allowed == endpoint)
 }
 
 fn live(state: &ControlState, id: AdminTokenId) -> Result<&AdminTokenState, ControlError> {

@@ -20,6 +20,11 @@ pub(super) fn delta_of(
     command: Command,
 ) -> Result<ControlState, ControlError> {
     match command {
+        Command::ByToken { token, endpoint, command } => {
+            let caller = admin_token::authorise(state, stamp, token, endpoint)?;
+            admin_token::check_within(state, caller, &command)?;
+            delta_of(state, stamp, first, *command)
+        }
         Command::CreateBucket { id, global_alias, local_alias } => {
             bucket::create(state, stamp, id, global_alias, local_alias)
         }

@@ -74,7 +74,7 @@ impl ControlCore {
         let Some(change) = self.confirming.changes.get(&number) else { return Vec::new() };
         let (held, needed) = self.count(&change.held_by);
         // No node that can be reached writes to a closed bucket once the caller looks whether it is empty.
-        let by_all = matches!(change.asked.command, Command::CloseBucket { .. });
+        let by_all = matches!(change.asked.command.change(), Command::CloseBucket { .. });
         let mut missing = self.linked.difference(&change.held_by);
         let is_everywhere = !by_all || !missing.any(|peer| self.trusted.contains(*peer));
         let is_enough = held >= needed || is_on(Mutation::ChangeAcknowledgedWithoutMajority);

@@ -264,3 +264,26 @@ fn an_admin_token_has_a_scope_and_can_be_taken_back() {
     assert!(plane.snapshot.admin_token(id).is_none());
     assert_eq!(plane.run(create(&["*"])), Err(ControlError::AdminTokenIdTaken(id)));
 }
+
+#[test]
+fn a_command_that_waited_behind_the_revocation_of_its_token_changes_nothing() {
+    let id = AdminTokenId(Default::default());
+    let by_token =
+        |command| Command::ByToken { token: id, endpoint: "CreateBucket", command: Box::new(command) };
+    let update = |expires_ms, scope| Command::UpdateAdminToken { id, name: None, expires_ms, scope };
+    let (expire, narrow) = (update(Some(Some(NOW.0)), None), update(None, Some(vec!["ListKeys".to_owned()])));
+    for revocation in [Command::DeleteAdminToken { id }, expire, narrow] {
+        let mut plane = Plane::new();
+        let (name, scope) = ("token".parse().unwrap(), vec!["CreateBucket".to_owned()]);
+        plane
+            .run(Command::CreateAdminToken { id, secret_sha256: [0; 32], name, expires_ms: None, scope })
+            .unwrap();
+        plane.run(by_token(create_bucket(BUCKET, "before"))).unwrap();
+        plane.run(revocation).unwrap();
+        assert_eq!(
+            plane.run(by_token(create_bucket(OTHER_BUCKET, "after"))),
+            Err(ControlError::TokenRevoked)
+        );
+        assert_eq!(plane.snapshot.buckets().len(), 1);
+    }
+}

@@ -93,6 +93,8 @@ fn the_bytes_of_answers_never_change() {
     let length = format!("{:02x}", bytes.len() / 2);
     let hash = WireHash(5);
     assert_eq!(hex::encode(WriteAnswer::Stored.encode()), "00");
+    let growth = crate::store::totals::Growth { items: 1, bytes: -2 };
+    assert_eq!(hex::encode(WriteAnswer::Fits(growth).encode()), "020203");
     assert_eq!(
         hex::encode(WriteAnswer::Refused(WriteRefusal::TooManyConcurrentValues(9)).encode()),
         "010009"

@@ -10,6 +10,7 @@ use crate::causality::{Context, Value};
 use crate::ids::{ActorId, BucketId, Partition, PartitionKey, ShardIndex, SortKey};
 use crate::limits::TOKEN_ACTORS_MAX;
 use crate::shard::{ItemWrite, QuotaExceeded, WriteError};
+use crate::store::totals::Growth;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
@@ -68,6 +69,8 @@ pub enum WriteAnswer {
     Stored,
     /// They are not acknowledged.
     Refused(WriteRefusal),
+    /// Of a check: nothing speaks against them, and they need this much of the bucket's quota.
+    Fits(Growth),
 }
 
 /// Why writes are not acknowledged.

@@ -67,7 +67,7 @@ fn a_batch_is_checked_as_it_would_be_written() {
     let mut shard = shard();
     let none = Context::empty();
     let check = |shard: &mut ShardCore, writes: &[ItemWrite]| {
-        shard.check(NOW, writes, &WritePlan::sole_replica(NODE), &mut |_| Ok(None))
+        shard.check(NOW, writes, &WritePlan::sole_replica(NODE), &mut |_| Ok(None)).map(drop)
     };
     let adding = |count: usize| vec![item_write("k", &none, b"v"); count];
     assert_eq!(check(&mut shard, &adding(2)), Ok(()));

@@ -33,7 +33,8 @@ pub(crate) const SUMS_KEY: &[u8] = b"sums";
 /// 2: a journal lies beside the environment, and may hold rows that it lacks.
 /// 3: items have a head, partitions have rows, digests and names, shards have a clock and a state.
 /// 4: shards know how far they have forgotten deletions.
-pub(crate) const FORMAT: u32 = 4;
+/// 5: partitions have the size of their rows.
+pub(crate) const FORMAT: u32 = 5;
 
 /// The slice of the shards that an environment holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -92,7 +93,7 @@ mod tests {
 
     #[test]
     fn the_bytes_of_a_row_never_change() {
-        assert_eq!(encode_format(FORMAT), [0, 0, 0, 4]);
+        assert_eq!(encode_format(FORMAT), [0, 0, 0, 5]);
         assert_eq!(encode_u64(0x0102), [0, 0, 0, 0, 0, 0, 1, 2]);
         assert_eq!(encode_u64s([1, 0x0203]), [0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 2, 3]);
         assert_eq!(encode_lane(LaneId { lane: 1, lanes: 0x0203 }), [0, 1, 2, 3]);

@@ -2,7 +2,7 @@
 //! its first transaction, which also names the new format, until its last one.
 //!
 //! ```text
-//! postcard(Phase): 0 ‖ after bytes | 1 ‖ after bytes ‖ PartitionState | 2
+//! postcard(Phase): 0 ‖ after bytes | 1 ‖ after bytes ‖ PartitionState | 2 | 3 ‖ after bytes
 //! ```
 
 use crate::store::partition::PartitionState;
@@ -27,6 +27,11 @@ pub(crate) enum Phase {
     },
     /// Each shard gets a clock and a state.
     Shards,
+    /// Each partition gets the size of its rows.
+    Sizes {
+        #[serde(with = "serde_bytes")]
+        after: Vec<u8>,
+    },
 }
 
 /// The row's content.
@@ -50,12 +55,13 @@ mod tests {
     fn the_bytes_of_a_row_never_change() {
         assert_eq!(hex::encode(encode(&Phase::Partitions { after: vec![7, 8] })), "00020708");
         let counters = PartitionCounters { entries: 1, conflicts: 0, values: 2, bytes: 300 };
-        let state = PartitionState { counters, rows: 3, digest: 4 };
+        let state = PartitionState { counters, rows: 3, digest: 4, stored_bytes: 0 };
         assert_eq!(
             hex::encode(encode(&Phase::Items { after: vec![9], state })),
             "010109010002ac02030400000000000000"
         );
         assert_eq!(encode(&Phase::Shards), [2]);
+        assert_eq!(encode(&Phase::Sizes { after: vec![9] }), [3, 1, 9]);
     }
 
     proptest! {

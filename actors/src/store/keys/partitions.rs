@@ -2,7 +2,10 @@
 //!
 //! ```text
 //! bucket[32] ‖ partition key  →  postcard(PartitionState): entries, conflicts, values, bytes, rows as varints ‖ digest u64 LE
+//!                                ‖ stored bytes as a varint
 //! ```
+//!
+//! Rows of formats 3 and 4 end after the digest; their stored bytes read as zero.
 //!
 //! A partition whose counters are all zero has no row: a listing never shows it. Its rows and its digest then lie in its
 //! row of the keyspace [`names`](super::names).
@@ -18,8 +21,8 @@ pub(crate) const NAME: &str = "partitions";
 
 const BUCKET_BYTES: usize = 32;
 
-/// Five varints of up to ten bytes, and the digest.
-pub(crate) const ROW_BYTES_MAX: usize = 58;
+/// Six varints of up to ten bytes, and the digest.
+pub(crate) const ROW_BYTES_MAX: usize = 68;
 
 /// Writes the key of a partition's row over whatever `key` held.
 pub(crate) fn write_key(key: &mut Vec<u8>, partition: &Partition) {
@@ -41,11 +44,6 @@ pub(crate) fn partition_of(key: &[u8]) -> Option<Partition> {
     Some(Partition::new(BucketId(*bucket), key))
 }
 
-/// The bucket of the partition that a row's key names; `None` if the key is too short.
-pub(crate) fn bucket_of(key: &[u8]) -> Option<BucketId> {
-    key.first_chunk().map(|bucket| BucketId(*bucket))
-}
-
 /// The place of the partition that a row's key names; `None` as for [`partition_key`].
 pub(crate) fn hash_of(key: &[u8]) -> Option<PartitionHash> {
     partition_key(key).map(|_| PartitionHash::of_bytes(key))
@@ -59,13 +57,15 @@ pub(crate) fn bounds(bucket: BucketId, range: &KeyRange) -> (Bound<Vec<u8>>, Bou
 /// The row's content, written into `row`.
 pub(crate) fn encode(state: PartitionState, row: &mut [u8; ROW_BYTES_MAX]) -> &[u8] {
     // The buffer holds the longest encoding, so that serialising into it cannot fail.
-    postcard::to_slice(&state, row).map_or(&[], |row| row)
+    postcard::to_slice(&(state, state.stored_bytes), row).map_or(&[], |row| row)
 }
 
 /// What [`encode`] wrote; `None` if the bytes are nothing that it writes.
 pub(crate) fn decode(row: &[u8]) -> Option<PartitionState> {
     let (state, rest) = postcard::take_from_bytes(row).ok()?;
-    rest.is_empty().then_some(state)
+    let (stored_bytes, rest) =
+        if rest.is_empty() { (0, rest) } else { postcard::take_from_bytes(rest).ok()? };
+    rest.is_empty().then_some(PartitionState { stored_bytes, ..state })
 }
 
 #[cfg(test)]
@@ -84,24 +84,29 @@ mod tests {
     fn the_bytes_of_a_row_never_change() {
         assert_eq!(hex::encode(key([7; 32], "mail")), format!("{}6d61696c", "07".repeat(32)));
         let counters = PartitionCounters { entries: 1, conflicts: 0, values: 300, bytes: 70_000 };
-        let state = PartitionState { counters, rows: 200, digest: 0x0102 };
-        assert_eq!(hex::encode(encode(state, &mut [0; ROW_BYTES_MAX])), "0100ac02f0a204c8010201000000000000");
+        let state = PartitionState { counters, rows: 200, digest: 0x0102, stored_bytes: 300 };
+        assert_eq!(
+            hex::encode(encode(state, &mut [0; ROW_BYTES_MAX])),
+            "0100ac02f0a204c8010201000000000000ac02"
+        );
+        let of_format_4 = hex::decode("0100ac02f0a204c8010201000000000000").unwrap();
+        assert_eq!(decode(&of_format_4), Some(PartitionState { stored_bytes: 0, ..state }));
         assert_eq!(decode(&[1, 0, 1, 1]), None, "a row of an earlier format");
     }
 
     proptest! {
         #[test]
         fn a_row_is_read_as_it_was_written(
-            bucket: [u8; 32], name in "\\PC{1,200}", numbers: [u64; 6],
+            bucket: [u8; 32], name in "\\PC{1,200}", numbers: [u64; 7],
         ) {
             let key = key(bucket, &name);
             prop_assert_eq!(partition_key(&key), Some(name.as_str()));
             let partition = Partition::new(BucketId(bucket), PartitionKey::new(&name).unwrap());
             prop_assert_eq!(hash_of(&key), Some(partition.hash));
             prop_assert_eq!(partition_of(&key), Some(partition));
-            let [entries, conflicts, values, bytes, rows, digest] = numbers;
+            let [entries, conflicts, values, bytes, rows, digest, stored_bytes] = numbers;
             let counters = PartitionCounters { entries, conflicts, values, bytes };
-            let state = PartitionState { counters, rows, digest };
+            let state = PartitionState { counters, rows, digest, stored_bytes };
             prop_assert_eq!(decode(encode(state, &mut [0; ROW_BYTES_MAX])), Some(state));
         }
 

@@ -175,8 +175,8 @@ mod tests {
     fn a_newer_format_is_refused_and_left_alone() {
         let newer = environment::encode_format(environment::FORMAT + 1);
         let error = reopen_with(environment::FORMAT_KEY, &newer).unwrap_err();
-        assert!(matches!(error, OpenError::NewerFormat { found: 5, supported: 4, .. }), "{error}");
-        assert!(error.to_string().contains("format 5"), "{error}");
+        assert!(matches!(error, OpenError::NewerFormat { found: 6, supported: 5, .. }), "{error}");
+        assert!(error.to_string().contains("format 6"), "{error}");
     }
 
     #[test]

@@ -37,8 +37,7 @@ fn of_format_2(items: &Items) -> MemoryStore {
         items::write_key(&mut key, partition(*number).hash, &format!("{name}"));
         rows.push((Keyspace::Items, key, item.encode()));
         let sum = counted.entry(*number).or_default();
-        let one = PartitionState { counters: PartitionCounters::of(&item), ..PartitionState::default() };
-        *sum = with(PartitionState { counters: *sum, ..PartitionState::default() }, one).counters;
+        *sum = sum.and(PartitionCounters::of(&item));
     }
     for (number, counters) in counted.into_iter().filter(|(_, sum)| *sum != PartitionCounters::default()) {
         let mut key = Vec::new();
@@ -111,4 +110,25 @@ fn a_row_that_was_damaged_before_is_damaged_afterwards_and_the_others_are_not() 
     assert!(matches!(snapshot.item(&of("1")), Err(StoreError::Corrupt { .. })));
     assert_eq!(snapshot.item(&of("2")), Ok(Some(item(&[Some(4)]))));
     assert_eq!(snapshot.partition(partition(1).hash).unwrap().unwrap().state.rows, 2);
+}
+
+#[test]
+fn a_store_of_format_4_gets_its_sizes_and_its_sums_still_match() {
+    let items: Items = [((1, 1), vec![Some(3), None]), ((1, 2), vec![Some(100_000)])].into();
+    let store = of_today(&items);
+    let state = || store.snapshot().unwrap().partition(partition(1).hash).unwrap().unwrap().state;
+    let sums = || store.digests().take_stock(&store.view().unwrap()).unwrap().sums;
+    let put = |keyspace, key: &[u8], row: &[u8]| {
+        store.apply(&mut std::iter::once(RowChange { keyspace, key, value: Some(row) })).unwrap();
+    };
+    let (expected, mut key) = (state(), Vec::new());
+    partitions::write_key(&mut key, &partition(1));
+    put(Keyspace::Partitions, &key, &postcard::to_allocvec(&expected).unwrap());
+    put(Keyspace::Environment, FORMAT_KEY, &environment::encode_format(4));
+    put(Keyspace::Environment, SUMS_KEY, b"mark");
+    sums().rows_since(None).iter().for_each(|(key, row)| put(Keyspace::Environment, key, row));
+    assert_ne!(state(), expected);
+    run(&store).unwrap();
+    assert_eq!(state(), expected);
+    assert_eq!(RowSums::read(&store.view().unwrap()), Ok(sums()));
 }

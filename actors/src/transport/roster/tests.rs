@@ -22,7 +22,7 @@ fn up(serial: u64, dialer: NodeId) -> Up {
 }
 
 fn refused() -> Problem {
-    Problem { text: "refused".to_owned(), goodbye: None }
+    Problem { text: "refused".to_owned(), goodbye: None, is_of_node: true }
 }
 
 #[test]
@@ -140,7 +140,7 @@ fn who_turned_this_node_away_is_known_until_there_is_a_link() {
     let (mut roster, now) = (roster(A), now());
     roster.learn(now, "b:1", Some(B));
     let dial = roster.due(now).remove(0);
-    let problem = Problem { text: "no".to_owned(), goodbye: Some(Goodbye::WrongSecret) };
+    let problem = Problem { text: "no".to_owned(), goodbye: Some(Goodbye::WrongSecret), is_of_node: true };
     roster.failed(now, &dial, problem, 0);
     assert_eq!(roster.turned_away(), [("b:1".to_owned(), Goodbye::WrongSecret)]);
     roster.link_up(B, Link::Request, up(1, B)).unwrap();

@@ -63,7 +63,10 @@ async fn make(handshake: Handshake, dial: Dial) {
         }
         Err(error) => {
             let now = clock::monotonic_now();
-            let problem = Problem { text: error.to_string(), goodbye: error.goodbye() };
+            let goodbye = error.goodbye();
+            let is_of_node = goodbye.is_some()
+                || matches!(error, HandshakeError::OtherNode(_) | HandshakeError::Duplicate(_));
+            let problem = Problem { text: error.to_string(), goodbye, is_of_node };
             let is_news = hub.roster().failed(now, &dial, problem, chance());
             hub.changed();
             let level = if is_news { log::Level::Warn } else { log::Level::Debug };

@@ -15,11 +15,13 @@ pub(crate) fn check(store: &impl Store) -> Result<(), Violation> {
     let snapshot = store.snapshot().map_err(failed)?;
     let mut segments: BTreeMap<Segment, u64> = BTreeMap::new();
     for partition in PARTITIONS.iter() {
-        let (mut rows, mut digest) = (0, 0);
+        let (mut rows, mut digest, mut bytes) = (0, 0, 0);
         let scanned = snapshot.scan_items(partition.hash, &KeyRange::all(), &mut |sort_key, shown| {
             let one = shown.map(|stored| PartitionState::of(partition.hash, sort_key, &stored.item));
             rows += 1;
-            digest ^= one.map_or(0, |one| one.digest);
+            let one = one.unwrap_or_default();
+            digest ^= one.digest;
+            bytes += one.stored_bytes;
             ControlFlow::Continue(())
         });
         scanned.map_err(failed)?;
@@ -27,8 +29,8 @@ pub(crate) fn check(store: &impl Store) -> Result<(), Violation> {
         let stored = snapshot.partition(partition.hash).map_err(failed)?;
         require(EXACT, stored.is_some() == (rows > 0), || format!("{stored:?} is kept of {rows} rows"))?;
         let state = stored.map(|stored| stored.state).unwrap_or_default();
-        require(EXACT, (state.rows, state.digest) == (rows, digest), || {
-            format!("{state:?} is kept of {rows} rows with the digest {digest}")
+        require(EXACT, (state.rows, state.digest, state.stored_bytes) == (rows, digest, bytes), || {
+            format!("{state:?} is kept of {rows} rows with {bytes} bytes and the digest {digest}")
         })?;
     }
     for (segment, digest) in segments {

@@ -27,12 +27,12 @@ pub(crate) fn hint_of(error: &Error, act: Act) -> Option<&'static str> {
              docs/operating.md has recipes for other proxies."
         }
         (Error::AccessDenied(_), Act::Read) => {
-            "Check the key id and the secret, and that the key may read this bucket \
-             (on the server: `bucket allow BUCKET --read --key KEY`). `k2v-cli doctor` finds out which."
+            "Check the key id, the secret, the bucket's name, and that the key may read this bucket \
+             (on the server: `bucket allow BUCKET --read --key KEY`). `k2v-cli doctor` narrows it down."
         }
         (Error::AccessDenied(_), Act::Write) => {
-            "Check the key id and the secret, and that the key may write to this bucket \
-             (on the server: `bucket allow BUCKET --write --key KEY`). `k2v-cli doctor` finds out which."
+            "Check the key id, the secret, the bucket's name, and that the key may write to this bucket \
+             (on the server: `bucket allow BUCKET --write --key KEY`). `k2v-cli doctor` narrows it down."
         }
         (Error::ClockSkew(_), _) => {
             "Set this machine's clock (a time service such as NTP does it), then try again."
