@@ -31,11 +31,9 @@ pub(super) fn serve<S: Store>(service: &Service<S>, request: &Admitted<'_>) -> R
         request.count(Some(&query.partition));
         service.route(request.control, query.partition.shard())?;
     }
-    let shards = service.shards.clone();
-    let sources = Sources { replicas: service.replicas.clone(), control: service.control.clone() };
-    let (room, grant) = (service.room(request), request.grant);
+    let (service, room, grant) = (service.clone(), service.room(request), request.grant);
     Outcome::later(async move {
-        let answer = delete_batch(&shards, &sources, &room, grant, &queries).await?;
+        let answer = delete_batch(&service, grant, &room, &queries).await?;
         Ok(HttpResponse::Ok().insert_header((CONTENT_TYPE, JSON)).body(answer))
     })
 }
@@ -78,10 +76,9 @@ pub(super) fn parse_delete_batch(body: &[u8], bucket: BucketId) -> Result<Vec<De
 
 /// Answers the queries one after the other, and each page by page: memory does not grow with what is deleted.
 async fn delete_batch<S: Store>(
-    shards: &Shards<S>,
-    sources: &Sources<S>,
-    room: &Room,
+    service: &Service<S>,
     grant: Grant,
+    room: &Room,
     queries: &[DeleteQuery],
 ) -> Result<Vec<u8>, ApiError> {
     let mut out = vec![b'['];
@@ -90,7 +87,7 @@ async fn delete_batch<S: Store>(
         if at > 0 {
             out.push(b',');
         }
-        let deleted = delete_range(shards, sources, room, grant, query, deleted_so_far > 0).await?;
+        let deleted = delete_range(service, grant, room, query, deleted_so_far > 0).await?;
         deleted_so_far += deleted;
         push_answer(&mut out, query, deleted);
     }
@@ -100,10 +97,9 @@ async fn delete_batch<S: Store>(
 
 /// How many items it deleted. `is_begun`: something was deleted before, so that no error may claim that nothing was.
 async fn delete_range<S: Store>(
-    shards: &Shards<S>,
-    sources: &Sources<S>,
-    room: &Room,
+    service: &Service<S>,
     grant: Grant,
+    room: &Room,
     query: &DeleteQuery,
     is_begun: bool,
 ) -> Result<u64, ApiError> {
@@ -113,20 +109,15 @@ async fn delete_range<S: Store>(
     loop {
         let is_begun = is_begun || deleted > 0;
         let partly = |error: ApiError| if is_begun { ApiError::PartlyDeleted } else { error };
+        let sources = &Sources::now(&service.replicas);
         let (progress, tombstones) =
-            next_page(shards, sources, room, &query.partition, &mut reader).await.map_err(partly)?;
-        grant.check(&sources.control).map_err(partly)?;
+            next_page(&service.shards, sources, room, &query.partition, &mut reader).await.map_err(partly)?;
+        grant.check(&service.control).map_err(partly)?;
         if !tombstones.is_empty() {
             let count = tombstones.len() as u64;
-            sources.replicas.write(&sources.layout(), shard, Arc::new(tombstones)).await.map_err(
-                |error| {
-                    if error.is_certainly_not_stored() {
-                        partly(error.into())
-                    } else {
-                        ApiError::PartlyDeleted
-                    }
-                },
-            )?;
+            sources.replicas.write(&sources.layout, shard, Arc::new(tombstones)).await.map_err(|error| {
+                if error.is_certainly_not_stored() { partly(error.into()) } else { ApiError::PartlyDeleted }
+            })?;
             deleted += count;
         }
         match progress {
@@ -147,7 +138,7 @@ async fn next_page<S: Store>(
     let mut tombstones = Vec::new();
     let mut budget = PageBudget::new(PageLimits::default());
     let mut show = |sort_key: &str, item: &Item<'_>| tombstones.push(tombstone(partition, sort_key, item));
-    let progress = if let Some(_layout) = sources.sole(partition) {
+    let progress = if sources.is_sole(partition) {
         let snapshot = shards.store(partition.shard()).snapshot()?;
         read_items(&snapshot, partition.hash, reader, &mut budget, &mut show)?
     } else {

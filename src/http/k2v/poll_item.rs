@@ -23,7 +23,7 @@ pub(super) fn serve<S: Store>(service: &Service<S>, request: &Admitted<'_>) -> R
     let route = service.route(request.control, partition.shard())?;
     let key = ItemKey { partition: partition.hash, sort_key };
     let room = service.room(request);
-    if let Route::Replicas(_) = route {
+    if let Route::Replicas = route {
         let (replicas, control) = (service.replicas.clone(), service.control.clone());
         return Outcome::later(async move {
             let watched = Watched::Item(key.clone());

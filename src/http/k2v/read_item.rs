@@ -11,7 +11,6 @@ use actix_web::http::header::{CONTENT_TYPE, HeaderValue};
 use actix_web::{HttpResponse, HttpResponseBuilder};
 use std::sync::Arc;
 use troupe_actors::causality::{Item, TokenKey, Value};
-use troupe_actors::control::Control;
 use troupe_actors::ids::{ItemKey, Partition};
 use troupe_actors::replication::handle::Replicas;
 use troupe_actors::store::{Snapshot, Store};
@@ -25,11 +24,10 @@ pub(super) fn serve<S: Store>(service: &Service<S>, request: &Admitted<'_>) -> R
     let shard = partition.shard();
     let route = service.route(request.control, shard)?;
     let key = ItemKey { partition: partition.hash, sort_key };
-    if let Route::Replicas(_) = route {
-        let control = service.control.clone();
+    if let Route::Replicas = route {
         let (replicas, room) = (service.replicas.clone(), service.room(request));
         let tokens = request.control.token_key.clone();
-        return Outcome::later(read_at_replicas(replicas, control, partition, key, accept, tokens, room));
+        return Outcome::later(read_at_replicas(replicas, partition, key, accept, tokens, room));
     }
     let store = service.shards.store(shard);
     let tokens = &request.control.token_key;
@@ -42,7 +40,10 @@ pub(super) fn serve<S: Store>(service: &Service<S>, request: &Admitted<'_>) -> R
     };
     // A large one is read again when there is room for it: a snapshot would not wait so long.
     let (store, tokens, room) = (Arc::clone(store), tokens.clone(), service.room(request));
+    let layout = request.control.layout.clone();
     Outcome::later(async move {
+        // The shard stays here as long as the layout is held.
+        let _layout = layout;
         let share = room.estimate(bytes).await?;
         let snapshot = store.snapshot()?;
         let item = snapshot.item(&key)?.ok_or(ApiError::NoSuchKey)?;
@@ -53,7 +54,6 @@ pub(super) fn serve<S: Store>(service: &Service<S>, request: &Admitted<'_>) -> R
 /// Answers with the item as a quorum of its replicas holds it.
 async fn read_at_replicas<S: Store>(
     replicas: Replicas<S>,
-    control: Control,
     partition: Partition,
     key: ItemKey,
     accept: Accept,
@@ -62,9 +62,7 @@ async fn read_at_replicas<S: Store>(
 ) -> Result<HttpResponse, ApiError> {
     let (item, share) = room
         .read(UNCOUNTED_BYTES_MAX, async |bytes_max| {
-            // No layout is held while the read waits for room.
-            let layout = control.snapshot().layout.clone();
-            Ok(replicas.item(&layout, &partition, &key.sort_key, bytes_max).await?)
+            Ok(replicas.item(&replicas.layout(), &partition, &key.sort_key, bytes_max).await?)
         })
         .await?;
     // An item without a live value is one that was never written, or whose tombstone was forgotten.

@@ -16,7 +16,6 @@ use std::sync::Arc;
 use troupe_actors::causality::{Context, Value};
 use troupe_actors::control::{Control, ControlSnapshot};
 use troupe_actors::ids::{Partition, PartitionKey, ShardIndex, SortKey};
-use troupe_actors::layout::Layout;
 use troupe_actors::replication::handle::Replicas;
 use troupe_actors::replication::plan::PlanError;
 use troupe_actors::shard::{ItemWrite, Shards};
@@ -62,8 +61,8 @@ impl<S: Store> Clone for Service<S> {
 pub(super) enum Route {
     /// This node alone: its store is read directly.
     Own,
-    /// As many replicas as the layout asks for. It is held as long as the request takes.
-    Replicas(Layout),
+    /// As many replicas as the layout asks for.
+    Replicas,
 }
 
 /// A request that may be served: signed by a key with the permission, its body read and compared with its digest.
@@ -153,7 +152,7 @@ impl<S: Store> Service<S> {
         if !layout.is_assigned() {
             return Err(PlanError::NoLayout);
         }
-        Ok(if self.replicas.is_sole(layout, shard) { Route::Own } else { Route::Replicas(layout.clone()) })
+        Ok(if self.replicas.is_sole(layout, shard) { Route::Own } else { Route::Replicas })
     }
 
     /// Where answers to the request find room.

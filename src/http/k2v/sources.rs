@@ -2,7 +2,6 @@
 
 use crate::http::error::ApiError;
 use troupe_actors::causality::Item;
-use troupe_actors::control::Control;
 use troupe_actors::ids::{Partition, ShardIndex};
 use troupe_actors::layout::Layout;
 use troupe_actors::replication::handle::Replicas;
@@ -10,27 +9,26 @@ use troupe_actors::replication::items::{ItemsReader, Progress};
 use troupe_actors::replication::page::{PageBudget, PageLimits};
 use troupe_actors::store::Store;
 
-/// The replicas, by the layout at the time of each page: a slow client must not block a change of the layout.
+/// The replicas, by the layout of one page. It is dropped before the page is sent: a slow client holds up no change of the layout.
 pub(super) struct Sources<S: Store> {
     pub(super) replicas: Replicas<S>,
-    pub(super) control: Control,
+    pub(super) layout: Layout,
 }
 
 impl<S: Store> Sources<S> {
-    /// The newest layout.
-    pub(super) fn layout(&self) -> Layout {
-        self.control.snapshot().layout.clone()
+    /// By the present layout.
+    pub(super) fn now(replicas: &Replicas<S>) -> Sources<S> {
+        Sources { replicas: replicas.clone(), layout: replicas.layout() }
     }
 
-    /// The layout, if this node's own store is all that is asked about a partition. Hold it while the store is read.
-    pub(super) fn sole(&self, partition: &Partition) -> Option<Layout> {
-        Some(self.layout()).filter(|layout| self.replicas.is_sole(layout, partition.shard()))
+    /// Whether this node's own store is all that is asked about a partition.
+    pub(super) fn is_sole(&self, partition: &Partition) -> bool {
+        self.replicas.is_sole(&self.layout, partition.shard())
     }
 
     /// Whether other nodes are asked about anything.
     pub(super) fn wait(&self) -> bool {
-        let layout = self.layout();
-        !ShardIndex::all().all(|shard| self.replicas.is_sole(&layout, shard))
+        !ShardIndex::all().all(|shard| self.replicas.is_sole(&self.layout, shard))
     }
 
     /// Lets a reader read what a quorum of the partition's replicas holds, until the page is full or nothing is left.
@@ -48,7 +46,7 @@ impl<S: Store> Sources<S> {
     ) -> Result<Progress, ApiError> {
         let limits = PageLimits { item_bytes_max, ..PageLimits::default() };
         while let Some(ask) = reader.ask(budget) {
-            let page = self.replicas.page(&self.layout(), partition, ask, limits).await?;
+            let page = self.replicas.page(&self.layout, partition, ask, limits).await?;
             let progress = reader.step(page, budget, show);
             if progress != Progress::More || budget.is_spent() {
                 return Ok(progress);
