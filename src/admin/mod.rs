@@ -97,12 +97,19 @@ async fn answer(request: HttpRequest, payload: web::Payload, admin: web::Data<Ad
 }
 
 async fn dispatch(request: &HttpRequest, payload: web::Payload, admin: &Admin) -> AdminResult {
-    let now = wall_now();
-    let (name, endpoint, caller) = admit(admin, request.method(), request.path(), request.headers(), now)?;
+    let check = || admit(admin, request.method(), request.path(), request.headers(), wall_now());
+    let (_, endpoint, caller) = check()?;
     claim_place(request, admin, endpoint, &caller)?;
     let body = read_body(payload, &caller).await?;
-    let call = Call::new(request, body, caller, now)?;
-    handlers::run(admin, name, endpoint, &call).await
+    // The token may have been revoked while the body arrived.
+    let (name, endpoint, caller) = check()?;
+    let call = Call::new(request, name, body, caller, wall_now())?;
+    let answer = handlers::run(admin, name, endpoint, &call).await;
+    // A read may have waited. A change that was made is reported, also one that revoked its own token.
+    if request.method().is_safe() {
+        check()?;
+    }
+    answer
 }
 
 /// Everything that is known before the body is read.

@@ -6,6 +6,7 @@ use super::request::{null_is_false, parse_list, range_query};
 use super::service::{Admitted, JSON, Outcome, Service};
 use super::sources::Sources;
 use crate::http::error::ApiError;
+use crate::http::grant::Grant;
 use crate::http::held::Room;
 use crate::http::json::{push_bool, push_number, push_string};
 use crate::http::limits::BATCH_QUERIES_MAX;
@@ -17,7 +18,6 @@ use troupe_actors::causality::Item;
 use troupe_actors::ids::{BucketId, Partition, PartitionKey};
 use troupe_actors::limits::PAGE_BYTES_MAX;
 use troupe_actors::replication::delete::{deletion, tombstone};
-use troupe_actors::replication::handle::Replicas;
 use troupe_actors::replication::items::{ItemsReader, Progress};
 use troupe_actors::replication::local::read_items;
 use troupe_actors::replication::page::{PageBudget, PageLimits};
@@ -31,11 +31,9 @@ pub(super) fn serve<S: Store>(service: &Service<S>, request: &Admitted<'_>) -> R
         request.count(Some(&query.partition));
         service.route(request.control, query.partition.shard())?;
     }
-    let shards = service.shards.clone();
-    let replicas = service.replicas.clone();
-    let room = service.room(request);
+    let (service, room, grant) = (service.clone(), service.room(request), request.grant);
     Outcome::later(async move {
-        let answer = delete_batch(&shards, &replicas, &room, &queries).await?;
+        let answer = delete_batch(&service, grant, &room, &queries).await?;
         Ok(HttpResponse::Ok().insert_header((CONTENT_TYPE, JSON)).body(answer))
     })
 }
@@ -78,8 +76,8 @@ pub(super) fn parse_delete_batch(body: &[u8], bucket: BucketId) -> Result<Vec<De
 
 /// Answers the queries one after the other, and each page by page: memory does not grow with what is deleted.
 async fn delete_batch<S: Store>(
-    shards: &Shards<S>,
-    replicas: &Replicas<S>,
+    service: &Service<S>,
+    grant: Grant,
     room: &Room,
     queries: &[DeleteQuery],
 ) -> Result<Vec<u8>, ApiError> {
@@ -89,7 +87,7 @@ async fn delete_batch<S: Store>(
         if at > 0 {
             out.push(b',');
         }
-        let deleted = delete_range(shards, replicas, room, query, deleted_so_far > 0).await?;
+        let deleted = delete_range(service, grant, room, query, deleted_so_far > 0).await?;
         deleted_so_far += deleted;
         push_answer(&mut out, query, deleted);
     }
@@ -99,8 +97,8 @@ async fn delete_batch<S: Store>(
 
 /// How many items it deleted. `is_begun`: something was deleted before, so that no error may claim that nothing was.
 async fn delete_range<S: Store>(
-    shards: &Shards<S>,
-    replicas: &Replicas<S>,
+    service: &Service<S>,
+    grant: Grant,
     room: &Room,
     query: &DeleteQuery,
     is_begun: bool,
@@ -111,9 +109,10 @@ async fn delete_range<S: Store>(
     loop {
         let is_begun = is_begun || deleted > 0;
         let partly = |error: ApiError| if is_begun { ApiError::PartlyDeleted } else { error };
-        let sources = &Sources::now(replicas);
+        let sources = &Sources::now(&service.replicas);
         let (progress, tombstones) =
-            next_page(shards, sources, room, &query.partition, &mut reader).await.map_err(partly)?;
+            next_page(&service.shards, sources, room, &query.partition, &mut reader).await.map_err(partly)?;
+        grant.check(&service.control).map_err(partly)?;
         if !tombstones.is_empty() {
             let count = tombstones.len() as u64;
             sources.replicas.write(&sources.layout, shard, Arc::new(tombstones)).await.map_err(|error| {

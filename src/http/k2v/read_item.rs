@@ -12,7 +12,6 @@ use actix_web::{HttpResponse, HttpResponseBuilder};
 use std::sync::Arc;
 use troupe_actors::causality::{Item, TokenKey, Value};
 use troupe_actors::ids::{ItemKey, Partition};
-use troupe_actors::layout::Layout;
 use troupe_actors::replication::handle::Replicas;
 use troupe_actors::store::{Snapshot, Store};
 
@@ -25,10 +24,10 @@ pub(super) fn serve<S: Store>(service: &Service<S>, request: &Admitted<'_>) -> R
     let shard = partition.shard();
     let route = service.route(request.control, shard)?;
     let key = ItemKey { partition: partition.hash, sort_key };
-    if let Route::Replicas(layout) = route {
+    if let Route::Replicas = route {
         let (replicas, room) = (service.replicas.clone(), service.room(request));
         let tokens = request.control.token_key.clone();
-        return Outcome::later(read_at_replicas(replicas, layout, partition, key, accept, tokens, room));
+        return Outcome::later(read_at_replicas(replicas, partition, key, accept, tokens, room));
     }
     let store = service.shards.store(shard);
     let tokens = &request.control.token_key;
@@ -55,7 +54,6 @@ pub(super) fn serve<S: Store>(service: &Service<S>, request: &Admitted<'_>) -> R
 /// Answers with the item as a quorum of its replicas holds it.
 async fn read_at_replicas<S: Store>(
     replicas: Replicas<S>,
-    layout: Layout,
     partition: Partition,
     key: ItemKey,
     accept: Accept,
@@ -64,7 +62,7 @@ async fn read_at_replicas<S: Store>(
 ) -> Result<HttpResponse, ApiError> {
     let (item, share) = room
         .read(UNCOUNTED_BYTES_MAX, async |bytes_max| {
-            Ok(replicas.item(&layout, &partition, &key.sort_key, bytes_max).await?)
+            Ok(replicas.item(&replicas.layout(), &partition, &key.sort_key, bytes_max).await?)
         })
         .await?;
     // An item without a live value is one that was never written, or whose tombstone was forgotten.
