@@ -91,7 +91,8 @@ where
                     None => respond.send_reset(Reason::REFUSED_STREAM),
                 }
                 // One read may bring hundreds of requests. Other connections have their turn between two of them.
-                tokio::task::yield_now().await;
+                // A task of its own yields, because this one wakes itself and would go on before sockets are polled.
+                let _ = actix_rt::spawn(tokio::task::yield_now()).await;
                 false
             }
         };
