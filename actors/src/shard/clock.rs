@@ -188,8 +188,9 @@ impl ShardClock {
 
     fn compared(&mut self, end: &RoundEnd) {
         let &RoundEnd { began, side, ref others, ref under_way, is_answer, .. } = end;
-        // An actor of this node is known here by its own commits.
-        if side.actor != self.actor {
+        // An actor of this node is known here by its own commits. One that has committed nothing is not tracked until a state names it: else
+        // each crash would leave a closed actor in every idle shard.
+        if side.actor != self.actor && side.committed > 0 {
             self.is_raised |= self.taken_in.raise(side.actor, side.committed);
             self.sighted(side.actor);
         }

@@ -167,3 +167,13 @@ fn what_is_learned_late_of_a_removed_copy_does_not_count_for_the_next_one() {
     round_now(&mut clock, side(B, OF_B, 8));
     assert_eq!(clock.shown().time_of(OF_B), 8);
 }
+
+#[test]
+fn crashes_of_a_replica_leave_nothing_in_the_clock_of_an_idle_shard() {
+    let mut clock = clock();
+    for crash in 0..10 {
+        round_now(&mut clock, side(B, ActorId(100 + crash), 0));
+        round_now(&mut clock, side(C, OF_C, 0));
+    }
+    assert_eq!(clock.shown(), Context::empty());
+}
