@@ -54,7 +54,7 @@ mod world;
 use effort::tried;
 use game::{CLUSTER, Game, NODE};
 use minimise::minimise;
-use mutations::{OF_A_CLUSTER, RARE_IN_A_CLUSTER, RARE_IN_A_NODE, breaks};
+use mutations::{OF_A_CLUSTER, RARE_IN_A_CLUSTER, RARE_IN_A_NODE, breaks, shape_of_rare};
 use shape::Shape;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -246,7 +246,7 @@ fn check_all_caught(game: Game, mutations: &[Caught], rare: &[(Mutation, u64)]) 
     let missed: Vec<String> = std::thread::scope(|scope| {
         let search = |caught: Caught| {
             let first = rare.iter().find(|(rare, _)| *rare == caught.0).map(|(_, seed)| *seed);
-            let shape = if first.is_some() { Shape::of_kept_runs() } else { Shape::whole() };
+            let shape = if first.is_some() { shape_of_rare(caught.0) } else { Shape::whole() };
             scope.spawn(move || catch(game, caught, first.unwrap_or(0), seeds_max, &shape))
         };
         let searches: Vec<_> = mutations.iter().map(|mutation| search(*mutation)).collect();

@@ -6,6 +6,7 @@ use crate::invariants::{
     control, counters, digests, dots, pages, polls, ranges, readable, recovered, refused, rest, snapshots,
     tokens,
 };
+use crate::shape::Shape;
 use troupe_actors::mutation::Mutation;
 
 /// The invariants of one node of which one breaks; none if the mistake is looked for elsewhere.
@@ -108,26 +109,32 @@ pub(crate) fn breaks(mutation: Mutation) -> &'static [&'static str] {
 
 /// Mistakes that take hundreds of runs of one node, each with a seed that finds it: the search begins there.
 pub(crate) const RARE_IN_A_NODE: &[(Mutation, u64)] = &[
-    (Mutation::EndEpochSkipped, 464),
-    (Mutation::WitnessAlwaysTrue, 6_744),
-    (Mutation::UnknownDotOfMineTaken, 2_831),
+    (Mutation::EndEpochSkipped, 1_283),
+    (Mutation::SignalDuringLookForgotten, 721),
+    (Mutation::WitnessAlwaysTrue, 13_396),
+    (Mutation::UnknownDotOfMineTaken, 6_438),
 ];
 
 /// The same, of a cluster.
 pub(crate) const RARE_IN_A_CLUSTER: &[(Mutation, u64)] = &[
-    (Mutation::AckOfAnEarlierIncarnationCounted, 1_608),
-    (Mutation::AmnesiacVotes, 437),
-    (Mutation::ChangesShownBeforeTheRepair, 166),
-    (Mutation::ClocklessRowsTakenForEqual, 4_688_170_708_676_009_220),
-    (Mutation::FilterBeforeMerge, 321),
-    (Mutation::LaterCommitIgnored, 530),
-    (Mutation::LayoutAckBeforeOlderWritesEnded, 3_120),
-    (Mutation::DecreeWithoutMajority, 864),
-    (Mutation::LostNodeVotes, 321),
-    (Mutation::StrippedByAClockNotStored, 340),
-    (Mutation::UndecidedNodeVotes, 1_468),
-    (Mutation::UnknownTombstoneDropped, 414),
+    (Mutation::AckOfAnEarlierIncarnationCounted, 3_368),
+    (Mutation::AmnesiacVotes, 440),
+    (Mutation::ChangesShownBeforeTheRepair, 224),
+    (Mutation::FewerReplicasReadWithoutComparing, 336),
+    (Mutation::FilterBeforeMerge, 393),
+    (Mutation::LaterCommitIgnored, 545),
+    (Mutation::LayoutAckBeforeOlderWritesEnded, 3_725),
+    (Mutation::LostNodeVotes, 369),
+    (Mutation::StrippedByAClockNotStored, 369),
+    (Mutation::UndecidedNodeVotes, 1_487),
+    (Mutation::UnknownTombstoneDropped, 419),
 ];
+
+/// The shape of the runs that the seed of a rare mistake belongs to.
+pub(crate) fn shape_of_rare(mutation: Mutation) -> Shape {
+    let needs_factors = mutation == Mutation::FewerReplicasReadWithoutComparing;
+    if needs_factors { Shape::whole() } else { Shape::of_kept_runs() }
+}
 
 /// What followers and pollers of a cluster miss, or saw and nobody else can see.
 const FOLLOWED: &[&str] = &[
@@ -149,7 +156,8 @@ const REMEMBERED: &[&str] = &[
 ];
 
 /// Mistakes that a cluster finds, each with the invariants of which one breaks. `AnsweredWithoutTheRepair`, `ClosedOverWhatIsUnderWay`,
-/// `DroppedWithoutTheClock`, `IncompleteReplicaClosesActors`, `RebornPeerNotAnnounced`, `ReceivingReplicaCoordinates` and
+/// `ClocklessRowsTakenForEqual`, `DecreeWithoutMajority`, `DroppedWithoutTheClock`,
+/// `IncompleteReplicaClosesActors`, `RebornPeerNotAnnounced`, `ReceivingReplicaCoordinates` and
 /// `ReceivedUnderTheSameActor` are too rare for it: other tests hold those rules.
 pub(crate) const OF_A_CLUSTER: &[(Mutation, &[&str])] = &[
     (
@@ -182,7 +190,6 @@ pub(crate) const OF_A_CLUSTER: &[(Mutation, &[&str])] = &[
     (Mutation::LayoutAckBeforeOlderWritesEnded, REMEMBERED),
     (Mutation::ShardDroppedBeforeRetirement, REMEMBERED),
     (Mutation::ShardDroppedBeforeTheVersionRetired, REMEMBERED),
-    (Mutation::DecreeWithoutMajority, &[of_a_cluster::agreed::ONE]),
     (Mutation::ClockOfWhatWasMinted, &[of_a_cluster::context::TRUE]),
     (
         Mutation::StrippedByAClockNotStored,
@@ -209,7 +216,6 @@ pub(crate) const OF_A_CLUSTER: &[(Mutation, &[&str])] = &[
     (Mutation::MergeSentAsDelta, &[of_a_cluster::held::EXACT, of_a_cluster::readable::READABLE]),
     (Mutation::OwnClockLeftOutOfMerges, &[of_a_cluster::held::EXACT, of_a_cluster::readable::DEAD]),
     (Mutation::MergeReplaces, &[of_a_cluster::held::EXACT, of_a_cluster::readable::READABLE]),
-    (Mutation::ClocklessRowsTakenForEqual, &[of_a_cluster::held::EXACT]),
     (
         Mutation::MergeAcknowledgedBeforeTheCommit,
         &[of_a_cluster::acknowledged::DURABLE, of_a_cluster::readable::READABLE],
