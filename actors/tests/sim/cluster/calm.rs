@@ -75,6 +75,7 @@ impl Cluster {
 
     /// One pass has the shards take note, the next one removes. A sole replica closes ended actors with the first one.
     fn everybody_forgets(&mut self) -> Result<(), Violation> {
+        self.forgetting_us = self.scheduler.now_us();
         for _ in 0..3 {
             (0..self.machines.len()).try_for_each(|node| self.forgets_deletions(node))?;
             self.come_to_rest()?;

@@ -94,6 +94,8 @@ pub(crate) struct Cluster {
     pub(super) entropy_limits: EntropyLimits,
     /// Until when anti-entropy is at work.
     pub(super) entropy_until_us: u64,
+    /// When the last passes that forget deletions began.
+    pub(super) forgetting_us: u64,
 }
 
 /// Runs one seed to its end.
@@ -130,6 +132,7 @@ pub(crate) fn run(seed: u64, mutation: Option<Mutation>, shape: &Shape, is_recor
         calls_made: 0,
         entropy_limits: limits(&mut random, DEADLINE_US / 1_000),
         entropy_until_us: 0,
+        forgetting_us: 0,
         random,
     };
     let violation = match catch_unwind(AssertUnwindSafe(|| cluster.live())) {

@@ -49,8 +49,9 @@ pub(crate) fn check_forgotten(cluster: &Cluster, replicas: &[usize], at: ItemInd
             continue;
         };
         let clock = process.shards[at.shard()].clock().shown();
-        // A clock that was set back makes it young for a while.
-        let upto = Position(cluster.wall(*node).0.saturating_sub(2 * SHARD_LIMITS.tombstone_delay_ms));
+        // A clock that was set back makes it young for a while. It has to be old before the last passes.
+        let then = cluster.machines[*node].wall(cluster.forgetting_us);
+        let upto = Position(then.0.saturating_sub(2 * SHARD_LIMITS.tombstone_delay_ms));
         is_known &= may_forget(&item, changed, upto, &clock);
         // A row without a dot is what a merge left that brought another replica's clock: it goes after a time of its own.
         left.extend((item.sibling_count() > 0).then_some((*node, item)));
