@@ -66,7 +66,7 @@ fn what_a_bucket_holds_is_known_exactly_while_a_node_is_away() {
         });
     }
     cluster.command(1, &["bucket", "set-quotas", "--max-objects", "90", BUCKET]);
-    // The node may let some in before it hears of the quota. The tombstone counts.
+    // The node may accept some writes before it receives the quota. The deleted item counts as well.
     let mut held = 90;
     wait_until("the quota is held to the item", || {
         let answer = cluster.client(1).put(&format!("more{held}"), "sk", None, "value");
