@@ -1,20 +1,20 @@
-//! Work that would hold up an actor's thread for long: each piece of it has a thread of its own.
+//! Runs blocking work off the actors' threads, each job on a thread of its own.
 //!
-//! Tokio's pool for such work panics if the system refuses its first thread. A process under a limit of memory or of threads
-//! meets that at any time, so here the caller is told.
+//! Tokio's blocking pool panics if the system refuses its first thread, which can happen at any time under a memory or
+//! thread limit. This module returns an error instead.
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use tokio::sync::oneshot;
 
-/// The work has no result.
+/// Why a blocking job returned no result.
 #[derive(Debug, thiserror::Error)]
 pub enum AsideError {
-    /// It was not begun.
+    /// The job was not started.
     #[error("the system refuses a thread, nothing was done, try again: {0}")]
     NoThread(#[from] io::Error),
-    /// It panicked.
+    /// The job panicked.
     #[error("the work panicked: the log says where")]
     Panicked,
 }
@@ -25,13 +25,14 @@ pub enum AsideError {
 /// [`AsideError`].
 pub async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, AsideError> {
     let (done, result) = oneshot::channel();
-    // Whoever asked may have hung up.
+    // The caller may have stopped waiting.
     let run = move || _ = done.send(work());
     thread::Builder::new().name("aside".to_owned()).spawn(run)?;
     result.await.map_err(|_| AsideError::Panicked)
 }
 
-/// Runs `work` on a thread of its own, or on this one if there is no other: for what has to be done before a node ends.
+/// Runs `work` on a thread of its own, or on the calling thread if none can be started. For work that must finish
+/// before the node exits.
 ///
 /// # Errors
 /// [`AsideError::Panicked`].

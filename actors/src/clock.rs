@@ -1,4 +1,4 @@
-//! Time, read in one place. Cores take it as an argument.
+//! The only place that reads clocks. Cores take the time as an argument.
 
 use crate::limits::WALL_MS_MAX;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};

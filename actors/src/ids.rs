@@ -1,4 +1,4 @@
-//! The names of things, as types: parsed once at the edge, trusted inside.
+//! Identifiers and keys as newtypes: validated once at the edge, trusted inside.
 
 use crate::limits::{PARTITION_KEY_BYTES_MAX, SHARD_COUNT, SORT_KEY_BYTES_MAX};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -33,7 +33,8 @@ impl fmt::Display for ShardIndex {
     }
 }
 
-/// What mints the dots of one shard on one node in one epoch. Random, never reused after possible amnesia.
+/// Identifies the writer that mints the dots of one shard on one node in one epoch. Random, and never reused after a
+/// possible data loss.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct ActorId(pub u64);
 
@@ -79,7 +80,7 @@ hex_identity!(BucketId);
 hex_identity!(NodeId);
 hex_identity!(ClusterId);
 
-/// A key that a client sent is not one.
+/// Why a key sent by a client is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
     /// Keys have at least one byte.
@@ -105,7 +106,7 @@ macro_rules! key {
             /// Checks the length: 1 byte up to the limit.
             ///
             /// # Errors
-            /// [`KeyError`] says which bound it breaks.
+            /// [`KeyError`] names the violated bound.
             pub fn new(key: &str) -> Result<$name, KeyError> {
                 if key.is_empty() {
                     return Err(KeyError::Empty($what));
@@ -148,20 +149,20 @@ key!(
     SORT_KEY_BYTES_MAX
 );
 
-/// The place of a partition on the hash ring: the first 16 bytes of SHA-256 over bucket id and partition key.
+/// The position of a partition on the hash ring: the first 16 bytes of SHA-256 over bucket id and partition key.
 ///
-/// Two partitions share a place only if SHA-256 truncated to 128 bits collides, which no client can bring about with
-/// less than 2^64 work.
+/// Two partitions share a position only if SHA-256 truncated to 128 bits collides, which takes a client about 2^64
+/// work.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct PartitionHash(pub [u8; 16]);
 
 impl PartitionHash {
-    /// Where the partition lies.
+    /// Hashes a bucket id and a partition key.
     pub fn of(bucket: BucketId, partition_key: &PartitionKey) -> PartitionHash {
         PartitionHash::of_hashed(Sha256::new().chain_update(bucket.0).chain_update(partition_key.as_str()))
     }
 
-    /// Where the partition lies whose bucket id and partition key are these bytes, one behind the other.
+    /// Hashes a bucket id and a partition key that are already concatenated.
     pub fn of_bytes(bucket_and_key: &[u8]) -> PartitionHash {
         PartitionHash::of_hashed(Sha256::new().chain_update(bucket_and_key))
     }
@@ -173,20 +174,20 @@ impl PartitionHash {
         PartitionHash(place)
     }
 
-    /// The shard that owns the place: its top ten bits.
+    /// The shard that owns the position: its top ten bits.
     pub fn shard(self) -> ShardIndex {
         ShardIndex(u16::from_be_bytes([self.0[0], self.0[1]]) >> 6)
     }
 }
 
-/// A partition: its names and its place.
+/// A partition's bucket, key and hash.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Partition {
     /// The bucket.
     pub bucket: BucketId,
     /// The partition key.
     pub key: PartitionKey,
-    /// [`PartitionHash::of`] the two.
+    /// The [`PartitionHash::of`] bucket and key.
     pub hash: PartitionHash,
 }
 
@@ -206,9 +207,9 @@ impl Partition {
 /// An item's full address inside a node.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct ItemKey {
-    /// Where its partition lies.
+    /// The hash of the item's partition.
     pub partition: PartitionHash,
-    /// Which item of the partition.
+    /// The item's key within the partition.
     pub sort_key: SortKey,
 }
 

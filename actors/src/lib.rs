@@ -1,4 +1,4 @@
-//! The actors of a Troupe node: the cores (plain state machines) and the shells (actix actors) around them.
+//! The actors of a Troupe node: the cores (pure state machines) and the shells (actix actors) that run them.
 //!
 //! Modules depend downwards only:
 //!

@@ -1,19 +1,13 @@
-//! Every bound of the store, in one place: why this number, and what a caller sees at the limit.
+//! Every limit of the system in one place, with its reason and with what a caller sees at the limit.
 
-mod control;
-mod entropy;
-mod upkeep;
+// ---- Keys, values and tokens ----
 
-pub use control::*;
-pub use entropy::*;
-pub use upkeep::*;
-
-/// Slices of the hash ring. Fixed: the shard of a partition is the top ten bits of its hash, and what is
-/// on disk is ordered by that hash.
+/// Slices of the hash ring. Fixed: the shard of a partition is the top ten bits of its hash, and rows on disk are
+/// ordered by that hash.
 pub const SHARD_COUNT: usize = 1024;
 
-/// Segments of a shard, each with a digest: replicas that differ compare the items of a segment at a time. 262,144 in
-/// all shards: 2 MiB of memory, and four partitions each on a store of a million.
+/// Segments of a shard, each with a digest. Replicas that differ compare one segment at a time. All shards together
+/// have 262,144: 2 MiB of memory, and four partitions per segment in a store of a million.
 pub const SHARD_SEGMENTS: usize = 256;
 
 /// Longest partition key in bytes. LMDB keys hold 1,982 bytes, and a partition row is `bucket[32] ‖ key`.
@@ -34,21 +28,21 @@ pub const BODY_BYTES_MAX_DEFAULT: usize = 64 << 20;
 /// 409 `TooManyConcurrentValues`. Merging replicas is never refused by it.
 pub const CONCURRENT_VALUES_MAX_DEFAULT: usize = 256;
 
-/// Default for the bytes of live values of one item (configurable): every write to an item copies all of them in memory
-/// again. One more client write without a covering token: 409 `TooManyConcurrentValues`. A single value is always taken,
-/// and merging replicas is never refused by it.
+/// Default for the bytes of live values of one item (configurable), because every write to an item copies all of them
+/// in memory. One more client write without a covering token: 409 `TooManyConcurrentValues`. A single value is always
+/// accepted, and merges between replicas are never refused.
 pub const ITEM_BYTES_MAX_DEFAULT: usize = 4 << 20;
 
-/// Longest value in bytes that lies in the row of its item. A longer one has a row of its own, which is written once: what is
-/// written beside it later costs what is added. A page of LMDB; a shorter limit would have ranges of ordinary values read
-/// two rows for each.
+/// Longest value in bytes that is stored inline in its item's row. A longer value is stored out of line in a row that
+/// is written once, so later writes to the item do not rewrite it. One LMDB page: with a lower limit, range reads of
+/// ordinary values would read two rows per item.
 pub const VALUE_WITH_ITEM_BYTES_MAX: usize = 4096;
 
-/// Longest row that LMDB holds. Limits for clients under which an item could become longer are refused at the start.
+/// Longest row that LMDB holds. A node refuses to start with client limits that would allow a longer item.
 pub const ROW_BYTES_MAX: u64 = u32::MAX as u64;
 
-/// Bytes of the items that one batch changes in one shard, as they are afterwards: they are held in memory until they
-/// are stored. Enough for the largest default body. Beyond it: 413 `EntityTooLarge`. One item by itself is always taken.
+/// Bytes of the resulting states of the items that one batch changes in one shard. They stay in memory until they are
+/// stored. Enough for the largest default body. Beyond it: 413 `EntityTooLarge`. A single item is always accepted.
 pub const BATCH_BYTES_MAX: usize = 128 << 20;
 
 /// Longest causality token in bytes, before base64: 255 actors. A longer one was not issued here: 400.
@@ -60,12 +54,14 @@ pub const TOKEN_ACTORS_MAX: usize = (TOKEN_BYTES_MAX - 8) / 16;
 /// Longest seen marker in bytes, before base64. A longer one was not issued here: 400.
 pub const MARKER_BYTES_MAX: usize = 1024;
 
-/// How far ahead of the newest dot a shard's durable watermark is moved, in milliseconds of dot time. A larger step
-/// saves disk writes; a smaller one saves nothing that matters, as dots are 64 bits wide.
+// ---- Shards ----
+
+/// How far a shard's durable watermark is set ahead of its newest dot, in milliseconds of dot time. A larger step saves
+/// disk writes and costs nothing, as dots are 64 bits wide.
 pub const WATERMARK_STEP_MS: u64 = 60_000;
 
-/// Actor ids of past epochs that a shard remembers. Older ones are forgotten, and a seen marker that names one is
-/// answered with the whole range, once.
+/// Actor ids of past epochs that a shard keeps. A seen marker that names an older one is answered with the whole range,
+/// once.
 pub const ACTOR_HISTORY_MAX: usize = 4096;
 
 /// Changes that a shard keeps in memory so that a poll of a range need not read the range again. A poll that lags
@@ -73,72 +69,76 @@ pub const ACTOR_HISTORY_MAX: usize = 4096;
 /// full of them.
 pub const RECENT_CHANGES_MAX: usize = 256;
 
-/// Requests that wait for one shard. Beyond it: 503, nothing applied; questions of polls wait for a place.
+/// Requests queued for one shard. Beyond it: 503, nothing applied. Requests of polls wait for a free slot instead.
 pub const SHARD_REQUESTS_MAX: usize = 4096;
 
-/// Messages that a shard handles before the other shards of its thread have their turn. The runtime of actors gives no
-/// more than 16 in any case.
+/// Messages that a shard handles before it yields to the other shards of its thread. The actor runtime allows at most
+/// 16 anyway.
 pub const SHARD_TURN_MESSAGES_MAX: usize = 16;
 
-/// Bytes of new states that a shard makes before the others of its thread have their turn: about 0.1 ms of copying. The
-/// write that goes beyond it is finished.
+/// Bytes of new states that a shard builds before it yields to the other shards of its thread: about 0.1 ms of copying.
+/// The write that crosses the limit is finished first.
 pub const SHARD_TURN_BYTES_MAX: usize = 256 << 10;
 
-/// Writes of one shard that may be on their way to disk. Beyond it: 503, nothing applied.
+/// Writes of one shard that may wait for the disk. Beyond it: 503, nothing applied.
 pub const SHARD_WRITES_IN_FLIGHT_MAX: usize = 4096;
 
-/// Bytes of new states of one shard that may be on their way to disk, so that one busy item leaves room in the lane for
-/// other shards. Beyond it: 503, nothing applied. A batch that is larger by itself is let in when nothing else is.
+/// Bytes of new states of one shard that may wait for the disk, so that one busy item cannot fill the lane. Beyond it:
+/// 503, nothing applied. A larger batch is accepted when nothing else is in flight.
 pub const SHARD_BYTES_IN_FLIGHT_MAX: usize = 32 << 20;
 
 /// How long a write waits for the disk, in seconds: longer than any disk takes that still works, shorter than most
 /// clients wait. Beyond it: 503, and the write may or may not be kept.
 pub const WRITE_TIMEOUT_S: u64 = 30;
 
-/// Milliseconds between two looks of a shard at the replicas that it waits for.
+/// Milliseconds between two ticks at which a shard checks the replicas that it waits for.
 pub const PEER_TICK_MS: u64 = 1000;
 
-/// Looks that a replica has to answer a batch: as long as a client waits. Then its answer counts as "not durable": 503
-/// where the quorum is out of reach without it, and the write may or may not be kept.
+/// Ticks within which a replica must answer a batch: as long as a client waits. After that the replica counts as "not
+/// durable": 503 if the quorum needs it, and the write may or may not be kept.
 pub const PEER_TICKS_MAX: u32 = 30;
 
-/// Actors of one shard that have not been closed and that a replica looks after: those of other replicas, and those that have
-/// ended and wait for comparisons. Of more than that, items keep what they know until there is room.
+/// Open actors that a replica tracks per shard: those of other replicas, and ended ones that wait for comparisons.
+/// Items keep their context entries for further actors until a slot is free.
 pub const OPEN_ACTORS_MAX: usize = 1024;
 
-/// Actors that the clock of one message between replicas names: many times as many as there were crashes. More: refused.
+/// Actors in the clock of one message between replicas: far more than any number of crashes creates. Beyond it the
+/// message is refused.
 pub const CLOCK_ACTORS_MAX: usize = 1 << 20;
 
-/// Merges of a shard that name the actors which only one of two replicas has closed. The next one tries whether both have by now; if
-/// not, it takes a second round trip.
+/// Consecutive merges of a shard that list the actors which only one of two replicas has closed. The next merge assumes
+/// that both have closed them, and takes a second round trip if that is wrong.
 pub const UNSHARED_ACTORS_MERGES_MAX: u32 = 64;
 
-/// A merge from this many bytes on goes over the bulk link, so that it delays no request.
+/// Size in bytes from which a merge uses the bulk link, so that it delays no request.
 pub const MERGE_BULK_BYTES_MIN: usize = 1 << 20;
 
-/// Merges that share a message. A message of more is malformed.
+/// Merges in one message. A message with more is malformed.
 pub const MERGES_PER_MESSAGE_MAX: usize = 1024;
 
 /// Pollers that may be subscribed to one shard. Beyond it: 503.
 pub const SHARD_POLLERS_MAX: usize = 65_536;
 
-/// Bytes of rows that one transaction takes from the lane's queue beside its oldest batch; the rest waits for the next.
-/// A small write waits for the transaction under way and for its own: this is what bounds both, and the pages that LMDB
-/// keeps dirty in memory.
+// ---- Lanes ----
+
+/// Bytes of rows that one transaction takes from the lane's queue in addition to its oldest batch. A small write waits
+/// for the running transaction and for its own. This limit bounds both, and also LMDB's dirty pages in memory.
 pub const GROUP_BYTES_MAX: usize = 4 << 20;
 
 /// Batches that one transaction takes from the lane's queue before it commits.
 pub const GROUP_BATCHES_MAX: usize = 1024;
 
-/// Bytes of batches that one lane holds, from the mailbox to the answer: what a disk that hangs may cost in memory.
-/// Beyond it: 503, nothing applied. A batch that is larger by itself is let in when nothing else waits.
+/// Bytes of batches that one lane holds between arrival and answer: the memory that a hung disk can cost. Beyond it:
+/// 503, nothing applied. A larger batch is accepted when nothing else waits.
 pub const LANE_BYTES_MAX: usize = 128 << 20;
 
-/// Batches that one lane holds, from the mailbox to the answer. Beyond it: 503, nothing applied.
+/// Batches that one lane holds between arrival and answer. Beyond it: 503, nothing applied.
 pub const LANE_BATCHES_MAX: usize = 16_384;
 
-/// Bytes of values that one page of a range read takes from a snapshot before it lets the snapshot go, so that a
-/// slow reader neither grows memory nor keeps old pages of the store alive.
+// ---- Quorum reads, writes and polls ----
+
+/// Bytes of values that one page of a range read takes from a snapshot before it releases the snapshot, so that a slow
+/// reader neither grows memory nor pins old pages of the store.
 pub const PAGE_BYTES_MAX: usize = 256 << 10;
 
 /// Items that one page of a range read takes from a snapshot.
@@ -154,54 +154,57 @@ pub const REPLICATION_BATCH_ITEMS_MAX: usize = 200_000;
 /// Pairs of one seen marker: 8 bytes of seal, 16 bytes for each. A message with more is refused.
 pub const MARKER_PAIRS_MAX: usize = (MARKER_BYTES_MAX - 8) / 16;
 
-/// How long a write waits for the replica that coordinates it, in seconds: longer than that one waits itself, so that it
-/// can still say what became of the write. Beyond it: 503, and the write may or may not be kept.
+/// How long a write waits for its coordinator, in seconds: longer than the coordinator's own timeout, so that the
+/// coordinator can still report the outcome. Beyond it: 503, and the write may or may not be kept.
 pub const COORDINATE_TIMEOUT_S: u64 = WRITE_TIMEOUT_S + 2;
 
-/// How long a read waits for one replica, in seconds, before it goes on without it: much longer than any answer takes,
-/// shorter than clients wait. If too few others answer: 503.
+/// How long a read waits for one replica before it continues without it, in seconds: much longer than any answer takes,
+/// shorter than clients wait. If too few other replicas answer: 503.
 pub const REPLICA_READ_TIMEOUT_S: u64 = 5;
 
-/// How long a read waits before it asks one more replica than it needs, in milliseconds: as long as 95 % of the latest
-/// answers took, within these bounds. Less would ask twice for every hiccup, more would let one slow disk be felt.
+/// Bounds of the hedge delay in milliseconds, after which a read asks one more replica than it needs. The delay is the
+/// 95th percentile of recent response times. A lower bound would double requests at every hiccup, a higher one would
+/// expose one slow disk.
 pub const HEDGE_MS: std::ops::RangeInclusive<u64> = 2..=200;
 
-/// The same before any answer was timed.
+/// The hedge delay before any response was timed.
 pub const HEDGE_MS_DEFAULT: u64 = 50;
 
 /// How long a poll waits until it is subscribed at as many replicas as it needs, in milliseconds. Beyond it: 503.
 pub const SUBSCRIBE_TIMEOUT_MS: u64 = 5_000;
 
-/// How long a replica waits before it tries again to signal a commit, in milliseconds, if too much waits for the link.
+/// How long a replica waits before it retries a commit signal that found the link's queue full, in milliseconds.
 pub const SIGNAL_RETRY_MS: u64 = 20;
 
-/// Items that a listing which found replicas to differ has repaired; comparing the replicas finds the others.
+/// Items that one index listing repairs when it finds that replicas differ. Anti-entropy repairs the rest.
 pub const COUNT_REPAIRS_MAX: usize = 64;
 
-/// How long a read that found replicas to differ waits for those behind to take in what it shows, in milliseconds. Beyond
-/// it: 503, as what it would show may not be on a quorum.
+/// How long a read waits for lagging replicas to store its read repair, in milliseconds. Beyond it: 503, because the
+/// result may not be on a quorum.
 pub const MEND_TIMEOUT_MS: u64 = 2_000;
 
-/// How long a node that hears from no majority of the nodes with a role goes on serving, in milliseconds: so long may a key
-/// live at a node that is cut off after it was deleted. Beyond it: 503 to everything.
+// ---- Control plane ----
+
+/// How long a node keeps serving without contact to a majority of the nodes with a role, in milliseconds. A deleted
+/// access key can stay valid this long on a partitioned node. Beyond it: 503 for every request.
 pub const CUT_OFF_AFTER_MS: u64 = 60_000;
 
-/// How far a stamp of a peer may pull this node's clock ahead of the cluster's time, in milliseconds. What is stamped later
-/// than that is taken in all the same, and changed by later stamps of its own.
+/// How far a peer's stamp may pull this node's clock ahead of the cluster time, in milliseconds. A register with a
+/// later stamp is still accepted, and is overwritten with a stamp just above its own.
 pub const CLOCK_PULL_MAX_MS: u64 = 60_000;
 
-/// How far a peer's wall clock may be off before the log and `status` name it, in milliseconds. A node whose own clock is
-/// further from the cluster's time stamps by the latter.
+/// How far a peer's wall clock may be off before the log and `status` report it, in milliseconds. A node whose own
+/// clock is further than this from the cluster time stamps by the cluster time.
 pub const CLOCK_OFF_MS: u64 = 60_000;
 
-/// Keys of causality tokens that a cluster keeps: one for each node that was started before it met the others. Beyond it,
-/// tokens that the latest ones sealed are refused (400), and clients read again.
+/// Causality token keys that a cluster keeps: one per node that started before it met the others. Beyond it, tokens
+/// sealed with the newest keys are refused (400), and clients read again.
 pub const TOKEN_KEYS_MAX: usize = 16;
 
 /// Characters of a bucket's alias, as S3 bounds bucket names. Outside it: 400.
 pub const ALIAS_BYTES: std::ops::RangeInclusive<usize> = 3..=63;
 
-/// Bytes of the free texts of the control plane: names of access keys and admin tokens, zones, tags. They are shown in
+/// Bytes of free text in the control plane: names of access keys and admin tokens, zones, tags. They are printed in
 /// tables and gossiped whole. Beyond it: 400.
 pub const CONTROL_TEXT_BYTES_MAX: usize = 256;
 
@@ -220,79 +223,143 @@ pub const ADMIN_SCOPE_MAX: usize = 128;
 /// Largest replication factor. An assignment holds [`SHARD_COUNT`] times as many node indices.
 pub const REPLICATION_FACTOR_MAX: usize = 7;
 
-/// Longest address of a node, `host:port`, in bytes: the longest name that DNS has, and a port. A longer one is not told to
-/// other nodes.
+/// Control plane commands queued behind the current one. Beyond it: 503, nothing applied.
+pub const CONTROL_QUEUE_MAX: usize = 256;
+
+/// How long a control plane change waits for a majority of the storage nodes, in seconds: many times what reachable
+/// nodes take. Beyond it: 503, with what is known about the outcome.
+pub const CONTROL_CONFIRM_S: u64 = 10;
+
+/// Milliseconds between two ticks of the control plane. Each tick resends unanswered messages.
+pub const CONTROL_TICK_MS: u64 = 250;
+
+/// Milliseconds between two digest exchanges that a node begins, round-robin over its peers. The next exchange finds a
+/// lost change.
+pub const CONTROL_EXCHANGE_MS: u64 = 1000;
+
+/// Each exchange contacts one peer, plus one for every this many peers. A node thus reaches every peer three times
+/// within [`CUT_OFF_AFTER_MS`]. Each contact costs 40 bytes.
+pub const CONTROL_PEERS_PER_EXCHANGE: usize = 20;
+
+/// Bytes of rows in one message between control planes, unless a single row is larger.
+pub const CONTROL_MESSAGE_BYTES_MAX: usize = 256 << 10;
+
+/// Messages with rows in reply to one request. The next exchange finds the rest.
+pub const CONTROL_MESSAGES_PER_EXCHANGE: usize = 64;
+
+/// Peer messages that wait for the disk. Further ones are dropped, and the next exchange makes up for them.
+pub const CONTROL_INBOX_MAX: usize = 4096;
+
+/// Peer messages that are persisted in one transaction: 16 MiB if each has the largest size.
+pub const CONTROL_TAKEN_TOGETHER_MAX: usize = 64;
+
+/// Recent decrees that a node keeps for lagging peers. A peer that missed more compares rows.
+pub const DECREES_KEPT_MAX: usize = 64;
+
+/// Bytes of the rows of those decrees.
+pub const DECREES_KEPT_BYTES_MAX: usize = 1 << 20;
+
+/// Milliseconds after which a voter completes a proposal that its proposer abandoned.
+pub const DECREE_FINISHED_AFTER_MS: u64 = 2000;
+
+/// Milliseconds that each further voter waits longer, so that two voters do not preempt each other.
+pub const DECREE_TURN_MS: u64 = 1000;
+
+/// The latest wall clock time, in milliseconds since 1970: the year 6429. A later reading is clamped, so that stamps,
+/// dots and boot numbers can always be incremented.
+pub const WALL_MS_MAX: u64 = 1 << 47;
+
+/// How far a proposal may be stamped ahead of the cluster time and of all earlier stamps, in milliseconds: more than a
+/// correct node's stamps ever are. Beyond it voters do not answer, and the command ends with 503.
+pub const STAMP_AHEAD_MS_MAX: u64 = 300_000;
+
+/// How far any stamp may be ahead of the cluster time, in milliseconds: further than any clock. Beyond it the message
+/// is dropped.
+pub const STAMP_CEILING_MS: u64 = 2 * WALL_MS_MAX;
+
+/// Peers without a role that are sent the layout in one tick. The others ask again a second later.
+pub const LAYOUT_ANSWERS_PER_TICK_MAX: usize = 16;
+
+/// Layout versions in one such answer. The peer asks again for the rest.
+pub const LAYOUT_ANSWER_VERSIONS_MAX: usize = 128;
+
+// ---- Membership and data loss detection ----
+
+/// Longest address of a node, `host:port`, in bytes: the longest DNS name and a port. A longer one is not advertised.
 pub const PEER_ADDR_BYTES_MAX: usize = 260;
 
-/// Longest program version and longest host name that a node tells others, in bytes: Linux names hosts with up to 64.
+/// Longest program version and longest host name that a node advertises, in bytes (Linux host names have up to 64).
 /// Longer ones are dropped.
 pub const ABOUT_BYTES_MAX: usize = 256;
 
-/// Longest packet of the membership protocol in bytes: news of a dozen members beside the header. What does not fit goes
-/// with the next one; a larger packet would make a burst of news dearer, not faster.
+/// Longest membership packet in bytes: the header and updates for a dozen members. The rest goes with the next packet.
+/// A larger packet would make a burst of updates more expensive, not faster.
 pub const MEMBERSHIP_PACKET_BYTES_MAX: usize = 1400;
 
-/// Nodes that this node remembers, those that are down included. Packets of one more are dropped.
+/// Members that this node tracks, including those that are down. Packets from further nodes are dropped.
 pub const MEMBERS_MAX: usize = 16_384;
 
-/// Messages about membership that wait for this node: a second of a cluster of a thousand that has news. More are lost,
-/// and the protocol bears it.
+/// Queued membership messages: one second of updates in a cluster of a thousand. Further messages are dropped, which
+/// the protocol tolerates.
 pub const MEMBERSHIP_INBOX_MAX: usize = 4096;
 
-/// Stores that a node may say that it has: one per lane. More are not believed.
+/// Stores that a node may report: one per lane. A report with more is ignored.
 pub const MEMORY_STORES_MAX: usize = 1024;
 
-/// Starts of its own that a node remembers, to tell whether another process ran as this node. A peer that has not heard of it for more
-/// starts proves nothing.
+/// Its own past starts that a node records, to detect that another process ran under its id. A peer's report that is
+/// more starts old proves nothing.
 pub const STARTS_REMEMBERED_MAX: usize = 256;
 
-/// Seconds for which a node that starts waits for the other replicas once a majority has said what it heard of its store.
+/// Seconds that a starting node waits for the remaining replicas once a majority has reported the last commit it saw of
+/// this node.
 pub const ANSWERS_AWAITED_TICKS: u32 = 3;
 
-/// Seconds between two saves of what peers said of their newest commits. What a node of a cluster loses of it in a crash
-/// could hide only an image that is newer than this.
+/// Seconds between two saves of the newest commits that peers reported. A crash loses at most this interval, which
+/// could hide only a restored image that is younger than the interval.
 pub const HEARD_SAVE_TICKS: u32 = 2;
+
+// ---- Store and journal ----
 
 /// Snapshots that may be open at the same time in one environment: one per request that is reading at that moment.
 /// Beyond it a read is answered 500.
 pub const STORE_READERS_MAX: u32 = 4096;
 
-/// How long a full lane refuses growing writes before it lets one group try again, in milliseconds.
+/// How long a full lane refuses growing writes before it retries with one group, in milliseconds.
 pub const FULL_PROBE_INTERVAL_MS: u64 = 1000;
 
 /// Bytes of each environment's map, and of the disk below it, that only deletions may use; an eighth of a smaller map or
 /// disk. Less might not hold the pages that one group of deletions changes. Beyond it: 507 for writes that grow.
 pub const STORE_RESERVE_BYTES_MAX: u64 = 16 << 20;
 
-/// Bytes by which an environment's file grows at a time. A commit that makes the file longer waits for the file
-/// system's own records; a larger step would make the one commit that takes it wait longer.
+/// Bytes by which an environment's file grows at a time. A commit that extends the file waits for the file system's
+/// metadata, and would wait longer with a larger step.
 pub const STORE_GROWTH_BYTES: u64 = 1 << 20;
 
-/// Bytes in whose multiples blocks are reserved for the tree behind the end of its file, where the disk has them: what is
-/// not used at the moment, at most. A smaller step would have the file system asked more often.
+/// Step in bytes in which blocks are preallocated behind the end of the tree's file, if the disk has them. At most one
+/// step is unused. A smaller step would need more file system calls.
 pub const STORE_RESERVATION_BYTES: u64 = 4 << 20;
 
-/// A store is shown as full when a value of so many bytes finds no room: an ordinary write.
+/// A store is reported as full when it has no space for a value of this many bytes: an ordinary write.
 pub const ROOM_LOOKED_FOR_BYTES: u64 = 64 << 10;
 
-/// Bytes of blocks that are reserved beside what rows need: LMDB changes no page in place, and this is what one of the
-/// smallest transactions of a checkpoint writes before the pages that it replaces are free.
+/// Bytes preallocated in addition to what rows need. LMDB copies pages on write, and one of the smallest checkpoint
+/// transactions writes this much before the replaced pages are free.
 pub const STORE_HEADROOM_BYTES: u64 = 1 << 20;
 
-/// Bytes of the journals of all lanes together; an eighth of a smaller disk. It bounds the memory of rows that are not in the tree
-/// yet (about the same), and the time of a recovery. A larger one would let the tree be written in larger pieces, which
-/// cost less each. When it is full writes wait for the tree.
+/// Bytes of the journals of all lanes together, or an eighth of a smaller disk. This bounds the memory for rows that
+/// are not in the tree yet (about the same size) and the recovery time. A larger journal would allow larger and cheaper
+/// writes to the tree. When it is full, writes wait for a checkpoint.
 pub const JOURNAL_BYTES_MAX: u64 = 64 << 20;
 
-/// A checkpoint begins when the rows that the tree lacks take up one part in this many of the journal. The rest of it is
-/// for what is written meanwhile.
+/// A checkpoint begins when the rows missing from the tree fill this fraction (1/n) of the journal. The rest takes the
+/// writes that arrive meanwhile.
 pub const CHECKPOINT_JOURNAL_PARTS: u64 = 4;
 
 /// How long a row stays out of the tree when little is written, in milliseconds.
 pub const CHECKPOINT_INTERVAL_MS: u64 = 10_000;
 
-/// Rows that one transaction of a checkpoint writes: between these (fewer where there is hardly room), as long as it takes about
-/// [`CHECKPOINT_STEP_MS`]. The disk is busy with its pages meanwhile, and a group's sync waits.
+/// Bounds of the rows per checkpoint transaction (fewer when space is short). The number adapts so that a transaction
+/// takes about [`CHECKPOINT_STEP_MS`], because a group's sync waits while the disk writes its pages.
 pub const CHECKPOINT_STEP_ROWS: std::ops::RangeInclusive<usize> = 64..=16_384;
 
 /// Bytes of rows that one transaction of a checkpoint writes, unless a single row is larger. LMDB keeps the pages that it
@@ -303,112 +370,251 @@ pub const CHECKPOINT_STEP_BYTES_MAX: usize = 8 << 20;
 /// what a kill has it do again.
 pub const MIGRATION_STEP_BYTES_MAX: usize = 4 << 20;
 
-/// How long one transaction of a checkpoint is meant to take, in milliseconds.
+/// Target duration of one checkpoint transaction, in milliseconds.
 pub const CHECKPOINT_STEP_MS: u64 = 100;
 
-/// Longest delay of a group when the journal is nearly full, in milliseconds. A delay slows its writers down to what the
-/// tree takes; without it they would run into the end of the journal and stand still there.
+/// Longest delay of a group when the journal is nearly full, in milliseconds. The delay slows writers to the rate of
+/// the checkpoints. Without it they would fill the journal and stall.
 pub const BACK_PRESSURE_MS_MAX: u64 = 100;
 
-/// How often a relaxed journal is synced, in milliseconds: what a crash of the machine may take back.
+/// How often a relaxed journal is synced, in milliseconds. A machine crash may lose the writes of this interval.
 pub const RELAXED_SYNC_INTERVAL_MS: u64 = 100;
 
-/// Longest body of a message between nodes, in bytes: the states of the largest batch, and their frames and clock. Longer:
-/// not sent; a peer that sends one is cut off.
+// ---- Store maintenance ----
+
+/// What a copy of a store leaves free on the disk, in bytes: the store itself may need it.
+pub const COPY_FREE_BYTES_MIN: u64 = 64 << 20;
+
+/// Initial map size of a copy, and the least that a full map grows by, in bytes: about two transactions.
+pub const COPY_MAP_STEP_BYTES: usize = 16 << 20;
+
+/// A large copy's map grows by this fraction (1/n). Each growth repeats one transaction.
+pub const COPY_MAP_GROWTH_PARTS: usize = 8;
+
+/// A store whose configured map exceeds the address space takes this fraction (1/n) of it. The rest is for a snapshot,
+/// a compaction and the process itself. Beyond the map: 507.
+pub const ADDRESS_SPACE_PARTS: u64 = 4;
+
+/// Damaged items that each store tracks until their rows are replaced. Further ones are found again by their next
+/// reader.
+pub const DAMAGED_ITEMS_MAX: usize = 1000;
+
+/// Bytes that a scrub or a recount reads from one snapshot. Pages freed while a snapshot is open cannot be reused.
+pub const AUDIT_STEP_BYTES: usize = 4 << 20;
+
+/// Default for the bytes of items that a scrub or a recount reads per second: a tenth of what an ordinary disk reads.
+pub const REPAIR_BYTES_PER_S: u64 = 32 << 20;
+
+/// Rows that the row check of a shard reads from one snapshot: about 50 ms. A larger partition is still read from a
+/// single snapshot.
+pub const LOOK_ROWS_MAX: usize = 50_000;
+
+/// Row checks that run at once, each on a thread of its own. Other shards wait, and so do their requests.
+pub const LOOKS_MAX: usize = 2;
+
+/// How long a read, or a write that this node coordinates, waits for its shard's row check, in milliseconds. Then
+/// another replica is asked. If no replica is ready, the client gets a 503.
+pub const LOOK_PATIENCE_MS: u64 = 500;
+
+/// Rows per transaction when a store that is being opened rebuilds partition rows that the disk lost.
+pub const RESTORE_STEP_ROWS: usize = 10_000;
+
+/// Shards whose partition rows are rebuilt at once. All their rows are held in memory, and each group reads the whole
+/// index.
+pub const RESTORE_SHARDS_MAX: usize = 16;
+
+/// What a quota charges for each item besides its keys and siblings, in bytes: about the hash, head and context of its row.
+pub const QUOTA_ITEM_BYTES: i64 = 48;
+
+// ---- Anti-entropy and tombstone collection ----
+
+/// How often replicas compare a shard, in milliseconds. Comparing equal replicas costs about 60 bytes per shard.
+/// Lasting differences come from lost messages and stopped nodes.
+pub const ENTROPY_INTERVAL_MS: u64 = 20_000;
+
+/// Milliseconds until a comparison is repeated that failed, or that a shard needs to become complete.
+pub const ENTROPY_RETRY_MS: u64 = 1_000;
+
+/// Milliseconds for which a replica with a full disk is sent no states. After that, one message probes for free space.
+pub const ENTROPY_FULL_PAUSE_MS: u64 = 30_000;
+
+/// How long a difference must last before it is repaired, in milliseconds: writes in flight to the other replica look
+/// like differences for as long as a commit takes.
+pub const ENTROPY_RECHECK_MS: u64 = 100;
+
+/// Timeout of one request to another replica, in milliseconds: more than a busy disk takes for a commit. Beyond it the
+/// round ends, and another one begins later.
+pub const ENTROPY_ASK_MS: u64 = 30_000;
+
+/// Shards that this node repairs at the same time. Each holds a page of states in memory.
+pub const ENTROPY_ROUNDS_MAX: usize = 8;
+
+/// Rounds in progress, including those that pause before they recheck a difference. Each holds its keys: 200 KiB, or 2
+/// MiB with the longest keys.
+pub const ENTROPY_ROUNDS_BEGUN_MAX: usize = 64;
+
+/// Spans with at most this many items are listed key by key. Longer ones are returned as digests of runs of this
+/// length.
+pub const ENTROPY_LIST_ROWS: usize = 128;
+
+/// Items that are read for one answer: some milliseconds of work.
+pub const ENTROPY_SCAN_ROWS_MAX: usize = 8_192;
+
+/// Spans in one request.
+pub const ENTROPY_SPANS_MAX: usize = 64;
+
+/// Keys in one request for items: 2 MiB with the longest keys.
+pub const ENTROPY_KEYS_MAX: usize = 2_048;
+
+/// Keys in one answer about spans: 2 MiB with the longest keys. The remaining spans are requested again.
+pub const ENTROPY_LOOK_ROWS_MAX: usize = 2_048;
+
+/// Bytes of states in one message, unless a single one is larger.
+pub const ENTROPY_STATES_BYTES_MAX: usize = 1 << 20;
+
+/// Average bytes per second of the anti-entropy traffic that a node causes: a quarter of a gigabit. Handing over a
+/// terabyte takes nine hours.
+pub const ENTROPY_BYTES_PER_S: u64 = 32 << 20;
+
+/// Average items per second that anti-entropy sends or stores: a third of what a lane commits.
+pub const ENTROPY_ITEMS_PER_S: u64 = 20_000;
+
+/// Queued anti-entropy requests of other replicas. Beyond it: refused as busy, and retried later.
+pub const ENTROPY_INBOX_MAX: usize = 256;
+
+/// Anti-entropy ticks between two progress reports: one second.
+pub const ENTROPY_PROGRESS_TICKS: u64 = 20;
+
+/// Rows that one transaction deletes from a shard that is being removed.
+pub const ENTROPY_REMOVED_ROWS: usize = 256;
+
+/// Milliseconds between two anti-entropy ticks.
+pub const ENTROPY_TICK_MS: u64 = 50;
+
+/// The same while rounds are running: most rounds take less time than a normal tick.
+pub const ENTROPY_BUSY_TICK_MS: u64 = 10;
+
+/// Batches of states from other replicas that anti-entropy has passed to the shards and that are not stored yet. Beyond
+/// it the sender's round ends, and begins again later.
+pub const ENTROPY_PUSHES_MAX: usize = 64;
+
+/// Default for how long a tombstone stays visible to followers before it is collected, in milliseconds. A follower that
+/// has not polled for longer must start over.
+pub const TOMBSTONE_DELAY_MS_DEFAULT: u64 = 24 * 60 * 60 * 1000;
+
+/// Passes of tombstone collection over all shards per tombstone delay. A tombstone is collected one or two passes after
+/// its delay.
+pub const FORGETTING_PASSES_IN_DELAY: u32 = 24;
+
+/// The shortest and the longest time between two passes, in milliseconds. A pass reads a row for each partition.
+pub const FORGETTING_INTERVAL_MS: [u64; 2] = [1_000, 3_600_000];
+
+/// Rows that one step of tombstone collection reads: a few milliseconds of work.
+pub const FORGETTING_LOOK_ROWS: usize = 4_096;
+
+/// After each step, tombstone collection pauses this many times as long as the step took. It thus uses a tenth of a
+/// core.
+pub const FORGETTING_REST_FACTOR: u32 = 9;
+
+// ---- Transport ----
+
+/// Longest body of a message between nodes, in bytes: the states of the largest batch with their frames and clock. A
+/// longer one is not sent, and a peer that sends one is disconnected.
 pub const MESSAGE_BYTES_MAX: usize = BATCH_BYTES_MAX + (8 << 20);
 
-/// Bytes of one piece of a message between nodes. A longer message is cut into pieces, between which short messages are
-/// sent: a short one waits for one piece, which takes 0.5 ms on a link of 1 Gbit/s.
+/// Bytes of one piece of a message between nodes. A longer message is split into pieces, and short messages are sent
+/// between them. A short message thus waits for one piece: 0.5 ms at 1 Gbit/s.
 pub const PIECE_BYTES_MAX: usize = 64 << 10;
 
-/// Longest frame between nodes, in bytes: a piece, or a hello with all it may hold, and the frame's head. A peer that
-/// announces a longer one is cut off before anything is allocated for it.
+/// Longest frame between nodes, in bytes: a piece or the largest hello, and the frame's head. A peer that announces a
+/// longer one is disconnected before anything is allocated.
 pub const FRAME_BYTES_MAX: usize = PIECE_BYTES_MAX + (1 << 10);
 
-/// Bytes of frames that are made for a link before the link has sent them. More would only make later, shorter messages
-/// wait behind them.
+/// Bytes of frames that are encoded ahead of a link's socket. More would only delay later, shorter messages.
 pub const LINK_WRITE_BYTES: usize = 4 * PIECE_BYTES_MAX;
 
-/// Bytes that one link reads before the other links of its thread have their turn.
+/// Bytes that one link reads before it yields to the other links of its thread.
 pub const LINK_READ_TURN_BYTES: usize = 256 << 10;
 
-/// Longest deadline of a request between nodes, in milliseconds. A longer one is cut to it.
+/// Longest deadline of a request between nodes, in milliseconds. A longer one is clamped.
 pub const REQUEST_DEADLINE_MS_MAX: u64 = 86_400_000;
 
-/// Messages that wait to be sent over one link, short ones and long ones each. Beyond it: not sent.
+/// Messages queued for one link, counted separately for short and long ones. Beyond it: not sent.
 pub const LINK_QUEUE_MESSAGES_MAX: usize = 16_384;
 
-/// Bytes of messages that wait to be sent over one link, short ones and long ones each: what a peer that reads slowly may cost in memory. Beyond it: not
-/// sent. A message that is longer by itself is let in when nothing else waits.
+/// Bytes queued for one link, counted separately for short and long messages: the memory that a slow peer can cost.
+/// Beyond it: not sent. A larger message is accepted when nothing else waits.
 pub const LINK_QUEUE_BYTES_MAX: usize = 32 << 20;
 
 /// Requests over one link that wait for their answers. Beyond it: not sent.
 pub const LINK_REQUESTS_IN_FLIGHT_MAX: usize = 16_384;
 
-/// Requests of one peer over one link that are being answered: as many as it may have under way. A batch is a request for
-/// each shard that it touches, so that some dozens of clients with large ones have thousands. Beyond it: refused as busy.
+/// Requests from one link that are served at once: as many as the peer may have in flight. A batch makes one request
+/// per shard, so a few dozen clients with large batches make thousands. Beyond it: refused as busy.
 pub const LINK_SERVED_MAX: usize = LINK_REQUESTS_IN_FLIGHT_MAX;
 
-/// Bytes of requests of one peer over one link that are being answered, short ones and long ones each. Beyond it requests are
-/// refused as busy. One that is longer by itself is let in when no other is.
+/// Bytes of the requests from one link that are served at once, counted separately for short and long ones. Beyond it:
+/// refused as busy. A larger request is accepted when no other is being served.
 pub const LINK_SERVED_BYTES_MAX: usize = 64 << 20;
 
-/// Bytes of answers that a peer has not taken yet over one link: the longest one, and half as much. Beyond it its requests are
+/// Bytes of unsent answers on one link: one and a half times the longest answer. Beyond it the peer's requests are
 /// refused as busy.
 pub const LINK_ANSWER_BYTES_MAX: usize = MESSAGE_BYTES_MAX / 2 * 3;
 
 /// Milliseconds between two pings of a link.
 pub const PING_INTERVAL_MS: u64 = 1000;
 
-/// How long a link may be silent before it counts as lost, in milliseconds: some lost pings, and well below the time within
-/// which a cluster has to go on without a node that hangs.
+/// How long a link may be silent before it counts as lost, in milliseconds: several pings, and well below the time in
+/// which a cluster must continue without a hung node.
 pub const LINK_SILENCE_MS_MAX: u64 = 5000;
 
-/// Milliseconds between two looks of a link at its deadlines: by so much an outcome may come late.
+/// Milliseconds between two checks of a link's deadlines. A timeout may be reported this much late.
 pub const LINK_TICK_MS: u64 = 100;
 
-/// Connections from outside that have not proven yet that they come from a peer. One more closes one of them: see
-/// `transport/tcp/accept.rs`.
+/// Incoming connections that are not authenticated yet. One more evicts one of them: see `transport/tcp/accept.rs`.
 pub const HANDSHAKES_MAX: usize = 128;
 
-/// TLS handshakes that a node answers in a second. Each costs it a key exchange and a signature, and a stranger who replays a
-/// ClientHello nothing. Further connections wait: [`HANDSHAKES_MAX`] of them take a small part of [`HANDSHAKE_MS_MAX`].
+/// TLS handshakes that a node answers per second. Each costs the node a key exchange and a signature, while replaying a
+/// ClientHello costs an attacker nothing. Further connections wait: [`HANDSHAKES_MAX`] of them take a small part of
+/// [`HANDSHAKE_MS_MAX`].
 pub const HANDSHAKES_PER_SECOND_MAX: u32 = 200;
 
-/// How long a connection may take to prove that it comes from a peer, in milliseconds.
+/// How long a connection may take to authenticate, in milliseconds.
 pub const HANDSHAKE_MS_MAX: u64 = 5000;
 
-/// How long the process of a peer has to show that it runs when another one with the same key connects, in milliseconds. Much longer
-/// than a round trip, and so short that a machine that comes back after a power cut is let in within the time of its handshake.
+/// How long a peer's process has to answer a ping when another process with the same key connects, in milliseconds.
+/// Much longer than a round trip, and short enough that a machine returning from a power cut is admitted within its
+/// handshake timeout.
 pub const RIVAL_ANSWER_MS_MAX: u64 = 1500;
 
-/// For how many milliseconds a node that was seen running twice is shown: a service manager that starts the copy again has it seen again.
+/// How long a duplicate node stays reported, in milliseconds. A service manager that restarts the copy renews the
+/// report.
 pub const DUPLICATE_SHOWN_MS: u64 = 600_000;
 
-/// Nodes seen running twice that are shown at once. The others are in the log.
+/// Duplicate nodes that are reported at once. Further ones are only logged.
 pub const DUPLICATES_SHOWN_MAX: usize = 16;
 
-/// Longest description of where a process is: an address, and the one that it connects from.
+/// Longest description of a process's location: its advertised address and the address that it connects from.
 pub const PLACE_BYTES_MAX: usize = PEER_ADDR_BYTES_MAX + 64;
 
-/// How long an operator who connects two nodes waits for an answer, in milliseconds: one attempt, and one that was under way.
+/// How long `node connect` waits, in milliseconds: one attempt, after one that was already in progress.
 pub const CONNECT_MS_MAX: u64 = HANDSHAKE_MS_MAX + 1000;
 
-/// Milliseconds between two attempts to connect to a peer: the first number at first, twice as many after each failure up
-/// to the second, and up to half as many on top by chance, so that nodes do not try in step. With the time that an attempt may
-/// take it stays below the 10 s within which nodes that reach each other again have to serve.
+/// Pause between two attempts to connect to a peer, in milliseconds. It starts at the lower bound and doubles after
+/// each failure up to the upper bound. Up to half is added as jitter. Together with the attempt itself it stays below
+/// the 10 s within which reconnected nodes must serve.
 pub const DIAL_PAUSE_MS: std::ops::RangeInclusive<u64> = 200..=2_000;
 
-/// Milliseconds that a link stays which two nodes made while they made another one, so that what is under way there arrives:
-/// much longer than most requests take. What is not answered by then fails, as on any link that is lost.
+/// Milliseconds that the redundant one of two simultaneously dialed links stays open, so that its in-flight requests
+/// finish: much longer than most requests take. Requests still unanswered then fail as on any lost link.
 pub const RETIRED_LINK_MS: u64 = 2000;
 
-/// By how many milliseconds the node with the larger id lets the other one connect first, so that a pair seldom makes two
-/// connections where it needs one.
+/// Milliseconds that the node with the larger id waits before it redials, so that a pair seldom opens two connections
+/// at once.
 pub const DIAL_COURTESY_MS: u64 = 500;
 
-/// Addresses of peers that a node remembers. More than a cluster has nodes. Beyond it the newest are not taken in.
+/// Peer addresses that a node keeps: more than a cluster has nodes. Further addresses are ignored.
 pub const PEER_ADDRS_MAX: usize = 8192;
 
-/// Stores that a node may show to its peers. A node has as many as it has lanes. A peer that shows more is refused.
+/// Stores that a peer may report: one per lane. A peer that reports more is refused.
 pub const PEER_ENVIRONMENTS_MAX: usize = 1024;

@@ -1,210 +1,211 @@
-//! Mistakes that tests put back in on purpose: a simulator that does not find them finds nothing.
+//! Mutations: bugs that tests switch on deliberately, to prove that the simulators detect them.
 //!
-//! A core asks [`is_on`] at the very place of a mistake. Only tests of this crate have the feature `mutations`: without
-//! it the answer is a constant, and the compiler leaves nothing of the question in the program.
+//! A core calls [`is_on`] at the place of each bug. Only this crate's tests enable the feature `mutations`. Without it
+//! `is_on` is the constant `false`, and the compiler removes the branch.
 
 macro_rules! mutations {
     ($($(#[$doc:meta])* $name:ident,)*) => {
-        /// A mistake that somebody could make, or made.
+        /// A plausible or historical bug.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
         pub enum Mutation {
             $($(#[$doc])* $name,)*
         }
 
         impl Mutation {
-            /// Every mistake.
+            /// Every mutation.
             pub const ALL: &[Mutation] = &[$(Mutation::$name),*];
         }
     };
 }
 
 mutations! {
-    /// A shard that lost its memory goes on under the actor id of the epoch before.
+    /// A shard that lost data keeps the actor id of its previous epoch.
     ActorIdReusedAfterAmnesia,
-    /// A shard goes on above what is stored, not above the watermark.
+    /// A shard resumes above its stored dots instead of above the watermark.
     WatermarkIgnored,
-    /// The stored watermark is the newest time, not one ahead of it.
+    /// The stored watermark is the newest dot time instead of a time ahead of it.
     WatermarkNotAhead,
-    /// A token that shows dots of mine which I never minted is taken as it is.
+    /// A shard accepts a token that contains dots of its own actor which it never minted.
     UnknownDotOfMineTaken,
-    /// An environment that was closed cleanly goes on in its epoch, whichever file it is.
+    /// A cleanly closed environment keeps its epoch even if its file was replaced.
     WitnessAlwaysTrue,
-    /// A store that refused a batch goes on in its epoch after a clean close.
+    /// A store that refused a batch keeps its epoch after a clean close.
     EndEpochSkipped,
-    /// A write builds on what is stored, although a newer state is on its way to the disk.
+    /// A write builds on the stored state although a newer state is being persisted.
     OverlayIgnored,
-    /// After a refusal, writes go on building on what was refused.
+    /// After a refused batch, writes keep building on the refused state.
     OverlayKeptAfterRefusal,
     /// Pollers are woken when a write is handed to the lane.
     NotifyBeforeCommit,
-    /// A poll looks first and subscribes afterwards.
+    /// A poll reads first and subscribes afterwards.
     SubscribeAfterLook,
-    /// A signal that comes during a look is forgotten.
+    /// A poll ignores a signal that arrives while it reads.
     SignalDuringLookForgotten,
-    /// The list of recent changes forgets its oldest entry without saying so.
+    /// The list of recent changes drops its oldest entry without raising its floor.
     RingFloorNotRaised,
-    /// A seen marker covers what a shard minted, not only what is committed.
+    /// A seen marker covers minted dots instead of only committed ones.
     MarkerOfWhatWasMinted,
-    /// The next page begins with the last key of the page before.
+    /// The next page begins with the last key of the previous page.
     PageCursorOffByOne,
     /// The limit counts items that the filter hides.
     LimitBeforeFilter,
-    /// The next page of the index begins with the last key of the page before.
+    /// The next index page begins with the last key of the previous page.
     IndexCursorOffByOne,
-    /// The control plane shows and acknowledges a change before it is durable.
+    /// The control plane publishes and acknowledges a change before it is durable.
     PublishBeforePersist,
-    /// A change of the control plane that was not stored counts as made.
+    /// The control plane applies a change that the store refused.
     RefusedChangeMade,
-    /// A tombstone on a key that never existed may use what is kept for deletions.
+    /// A tombstone on a key that never existed may use the space reserved for deletions.
     NewTombstoneTakesReserve,
-    /// A deletion needs as much room as any write.
+    /// A deletion needs as much free space as any other write.
     DeletionCountsAsGrowth,
-    /// The store moves an item's counters in a transaction of their own.
+    /// The store updates an item's counters in a separate transaction.
     CountersOutsideTheTransaction,
-    /// The digests of segments in memory do not follow the commits.
+    /// The in-memory segment digests are not updated on commit.
     DigestsBehindTheCommits,
     /// A store commits a part of a group, then the rest.
     BatchSplitOverTransactions,
-    /// A write whose coordinator does not answer is given to another one.
+    /// A write whose coordinator does not answer is sent to a second coordinator.
     SecondCoordinatorAfterSilence,
     /// A replica's state is merged without the clock that it was stripped by.
     MergeWithoutTheClock,
-    /// A read of an item is satisfied with the nearest replica's state.
+    /// An item read returns the state of the nearest replica alone.
     ItemFromOneReplica,
-    /// A read shows what too few replicas hold, although they were not brought up to date.
+    /// A read returns a state that too few replicas hold, without completing the read repair.
     AnsweredWithoutTheRepair,
-    /// While the layout changes, a read shows what a quorum of the replicas that it read holds, and the next version's lack.
+    /// During a layout change, a read returns a state that a quorum of the read version holds and the next version
+    /// lacks.
     ShownBeforeTheNextVersionHoldsIt,
-    /// A read shows what as many replicas hold as it needs, which later reads need not ask.
+    /// A read returns a state that only a read quorum holds, which later reads may miss.
     ShownOnAReadQuorum,
-    /// The index shows what the first replica counts, whatever the others hold.
+    /// The index returns the first replica's counts and ignores the other replicas.
     IndexFromOneReplica,
     /// The pages of replicas are merged beyond the end of the shortest.
     PageMergedBeyondItsEnd,
-    /// Items that a replica holds as deleted are left out before its page is merged.
+    /// A replica's deleted items are filtered out before its page is merged.
     FilterBeforeMerge,
-    /// A poll that lost a replica subscribes again and does not look.
+    /// A poll that lost a replica subscribes again without reading again.
     LostReplicaNotLookedAt,
     /// A replica's pair of a seen marker is used at another replica.
     MarkerOfAnotherReplica,
-    /// A poll of a range reads a quorum of its replicas, and its marker covers others that told of changes.
+    /// A range poll reads a quorum of replicas, and its marker also covers other replicas that reported changes.
     MarkerOfReplicasNotRead,
-    /// A poll of a range shows what too few replicas hold, although they were not brought up to date.
+    /// A range poll returns changes that too few replicas hold, without completing the read repair.
     ChangesShownBeforeTheRepair,
-    /// A token serves every item.
+    /// A token is accepted for any item.
     TokenOfAnotherItemAccepted,
-    /// A group is answered once its record was handed to the system.
+    /// A group is acknowledged once its record is written, before it is synced.
     AcknowledgedBeforeTheSync,
-    /// Room in the journal is used again before the tree holds what lay there.
+    /// Journal space is reused before the tree holds the rows that were stored there.
     RoomGivenBackBeforeTheTree,
-    /// A snapshot takes tables and tree one after the other and does not look again.
+    /// A snapshot takes the tables and then the tree, and does not check for a checkpoint in between.
     OldTableHidesNewerTree,
-    /// A node that does not know yet whether it lost something counts in a read quorum.
+    /// A node counts in a read quorum before it knows whether it lost data.
     UndecidedNodeVotes,
-    /// A node that lost something counts in a read quorum.
+    /// A node that lost data counts in a read quorum.
     LostNodeVotes,
-    /// A node that hears of a later commit of its own goes on.
+    /// A node ignores a peer's report of a later commit than its store has.
     LaterCommitIgnored,
-    /// A node as which a copy of it ran meanwhile goes on.
+    /// A node ignores that a copy of it ran in the meantime.
     RunOfACopyIgnored,
-    /// A node that lost something and starts once more asks as if it had not.
+    /// A node that lost data and restarts queries its peers as if it had lost nothing.
     LossForgottenByRestart,
-    /// A node that starts while it asks compares what it has by then.
+    /// A node that restarts while it queries its peers compares their replies with its state at the restart.
     AskingSinceTheLastStart,
-    /// A node tells peers of its commits before it is durable that it need not ask any more.
+    /// A node reports its commits to peers before the end of its data loss check is durable.
     ToldBeforeItIsDurable,
-    /// A peer that starts anew is answered before shards know of it.
+    /// A peer in a new incarnation is answered before the shards are notified of it.
     RebornPeerNotAnnounced,
-    /// A shard's clock is raised when a round begins, before what it brings is stored.
+    /// A shard's clock is raised when a round begins, before the round's states are stored.
     ClockRaisedBeforeTheRound,
     /// A shard's clock is raised to what the other replica had committed when the round ended.
     ClockRaisedToTheEndOfTheRound,
     /// A replica that is still receiving a shard coordinates its writes.
     ReceivingReplicaCoordinates,
-    /// A node goes on under the actor under which it received a shard.
+    /// A node keeps the actor under which it received a shard.
     ReceivedUnderTheSameActor,
-    /// Rows that lost the clock which said what they had overwritten are taken for equal to the same values elsewhere.
+    /// Rows that lost the clock recording what they overwrote count as equal to the same values elsewhere.
     ClocklessRowsTakenForEqual,
-    /// A replica without room is told that it has everything, once the other one has what it holds.
+    /// A replica with a full disk counts as up to date once the other replica has its rows.
     FullReplicaTakenForEqual,
-    /// Replicas whose items have the same contexts are taken for equal.
+    /// Replicas count as equal if their items have the same contexts.
     ContextTakenForState,
-    /// A tombstone is dropped although the shard's clock does not cover everything that it knows.
+    /// A tombstone is dropped although the shard clock does not cover its whole context.
     UnknownTombstoneDropped,
-    /// A replica that lost its memory says that it is complete.
+    /// A replica that lost data reports itself complete.
     AmnesiacReplicaCounted,
     /// A shard is removed once the newest layout version does not name this node, while an older one still does.
     ShardDroppedBeforeRetirement,
-    /// A recovery leaves out the newest record.
+    /// Recovery skips the newest journal record.
     ReplayStopsOneRecordEarly,
     /// Reads move to a layout version when the first of a shard's new replicas has compared.
     ReadsMovedBeforeEveryReplicaSynced,
-    /// Fewer replicas are read by a new layout version, and those that had the shard before were not compared.
+    /// A new layout version reads fewer replicas, and the replicas that stay are not compared first.
     FewerReplicasReadWithoutComparing,
-    /// Writes stop to use a layout version that other nodes still read by.
+    /// Writes stop using a layout version that other nodes still read by.
     WritesLeaveAVersionBeforeItsReaders,
-    /// A node that lost a shard drops it while others may still ask it for that shard.
+    /// A node drops a shard that was moved away while other nodes may still read it there.
     ShardDroppedBeforeTheVersionRetired,
-    /// A node acks a layout version although writes that use only older ones are under way.
+    /// A node acks a layout version while writes that use only older versions are in flight.
     LayoutAckBeforeOlderWritesEnded,
     /// The quorum of a write is counted over the replicas of all layout versions together.
     QuorumCountedOverVersionsTogether,
-    /// What a replica acknowledged before it lost its memory counts.
+    /// An acknowledgement counts although the replica lost data since.
     AckOfAnEarlierIncarnationCounted,
-    /// A replica that lost its memory votes.
+    /// A replica that lost data votes.
     AmnesiacVotes,
-    /// A replica that lacks something closes the actors that others compare with it.
+    /// An incomplete replica closes the actors that others compare with it.
     IncompleteReplicaClosesActors,
-    /// An actor is closed by comparisons that did not show what was under way of it.
+    /// An actor is closed by comparisons that missed its in-flight writes.
     ClosedOverWhatIsUnderWay,
-    /// The shard clock covers what was minted, not only what is committed.
+    /// The shard clock covers minted dots instead of only committed ones.
     ClockOfWhatWasMinted,
     /// Rows are stripped by a clock that is not stored.
     StrippedByAClockNotStored,
-    /// States leave for other replicas without the clock that they were stripped by.
+    /// States are sent to other replicas without the clock that they were stripped by.
     StateSentStripped,
-    /// Other replicas are sent what a write adds, not the whole state.
+    /// Other replicas receive a write's delta instead of the whole state.
     MergeSentAsDelta,
-    /// A replica merges without its own clock: what it has dropped comes back.
+    /// A replica merges without its own clock, so values that it dropped come back.
     OwnClockLeftOutOfMerges,
-    /// What another replica sends replaces the state instead of being merged into it.
+    /// A state from another replica replaces the local state instead of being merged into it.
     MergeReplaces,
-    /// A tombstone is dropped, and the clock that stands for it is not stored with that.
+    /// A tombstone is dropped without storing the clock that replaces it in the same transaction.
     DroppedWithoutTheClock,
-    /// A follower who missed a deletion that is forgotten by now is told of the other changes.
+    /// A follower that missed a deletion whose tombstone was collected receives only the other changes.
     ForgottenDeletionNotTold,
     /// A merge is acknowledged before it is durable.
     MergeAcknowledgedBeforeTheCommit,
-    /// A layout version counts as passed when the first node has accepted it.
+    /// A decree counts as chosen once the first node has accepted it.
     DecreeWithoutMajority,
-    /// A node promises not to accept smaller ballots, and does not say what it accepted under one.
+    /// An acceptor's promise omits the decree that it accepted under a smaller ballot.
     AcceptedDecreeNotReported,
     /// A node answers a proposer before its promise is durable.
     AcceptorAnswersBeforePersist,
-    /// A change of the control plane is acknowledged once this node alone holds it.
+    /// A control plane change is acknowledged once this node alone holds it.
     ChangeAcknowledgedWithoutMajority,
-    /// A node that applies a layout a second time uses the ballots of the first again.
+    /// A node that proposes a second time reuses the ballots of its first attempt.
     BallotUsedAgain,
-    /// A node that others took for down goes on under the identity that they gave up.
+    /// A node that was declared down keeps its old identity.
     IdentityNotRenewed,
-    /// A node that lost what it promised and accepted goes on promising and accepting.
+    /// An acceptor that lost its promises keeps promising and accepting.
     AmnesiacAcceptorPromises,
-    /// A node that lost what it promised goes by what the others have promised, and takes no new ballot.
+    /// An acceptor that lost its promises adopts the ballot of the others instead of starting a new era.
     RecallWithoutANewBallot,
-    /// A replica says that rows are dead which its disk lost.
+    /// A replica reports rows that its disk lost as deleted.
     MissingRowsVouchedFor,
-    /// The control plane takes changes from a node without a role.
+    /// The control plane accepts changes from a node without a role.
     NodeWithoutRoleObeyed,
     /// The control plane sends all rows to a node without a role.
     SecretsSentToNodeWithoutRole,
-    /// The control plane takes a stamp that no later one can exceed.
+    /// The control plane accepts a stamp that no later one can exceed.
     EveryStampTaken,
-    /// A node that agrees with one that lost its memory takes itself for up to date.
+    /// A node counts as up to date because it agrees with a node that lost data.
     ForgetfulNodeConfirms,
 }
 
 impl Mutation {
-    /// The mistakes that the runs of anti-entropy's own tests find.
+    /// The mutations that the anti-entropy tests detect.
     pub const OF_ANTI_ENTROPY: &[Mutation] = &[
         Mutation::ClockRaisedBeforeTheRound,
         Mutation::ClockRaisedToTheEndOfTheRound,
@@ -215,7 +216,7 @@ impl Mutation {
         Mutation::ShardDroppedBeforeRetirement,
     ];
 
-    /// The mistakes that the tests of layout and control plane find.
+    /// The mutations that the layout and control plane tests detect.
     pub const OF_THE_CONTROL_PLANE: &[Mutation] = &[
         Mutation::ReadsMovedBeforeEveryReplicaSynced,
         Mutation::FewerReplicasReadWithoutComparing,
@@ -235,7 +236,7 @@ impl Mutation {
         Mutation::ForgetfulNodeConfirms,
     ];
 
-    /// The mistakes that the simulator of lost memories finds.
+    /// The mutations that the data loss simulator detects.
     pub const OF_INCARNATIONS: &[Mutation] = &[
         Mutation::UndecidedNodeVotes,
         Mutation::LostNodeVotes,
@@ -247,7 +248,7 @@ impl Mutation {
         Mutation::RebornPeerNotAnnounced,
     ];
 
-    /// The mistakes that tests of shards with several replicas find.
+    /// The mutations that the tests of replicated shards detect.
     pub const OF_THE_STATES: &[Mutation] = &[
         Mutation::QuorumCountedOverVersionsTogether,
         Mutation::AckOfAnEarlierIncarnationCounted,
@@ -262,7 +263,7 @@ impl Mutation {
         Mutation::MergeAcknowledgedBeforeTheCommit,
     ];
 
-    /// The mistakes that the tests of the reads of several replicas find.
+    /// The mutations that the tests of quorum reads detect.
     pub const OF_THE_REPLICAS: &[Mutation] = &[
         Mutation::SecondCoordinatorAfterSilence,
         Mutation::MergeWithoutTheClock,
@@ -288,12 +289,12 @@ mod switch {
         static ON: Cell<Option<Mutation>> = const { Cell::new(None) };
     }
 
-    /// Whether the cores of this thread make the mistake.
+    /// Whether the mutation is enabled on this thread.
     pub fn is_on(mutation: Mutation) -> bool {
         ON.get() == Some(mutation)
     }
 
-    /// Has the cores of this thread make one mistake from now on, or none.
+    /// Enables one mutation on this thread, or none.
     pub fn turn_on(mutation: Option<Mutation>) {
         ON.set(mutation);
     }
@@ -301,13 +302,13 @@ mod switch {
 #[cfg(feature = "mutations")]
 pub use switch::{is_on, turn_on};
 
-/// Has the cores make no mistake, which they do not: a build without the feature `mutations` knows no other.
+/// Accepts only `None`: this build lacks the feature `mutations`.
 #[cfg(not(feature = "mutations"))]
 pub fn turn_on(mutation: Option<Mutation>) {
     assert!(mutation.is_none(), "{mutation:?} takes a build with the feature `mutations`");
 }
 
-/// Whether the cores make the mistake: they do not.
+/// Always `false`: this build lacks the feature `mutations`.
 #[cfg(not(feature = "mutations"))]
 #[inline(always)]
 pub const fn is_on(_: Mutation) -> bool {

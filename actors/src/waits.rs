@@ -1,6 +1,7 @@
-//! What a request waits for, so that the log can say where the time of a slow one went.
+//! Records where a request spends its time, for the log of slow requests.
 //!
-//! [`Waits::follow`] runs a request. Whoever makes it wait finds its [`Waits`] in the request's task, and notes the time there.
+//! [`Waits::follow`] runs a request with its [`Waits`] in a task-local variable. Code that makes the request wait adds
+//! the time there.
 
 use crate::clock::monotonic_now;
 use crate::ids::NodeId;
@@ -12,7 +13,7 @@ tokio::task_local! {
     static OF_THIS_REQUEST: Waits;
 }
 
-/// How long one request waited, and for what. Cheap to clone.
+/// The time that one request waited for queues, the journal and peers. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct Waits(Arc<Times>);
 
@@ -25,7 +26,7 @@ struct Times {
 
 #[derive(Debug, Default)]
 struct Peers {
-    /// Questions that are not answered.
+    /// The number of unanswered peer requests.
     open: usize,
     since: Option<Instant>,
     waited: Duration,
@@ -33,14 +34,14 @@ struct Peers {
     slowest: Option<(Duration, NodeId)>,
 }
 
-/// A write that is followed on its way to the disk.
+/// Times one write on its way to the disk.
 #[derive(Clone, Debug)]
 pub struct FollowedWrite {
     waits: Waits,
     sent: Instant,
 }
 
-/// A question to another node, as long as nobody has answered it.
+/// Times one request to a peer, until it is dropped.
 #[derive(Debug)]
 pub struct OpenQuestion {
     waits: Waits,
@@ -49,27 +50,27 @@ pub struct OpenQuestion {
 }
 
 impl Waits {
-    /// Runs a request whose waits are noted here.
+    /// Runs `request` and records its waiting times here.
     pub fn follow<F: Future>(&self, request: F) -> impl Future<Output = F::Output> + use<F> {
         OF_THIS_REQUEST.scope(self.clone(), request)
     }
 
-    /// Until its writes had their turn in a shard and in a lane; the longest of them.
+    /// The longest time that one of the request's writes was queued in a shard and a lane.
     pub fn queue(&self) -> Duration {
         Duration::from_micros(self.0.queue_us.load(Ordering::Relaxed))
     }
 
-    /// For the commit of its writes at this node; the longest of them.
+    /// The longest time that one of the request's writes took to commit on this node.
     pub fn journal(&self) -> Duration {
         Duration::from_micros(self.0.journal_us.load(Ordering::Relaxed))
     }
 
-    /// For other nodes.
+    /// The time spent waiting for peers.
     pub fn peers(&self) -> Duration {
         self.peers_now().waited
     }
 
-    /// The node that it waited for longest, if it waited for any.
+    /// The peer that the request waited for longest, if any.
     pub fn slowest_peer(&self) -> Option<NodeId> {
         self.peers_now().slowest.map(|(_, peer)| peer)
     }
@@ -80,13 +81,13 @@ impl Waits {
 }
 
 impl FollowedWrite {
-    /// A write that the present request begins; `None` if nobody follows it.
+    /// Starts timing a write of the current request. Returns `None` outside a timed request.
     pub fn begin() -> Option<FollowedWrite> {
         let waits = OF_THIS_REQUEST.try_with(Waits::clone).ok()?;
         Some(FollowedWrite { waits, sent: monotonic_now() })
     }
 
-    /// Its transaction began and ended.
+    /// Records when the write's transaction began and ended.
     pub fn committed(&self, began: Instant, ended: Instant) {
         let longest = |time: &AtomicU64, from: Instant, to: Instant| {
             let us = u64::try_from(to.saturating_duration_since(from).as_micros()).unwrap_or(u64::MAX);
@@ -96,13 +97,13 @@ impl FollowedWrite {
         longest(&self.waits.0.journal_us, began, ended);
     }
 
-    /// The answer of `peer` was the last thing that it waited for.
+    /// Records that the reply of `peer` was the last thing that the write waited for.
     pub fn decided_by(&self, peer: NodeId) {
         let mut peers = self.waits.peers_now();
         peers.slowest = peers.slowest.max(Some((self.sent.elapsed(), peer)));
     }
 
-    /// It was answered: what it waited for beside this node's disk were the other replicas.
+    /// Records that the write was answered. Time not spent on the local queue or journal counts as waiting for peers.
     pub fn answered(&self) {
         let here = self.waits.queue() + self.waits.journal();
         let peers = self.sent.elapsed().saturating_sub(here);
@@ -112,7 +113,7 @@ impl FollowedWrite {
 }
 
 impl OpenQuestion {
-    /// A question that the present request asks; `None` if nobody follows it.
+    /// Starts timing a request to `peer`. Returns `None` outside a timed request.
     pub fn ask(peer: NodeId) -> Option<OpenQuestion> {
         let waits = OF_THIS_REQUEST.try_with(Waits::clone).ok()?;
         let mut peers = waits.peers_now();

@@ -1,8 +1,8 @@
-//! Small files that are replaced as a whole, also on a disk that has become full.
+//! Atomic replacement of small files, which also works on a full disk.
 //!
 //! ```text
-//! NAME        what counts
-//! NAME.new    the version before it: its room is what the next one is written into
+//! NAME        the current version
+//! NAME.new    the previous version; the next one is written into its blocks
 //! ```
 
 use rustix::fs::{CWD, RenameFlags, renameat_with};
@@ -11,24 +11,24 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-/// Replaces the file `name` in `folder`, durably. After a crash it is the old one or the new one. It takes room on the disk only
-/// where it becomes longer than both versions before it.
+/// Durably replaces the file `name` in `folder`. After a crash the file has either the old or the new content. The call
+/// needs free space only if the content is longer than both previous versions.
 ///
 /// # Errors
-/// What the system said; then the file is the old one.
+/// An I/O error. The file then keeps its old content.
 pub fn replace(folder: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     let (path, new) = (folder.join(name), folder.join(format!("{name}.new")));
     write(&new, bytes)?;
-    // The two change places, so that the older one keeps its room.
+    // Swap the two files, so that the older one keeps its blocks.
     if renameat_with(CWD, &new, CWD, &path, RenameFlags::EXCHANGE).is_err() {
         fs::rename(&new, &path)?;
-        // Without room for it the next version has to find its own.
+        // If the disk is full now, the next version has to allocate its own blocks.
         let _ = write(&new, bytes);
     }
     File::open(folder)?.sync_all()
 }
 
-/// Over what is there, not in its place: the room is kept.
+/// Overwrites the file in place, which keeps its blocks allocated.
 fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut file = File::options().write(true).create(true).truncate(false).mode(0o600).open(path)?;
     file.write_all(bytes)?;
