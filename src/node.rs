@@ -76,7 +76,6 @@ use troupe_actors::ids::NodeId;
 use troupe_actors::membership::{self, Membership};
 use troupe_actors::shard::{Holds, MergeServer, ShardLimits, Shards};
 use troupe_actors::store::CommitError;
-use troupe_actors::store::journalled::NodeStore;
 use troupe_actors::store::lane::actor::OnBroken;
 use troupe_actors::transport::{Peers, Services, Subsystem};
 use upkeep::Upkeep;
@@ -103,7 +102,7 @@ pub struct Node {
     /// Buckets, keys, permissions, layout.
     pub control: Control,
     stop_signals: StopSignals,
-    shards: Shards<NodeStore>,
+    shards: Shards,
     lanes: Lanes,
     shard_arbiters: Vec<Arbiter>,
     rpc: Rpc,
@@ -415,11 +414,11 @@ fn start_shards(
     peers: &Peers,
     lanes: &Lanes,
     beats: &Beats,
-) -> Result<(Shards<NodeStore>, Vec<Arbiter>), NodeError> {
+) -> Result<(Shards, Vec<Arbiter>), NodeError> {
     let workers = config.shard_workers.map_or(SHARD_WORKERS_DEFAULT, NonZeroUsize::get);
     let arbiters = (0..workers).map(|_| vital::arbiter(beats, "shards")).collect::<Result<Vec<_>, _>>()?;
     let handles: Vec<_> = arbiters.iter().map(Arbiter::handle).collect();
-    let lanes: Vec<_> = lanes.iter().map(|(store, lane)| (Arc::clone(store), lane.clone())).collect();
+    let lanes: Vec<_> = lanes.iter().map(|(store, lane)| (Arc::clone(store) as _, lane.clone())).collect();
     let limits = ShardLimits {
         concurrent_values_max: config.requests.concurrent_values_max,
         item_bytes_max: config.requests.item_bytes_max,

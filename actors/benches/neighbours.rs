@@ -36,7 +36,7 @@ fn now() -> Instant {
     Instant::now()
 }
 
-async fn put(shards: &Shards<LmdbStore>, partition: &str, key: &str, bytes: usize) -> Result<(), WriteError> {
+async fn put(shards: &Shards, partition: &str, key: &str, bytes: usize) -> Result<(), WriteError> {
     let write = ItemWrite {
         partition: Partition::new(BucketId([7; 32]), PartitionKey::new(partition).unwrap()),
         sort_key: SortKey::new(key).unwrap(),
@@ -47,7 +47,7 @@ async fn put(shards: &Shards<LmdbStore>, partition: &str, key: &str, bytes: usiz
 }
 
 /// Writes 1 MiB beside 1 MiB until the item is full, then goes on to the next one.
-async fn hammer(shards: Shards<LmdbStore>, partition: usize, writer: usize, is_over: Rc<Cell<bool>>) {
+async fn hammer(shards: Shards, partition: usize, writer: usize, is_over: Rc<Cell<bool>>) {
     let partition = format!("hammered-{partition}");
     for number in 0.. {
         if is_over.get() {
@@ -62,7 +62,7 @@ async fn hammer(shards: Shards<LmdbStore>, partition: usize, writer: usize, is_o
 }
 
 /// Microseconds that each small write waited, ascending.
-async fn small_writes(shards: &Shards<LmdbStore>, partition: &str) -> Vec<u128> {
+async fn small_writes(shards: &Shards, partition: &str) -> Vec<u128> {
     let mut waits = Vec::with_capacity(SMALL_WRITES);
     for number in 0..SMALL_WRITES {
         let begun = now();
@@ -78,13 +78,13 @@ fn show(what: &str, waits: &[u128]) {
     println!("{what:>16} {:>10.1} {:>10.1} {:>10.1}", at(0.5), at(0.99), at(1.0));
 }
 
-fn start(dir: &Path, lane: &Arbiter, shards: &Arbiter) -> Shards<LmdbStore> {
+fn start(dir: &Path, lane: &Arbiter, shards: &Arbiter) -> Shards {
     let lane_id = LaneId { lane: 0, lanes: 1 };
     let options = LmdbOptions { map_size: 64 << 30, fresh_epoch: Epoch(1), lane: lane_id };
     let store = Arc::new(LmdbStore::open(dir, &options).unwrap());
     let on_broken = Box::new(|cause: &CommitError| panic!("{cause}"));
-    let actor = LaneActor::start_on(&lane.handle(), Arc::clone(&store), on_broken);
-    let lanes = [(store, LaneHandle::new(actor.recipient()))];
+    let actor = LaneActor::start_on(&lane.handle(), Arc::clone(&store) as _, on_broken);
+    let lanes = [(store as _, LaneHandle::new(actor.recipient()))];
     let mut rng = rand::rngs::StdRng::seed_from_u64(1);
     let limits = ShardLimits::default();
     Shards::start(NODE, &Alone::peers(), limits, &mut rng, &lanes, &[shards.handle()]).unwrap()

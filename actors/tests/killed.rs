@@ -19,9 +19,9 @@ use troupe_actors::ids::{BucketId, ItemKey, NodeId, Partition, PartitionKey, Sor
 use troupe_actors::shard::{Effect, Event, ItemWrite, RequestId, ShardCore, ShardLimits, Shards, WritePlan};
 use troupe_actors::store::lane::actor::LaneActor;
 use troupe_actors::store::lane::{Fence, LaneHandle};
-use troupe_actors::store::lmdb::{LmdbOptions, LmdbSnapshot, LmdbStore};
+use troupe_actors::store::lmdb::{LmdbOptions, LmdbStore};
 use troupe_actors::store::segments::SegmentDigests;
-use troupe_actors::store::{CommitError, Epoch, LaneId, Snapshot, Store, StoreError, Write};
+use troupe_actors::store::{CommitError, Epoch, LaneId, Snapshot, Store, StoreError, StoreSnapshot, Write};
 use troupe_actors::transport::Alone;
 
 const NODE: NodeId = NodeId([1; 32]);
@@ -36,10 +36,8 @@ struct Stalling {
 }
 
 impl Store for Stalling {
-    type Snapshot<'s> = LmdbSnapshot<'s>;
-
-    fn snapshot(&self) -> Result<LmdbSnapshot<'_>, StoreError> {
-        self.inner.snapshot()
+    fn snapshot(&self) -> Result<StoreSnapshot<'_>, StoreError> {
+        Ok(Box::new(self.inner.snapshot()?))
     }
 
     fn commit(&self, writes: &mut dyn Iterator<Item = &Write>) -> Result<(), CommitError> {
@@ -99,9 +97,9 @@ fn run_until_killed(dir: &Path) {
     System::new().block_on(async {
         let store = Arc::new(Stalling { inner: open(dir, 1), commits: AtomicUsize::new(0) });
         let (lane_arbiter, shard_arbiter) = (Arbiter::new(), Arbiter::new());
-        let lane = LaneActor::start_on(&lane_arbiter.handle(), Arc::clone(&store), Box::new(|_| ()));
+        let lane = LaneActor::start_on(&lane_arbiter.handle(), Arc::clone(&store) as _, Box::new(|_| ()));
         let mut rng = rand::rngs::StdRng::seed_from_u64(1);
-        let lanes = [(store, LaneHandle::new(lane.recipient()))];
+        let lanes = [(store as _, LaneHandle::new(lane.recipient()))];
         let (limits, arbiters) = (ShardLimits::default(), [shard_arbiter.handle()]);
         let shards = Shards::start(NODE, &Alone::peers(), limits, &mut rng, &lanes, &arbiters).unwrap();
         let shard = partition().shard();

@@ -11,11 +11,11 @@ use actix_web::http::StatusCode;
 use actix_web::http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use troupe_actors::causality::{MarkerError, TokenError};
 use troupe_actors::ids::KeyError;
-use troupe_actors::replication::changed::ChangesError;
-use troupe_actors::replication::coordinator::CoordinateError;
-use troupe_actors::replication::handle::ReadError;
-use troupe_actors::replication::plan::PlanError;
-use troupe_actors::replication::watch::WatchError;
+use troupe_actors::replication::poll::shell::WatchError;
+use troupe_actors::replication::range_poll::shell::ChangesError;
+use troupe_actors::replication::replicas::ReadError;
+use troupe_actors::replication::write::core::CoordinateError;
+use troupe_actors::replication::write::plan::PlanError;
 use troupe_actors::shard::{PollError, WriteError};
 use troupe_actors::store::StoreError;
 

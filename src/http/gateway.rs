@@ -44,12 +44,12 @@ use troupe_actors::clock::wall_now;
 use troupe_actors::control::{AccessKey, ControlSnapshot, KeyId};
 use troupe_actors::ids::Partition;
 use troupe_actors::limits::SORT_KEY_BYTES_MAX;
-use troupe_actors::store::Store;
 
 /// What a worker needs to serve requests.
-pub(crate) struct Gateway<S: Store> {
+#[derive(Clone)]
+pub(crate) struct Gateway {
     /// What the calls are served with.
-    pub(crate) service: Service<S>,
+    pub(crate) service: Service,
     /// Where operations are counted for `troupe top`.
     pub(crate) top: Arc<Top>,
     /// Where 403s are counted.
@@ -60,19 +60,6 @@ pub(crate) struct Gateway<S: Store> {
     pub(crate) body_bytes_max: usize,
     /// Memory for requests.
     pub(crate) requests: Arc<Budget>,
-}
-
-impl<S: Store> Clone for Gateway<S> {
-    fn clone(&self) -> Gateway<S> {
-        Gateway {
-            service: self.service.clone(),
-            top: Arc::clone(&self.top),
-            denials: Arc::clone(&self.denials),
-            verifier: self.verifier.clone(),
-            body_bytes_max: self.body_bytes_max,
-            requests: Arc::clone(&self.requests),
-        }
-    }
 }
 
 impl sigv4::AccessKey for AccessKey {
@@ -106,7 +93,7 @@ pub(crate) struct Served {
     pub(super) partition: Option<Partition>,
 }
 
-impl<S: Store> Gateway<S> {
+impl Gateway {
     /// Serves one request. Never fails: every error is an answer.
     pub(crate) async fn serve(&self, request: &mut ServiceRequest) -> Served {
         let mut trail = Trail::default();

@@ -10,7 +10,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use troupe_actors::control::KeyId;
-use troupe_actors::replication::handle::ReadError;
+use troupe_actors::replication::replicas::ReadError;
 
 /// Where a call's answers find room.
 #[derive(Debug, Clone)]

@@ -21,17 +21,16 @@ use std::rc::Rc;
 use std::sync::Arc;
 use troupe_actors::clock::monotonic_now;
 use troupe_actors::control::Control;
-use troupe_actors::replication::handle::Replicas;
+use troupe_actors::replication::replicas::Replicas;
 use troupe_actors::shard::Shards;
-use troupe_actors::store::Store;
 use troupe_actors::waits::Waits;
 
 /// What the K2V server stands on.
-pub(crate) struct K2vParts<S: Store> {
+pub(crate) struct K2vParts {
     /// The shards of this node.
-    pub(crate) shards: Shards<S>,
+    pub(crate) shards: Shards,
     /// The replicas of all shards.
-    pub(crate) replicas: Replicas<S>,
+    pub(crate) replicas: Replicas,
     /// Buckets, keys, permissions, layout.
     pub(crate) control: Control,
     /// For how many connections there is room.
@@ -92,11 +91,7 @@ impl K2vStop {
 ///
 /// # Errors
 /// The address cannot be bound.
-pub(crate) fn bind<S: Store>(
-    addr: &ListenAddr,
-    config: &Config,
-    parts: K2vParts<S>,
-) -> io::Result<K2vServer> {
+pub(crate) fn bind(addr: &ListenAddr, config: &Config, parts: K2vParts) -> io::Result<K2vServer> {
     let (signal, stopping) = stop_signal();
     let memory = Memory::default();
     let gateway = Gateway {
@@ -155,8 +150,8 @@ pub(crate) fn bind<S: Store>(
     Ok(K2vServer { addrs, server, gate, stop })
 }
 
-async fn serve<S: Store>(
-    gateway: &Gateway<S>,
+async fn serve(
+    gateway: &Gateway,
     mut request: ServiceRequest,
     slow: SlowLog,
     metrics: &CallMetrics,

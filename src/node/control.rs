@@ -8,7 +8,7 @@ use rand::Rng;
 use sha2::{Digest, Sha256};
 use troupe_actors::control::{Control, ControlOptions, Row};
 use troupe_actors::layout::Incarnation;
-use troupe_actors::store::{Snapshot, Store};
+use troupe_actors::store::Snapshot;
 
 pub(super) async fn start(config: &Config, identity: &Identity, lanes: &Lanes) -> Result<Control, NodeError> {
     let mut token_key = [0; 32];

@@ -15,7 +15,6 @@ use tokio::time::timeout;
 use troupe_actors::aside;
 use troupe_actors::clock::monotonic_now;
 use troupe_actors::store::CommitError;
-use troupe_actors::store::journalled::NodeStore;
 use troupe_actors::store::lane::actor::{LaneActor, LookForRoom};
 use troupe_actors::transport::DiskState;
 
@@ -85,7 +84,7 @@ async fn keep_watching<Looking: Future<Output = DiskState>>(
     }
 }
 
-async fn look(lane: Addr<LaneActor<NodeStore>>) -> DiskState {
+async fn look(lane: Addr<LaneActor>) -> DiskState {
     match lane.send(LookForRoom).await {
         Ok(Err(CommitError::MapFull | CommitError::DiskFull)) => DiskState::Full,
         // A store that failed ends the process, and a lane that ended stops with it.

@@ -6,9 +6,8 @@ use std::time::Duration;
 use tokio::time::interval;
 use troupe_actors::control::Control;
 use troupe_actors::ids::BucketId;
-use troupe_actors::replication::handle::{ReadError, Replicas};
-use troupe_actors::replication::listed::Listed;
-use troupe_actors::store::journalled::NodeStore;
+use troupe_actors::replication::index::shell::Listed;
+use troupe_actors::replication::replicas::{ReadError, Replicas};
 use troupe_actors::store::range::KeyRange;
 
 /// Between two tries.
@@ -23,7 +22,7 @@ const CONFLICTS_MAX: usize = 1000;
 /// Where they are looked up.
 #[derive(Clone)]
 pub(super) struct Index {
-    pub(super) replicas: Replicas<NodeStore>,
+    pub(super) replicas: Replicas,
     pub(super) control: Control,
 }
 

@@ -24,7 +24,7 @@ const LANES_DEFAULT: u16 = 1;
 /// Every environment, and the writer of each.
 pub(super) struct Lanes {
     pub(super) stores: StoreSet<NodeStore>,
-    actors: Vec<Addr<LaneActor<NodeStore>>>,
+    actors: Vec<Addr<LaneActor>>,
     handles: Vec<LaneHandle>,
     /// Each lane has a thread of its own: commits block it.
     arbiters: Vec<Arbiter>,
@@ -63,7 +63,7 @@ impl Lanes {
         }
         let arbiters = stores.iter().map(|_| vital::arbiter(beats, "lane")).collect::<Result<Vec<_>, _>>()?;
         let start = |(store, arbiter): (&Arc<NodeStore>, &Arbiter)| {
-            LaneActor::start_on(&arbiter.handle(), Arc::clone(store), on_broken())
+            LaneActor::start_on(&arbiter.handle(), Arc::clone(store) as _, on_broken())
         };
         let actors: Vec<_> = stores.iter().zip(&arbiters).map(start).collect();
         let handles = actors.iter().map(|lane| LaneHandle::new(lane.clone().recipient())).collect();
@@ -91,7 +91,7 @@ impl Lanes {
     }
 
     /// The writers themselves.
-    pub(super) fn actors(&self) -> Vec<Addr<LaneActor<NodeStore>>> {
+    pub(super) fn actors(&self) -> Vec<Addr<LaneActor>> {
         self.actors.clone()
     }
 

@@ -5,7 +5,6 @@ use tokio::time::sleep;
 use troupe_actors::clock::monotonic_now;
 use troupe_actors::ids::ShardIndex;
 use troupe_actors::shard::Shards;
-use troupe_actors::store::journalled::NodeStore;
 
 /// What takes less time is not paused after.
 const SHORT: Duration = Duration::from_millis(1);
@@ -14,7 +13,7 @@ const SHORT: Duration = Duration::from_millis(1);
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// One after the other, half of the time at most, as requests have others looked through as well. Ends with the runtime.
-pub(super) fn look_through_all(shards: Shards<NodeStore>) {
+pub(super) fn look_through_all(shards: Shards) {
     actix_rt::spawn(async move {
         loop {
             for shard in ShardIndex::all() {

@@ -18,7 +18,6 @@ use troupe_actors::layout::Layout;
 use troupe_actors::membership::{MembershipService, Message};
 use troupe_actors::shard::{PollError, Shards};
 use troupe_actors::store::ShardState;
-use troupe_actors::store::journalled::NodeStore;
 
 /// How often it is looked whether the layout gives this node other shards or other peers.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
@@ -143,7 +142,7 @@ impl Told {
 pub(super) struct ShardsOfNode {
     pub(super) node: NodeId,
     pub(super) control: Control,
-    pub(super) shards: Shards<NodeStore>,
+    pub(super) shards: Shards,
 }
 
 impl ShardsOfNode {

@@ -14,7 +14,6 @@ use troupe_actors::control::{self, ControlSnapshot};
 use troupe_actors::ids::{BucketId, ShardIndex};
 use troupe_actors::limits::SHARD_COUNT;
 use troupe_actors::shard::BucketRoom;
-use troupe_actors::store::Store;
 use troupe_actors::store::totals::BucketTotal;
 
 /// Between two rounds of questions: for so long a node may not know of what others let in.

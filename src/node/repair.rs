@@ -23,13 +23,13 @@ use tokio::runtime::Handle;
 use troupe_actors::control::Control;
 use troupe_actors::ids::{PartitionHash, ShardIndex};
 use troupe_actors::limits::{REPAIR_BYTES_PER_S, SHARD_COUNT};
-use troupe_actors::replication::handle::Replicas;
+use troupe_actors::replication::replicas::Replicas;
 use troupe_actors::store::journalled::NodeStore;
 use troupe_actors::store::lane::LaneHandle;
 use troupe_actors::store::lmdb::Compacted;
 use troupe_actors::store::segments::Segment;
 use troupe_actors::store::set::StoreSet;
-use troupe_actors::store::{Snapshot, Store, StoreError};
+use troupe_actors::store::{Snapshot, StoreError};
 use troupe_actors::whole_file;
 
 const FILE: &str = "repair";
@@ -51,7 +51,7 @@ pub(super) struct Parts {
     pub(super) stores: StoreSet<NodeStore>,
     /// By lane.
     pub(super) lanes: Vec<LaneHandle>,
-    pub(super) replicas: Replicas<NodeStore>,
+    pub(super) replicas: Replicas,
     pub(super) control: Control,
     pub(super) runtime: Handle,
     pub(super) is_leaving: Arc<AtomicBool>,

@@ -4,18 +4,17 @@ use std::sync::Arc;
 use troupe_actors::control::Control;
 use troupe_actors::ids::NodeId;
 use troupe_actors::replication::actor::ReplicaService;
-use troupe_actors::replication::handle::Replicas;
+use troupe_actors::replication::replicas::Replicas;
 use troupe_actors::shard::Shards;
-use troupe_actors::store::journalled::NodeStore;
 use troupe_actors::transport::Peers;
 
 /// For the gateway, and for other nodes.
 pub(super) fn start(
     node: NodeId,
-    shards: &Shards<NodeStore>,
+    shards: &Shards,
     control: &Control,
     peers: Peers,
-) -> (Replicas<NodeStore>, ReplicaService<NodeStore>) {
+) -> (Replicas, ReplicaService) {
     let control = control.clone();
     let layouts = Arc::new(move || control.snapshot().layout.clone());
     Replicas::new(node, shards.clone(), peers, layouts)

@@ -15,7 +15,6 @@ use troupe_actors::ids::{NodeId, ShardIndex};
 use troupe_actors::layout::{Layout, ReplicaSet};
 use troupe_actors::limits::SHARD_COUNT;
 use troupe_actors::shard::Shards;
-use troupe_actors::store::journalled::NodeStore;
 use troupe_actors::transport::DiskState;
 
 /// How long a replica may take. One that is slower keeps clients waiting, too.
@@ -29,7 +28,7 @@ const FRESH: Duration = Duration::from_millis(250);
 pub(super) struct Prober {
     pub(super) node: NodeId,
     pub(super) control: Control,
-    pub(super) shards: Shards<NodeStore>,
+    pub(super) shards: Shards,
     pub(super) disk: Disk,
     pub(super) rpc: Arc<CountedPeers>,
     pub(super) latest: Arc<Mutex<Option<(Instant, Served)>>>,

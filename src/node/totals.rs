@@ -16,7 +16,6 @@ use troupe_actors::ids::{BucketId, NodeId, ShardIndex};
 use troupe_actors::layout::{Layout, ShardSet};
 use troupe_actors::shard::Shards;
 use troupe_actors::store::Store;
-use troupe_actors::store::journalled::NodeStore;
 use troupe_actors::store::totals::BucketTotal;
 use troupe_actors::transport::Peers;
 
@@ -28,7 +27,7 @@ const PATIENCE: Duration = Duration::from_secs(1);
 pub(super) struct Totals {
     pub(super) node: NodeId,
     pub(super) control: Control,
-    pub(super) shards: Shards<NodeStore>,
+    pub(super) shards: Shards,
     pub(super) peers: Peers,
 }
 
@@ -53,7 +52,7 @@ impl Totals {
 
     fn of_shards(&self, buckets: &[BucketId], shards: ShardSet) -> Found {
         let total = |bucket: BucketId| {
-            let of_store = |store: &Arc<NodeStore>| {
+            let of_store = |store: &Arc<dyn Store>| {
                 store.digests().buckets().of_shards(bucket, |shard| shards.contains(shard))
             };
             let sum =

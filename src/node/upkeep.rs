@@ -10,8 +10,7 @@ use crate::config::Config;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use tokio::runtime::Handle;
-use troupe_actors::replication::handle::Replicas;
-use troupe_actors::store::journalled::NodeStore;
+use troupe_actors::replication::replicas::Replicas;
 use troupe_actors::store::lane::LaneHandle;
 use troupe_actors::transport::Peers;
 
@@ -29,7 +28,7 @@ impl Upkeep {
         config: &Config,
         of_node: ShardsOfNode,
         lanes: &Lanes,
-        replicas: &Replicas<NodeStore>,
+        replicas: &Replicas,
         peers: Peers,
         is_leaving: &Arc<AtomicBool>,
     ) -> Upkeep {

@@ -14,7 +14,7 @@ use std::sync::atomic::AtomicBool;
 use troupe_actors::antientropy::{Entropy, Forgetting};
 use troupe_actors::control::Control;
 use troupe_actors::membership::Membership;
-use troupe_actors::replication::handle::Replicas;
+use troupe_actors::replication::replicas::Replicas;
 use troupe_actors::shard::Shards;
 use troupe_actors::store::journalled::NodeStore;
 use troupe_actors::store::set::StoreSet;
@@ -24,8 +24,8 @@ pub(super) struct StoreView {
     /// `metadata_dir`.
     pub(super) dir: PathBuf,
     pub(super) stores: StoreSet<NodeStore>,
-    pub(super) shards: Shards<NodeStore>,
-    pub(super) replicas: Replicas<NodeStore>,
+    pub(super) shards: Shards,
+    pub(super) replicas: Replicas,
     pub(super) control: Control,
     pub(super) peering: Peering,
     pub(super) membership: Membership,

@@ -16,7 +16,7 @@ use crate::ids::{NodeId, ShardIndex};
 use crate::layout::{Layout, LayoutUse, ShardSet};
 use crate::limits::{ENTROPY_BUSY_TICK_MS, ENTROPY_PROGRESS_TICKS, ENTROPY_RETRY_MS, ENTROPY_TICK_MS};
 use crate::shard::{Removal, Shards, States};
-use crate::store::{ShardState, Snapshot, Store, StoreError};
+use crate::store::{ShardState, Snapshot, StoreError};
 use crate::transport::{Link, Peers, Subsystem};
 use actix::prelude::*;
 use arc_swap::ArcSwap;
@@ -30,13 +30,13 @@ use tokio::sync::{mpsc, oneshot};
 pub type CurrentLayout = Arc<dyn Fn() -> Layout + Send + Sync>;
 
 /// What the actor stands on.
-pub struct EntropyParts<S: Store> {
+pub struct EntropyParts {
     /// This node.
     pub node: NodeId,
     /// Tells this run of the process from others.
     pub boot: u64,
     /// Its shards.
-    pub shards: Shards<S>,
+    pub shards: Shards,
     /// The way to the other nodes.
     pub peers: Peers,
     /// The layout.
@@ -52,9 +52,9 @@ impl Entropy {
     ///
     /// # Errors
     /// [`StoreError`] if the rows of the shards cannot be read.
-    pub fn start<S: Store>(
+    pub fn start(
         inbox: EntropyInbox,
-        parts: EntropyParts<S>,
+        parts: EntropyParts,
         arbiter: &ArbiterHandle,
     ) -> Result<Entropy, StoreError> {
         let EntropyInbox { mut inputs } = inbox;
@@ -111,10 +111,10 @@ enum Outcome {
 }
 
 /// Runs an [`EntropyCore`].
-struct EntropyActor<S: Store> {
+struct EntropyActor {
     core: EntropyCore,
-    replica: StoredReplica<Shards<S>>,
-    parts: EntropyParts<S>,
+    replica: StoredReplica<Shards>,
+    parts: EntropyParts,
     started: Instant,
     /// Other nodes that wait.
     answers: BTreeMap<RequestId, oneshot::Sender<Answer>>,
@@ -138,7 +138,7 @@ struct EntropyActor<S: Store> {
     hurries: Arc<Mutex<Vec<Hurry>>>,
 }
 
-impl<S: Store> Actor for EntropyActor<S> {
+impl Actor for EntropyActor {
     type Context = Context<Self>;
 
     fn started(&mut self, context: &mut Context<Self>) {
@@ -146,7 +146,7 @@ impl<S: Store> Actor for EntropyActor<S> {
     }
 }
 
-impl<S: Store> StreamHandler<Input> for EntropyActor<S> {
+impl StreamHandler<Input> for EntropyActor {
     fn handle(&mut self, input: Input, _: &mut Context<Self>) {
         match input {
             Input::Asked { from, question, answer } => {
@@ -162,7 +162,7 @@ impl<S: Store> StreamHandler<Input> for EntropyActor<S> {
     }
 }
 
-impl<S: Store> StreamHandler<Outcome> for EntropyActor<S> {
+impl StreamHandler<Outcome> for EntropyActor {
     fn handle(&mut self, outcome: Outcome, _: &mut Context<Self>) {
         match outcome {
             Outcome::Event(event) => self.go_on(*event),
@@ -178,7 +178,7 @@ impl<S: Store> StreamHandler<Outcome> for EntropyActor<S> {
     }
 }
 
-impl<S: Store> EntropyActor<S> {
+impl EntropyActor {
     fn now_ms(&self) -> u64 {
         u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
@@ -349,7 +349,7 @@ impl<S: Store> EntropyActor<S> {
 }
 
 /// A shard that has stopped learns nothing.
-async fn tell<S: Store>(shards: &Shards<S>, shard: ShardIndex, news: News) {
+async fn tell(shards: &Shards, shard: ShardIndex, news: News) {
     for end in news.ends.into_values() {
         let _ = shards.round_is_stored(shard, end).await;
     }
@@ -359,7 +359,7 @@ async fn tell<S: Store>(shards: &Shards<S>, shard: ShardIndex, news: News) {
 }
 
 /// Removes every row of a shard, in batches, and its clock last.
-async fn remove<S: Store>(shards: Shards<S>, shard: ShardIndex) {
+async fn remove(shards: Shards, shard: ShardIndex) {
     let retry = Duration::from_millis(ENTROPY_RETRY_MS);
     // A shard that has stopped removes nothing: the next start goes on.
     if shards.set_state(shard, ShardState::Dropping).await.is_err() {

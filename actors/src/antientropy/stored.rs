@@ -8,23 +8,20 @@ use crate::mutation::{Mutation, is_on};
 use crate::shard::{ItemState, Moment, Shards, View};
 use crate::store::digest::item_digest;
 use crate::store::segments::Segment;
-use crate::store::{Shown, Snapshot, Store, StoreError};
+use crate::store::{Shown, Snapshot, Store, StoreError, StoreSnapshot};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 /// The shards of a node, and the stores that they lie in.
 pub trait StoredShards {
-    /// The kind of store.
-    type Store: Store;
-
     /// The store that holds a shard.
-    fn store(&self, shard: ShardIndex) -> &Self::Store;
+    fn store(&self, shard: ShardIndex) -> &dyn Store;
 
     /// A snapshot of a shard with the clock that belongs to it.
     ///
     /// # Errors
     /// [`StoreError`] if no snapshot can be taken.
-    fn view(&self, shard: ShardIndex) -> Result<View<<Self::Store as Store>::Snapshot<'_>>, StoreError>;
+    fn view(&self, shard: ShardIndex) -> Result<View<StoreSnapshot<'_>>, StoreError>;
 
     /// What the shard has learned.
     fn moment(&self, shard: ShardIndex) -> Moment;
@@ -39,14 +36,12 @@ pub trait StoredShards {
     fn under_way(&self, shard: ShardIndex) -> BTreeSet<ActorId>;
 }
 
-impl<S: Store> StoredShards for Shards<S> {
-    type Store = S;
-
-    fn store(&self, shard: ShardIndex) -> &S {
-        Shards::store(self, shard)
+impl StoredShards for Shards {
+    fn store(&self, shard: ShardIndex) -> &dyn Store {
+        &**Shards::store(self, shard)
     }
 
-    fn view(&self, shard: ShardIndex) -> Result<View<S::Snapshot<'_>>, StoreError> {
+    fn view(&self, shard: ShardIndex) -> Result<View<StoreSnapshot<'_>>, StoreError> {
         Shards::view(self, shard)
     }
 

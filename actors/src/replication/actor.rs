@@ -1,19 +1,18 @@
 //! The shell that answers other nodes: reads from this node's snapshots, writes and subscriptions through its shards.
 
-use super::message::{
-    ChangesAnswer, Message, PageAnswer, PageRows, SubscribeAnswer, WireClock, WireHash, WireRange,
-    WireSelection, WireSince, WireWatched, WireWrite, WriteAnswer, WriteRefusal,
-};
-use super::page::PageLimits;
-use super::plan::{can_be_acknowledged, write_plan};
-use super::serve::{self, PageQuestion, ShowError};
-use super::watches::Watches;
 use crate::causality::SeenMarker;
 use crate::ids::{ActorId, ItemKey, NodeId, PartitionHash, SortKey};
 use crate::layout::Layout;
 use crate::limits::SIGNAL_RETRY_MS;
+use crate::replication::message::{
+    ChangesAnswer, Message, PageAnswer, PageRows, SubscribeAnswer, WireClock, WireHash, WireRange,
+    WireSelection, WireSince, WireWatched, WireWrite, WriteAnswer, WriteRefusal,
+};
+use crate::replication::poll::remote::Watches;
+use crate::replication::range_read::cursor::PageLimits;
+use crate::replication::serve::{self, PageQuestion, ShowError};
+use crate::replication::write::plan::{can_be_acknowledged, write_plan};
 use crate::shard::{Changes, PollError, Shards, Since, Subscription, Watched};
-use crate::store::Store;
 use crate::store::totals::Growth;
 use crate::transport::{NotSent, Peers, Refusal, Serve, Subsystem};
 use bytes::Bytes;
@@ -29,13 +28,13 @@ use tokio::task::AbortHandle;
 pub type Layouts = Arc<dyn Fn() -> Layout + Send + Sync>;
 
 /// What a node answers to the gateways of others.
-pub struct ReplicaService<S: Store> {
-    inner: Arc<Inner<S>>,
+pub struct ReplicaService {
+    inner: Arc<Inner>,
 }
 
-struct Inner<S: Store> {
+struct Inner {
     node: NodeId,
-    shards: Shards<S>,
+    shards: Shards,
     layouts: Layouts,
     peers: Peers,
     watches: Watches,
@@ -44,21 +43,21 @@ struct Inner<S: Store> {
     served: Mutex<BTreeMap<(NodeId, u64), AbortHandle>>,
 }
 
-impl<S: Store> ReplicaService<S> {
+impl ReplicaService {
     pub(super) fn new(
         node: NodeId,
-        shards: Shards<S>,
+        shards: Shards,
         layouts: Layouts,
         peers: Peers,
         watches: Watches,
         runtime: Handle,
-    ) -> ReplicaService<S> {
+    ) -> ReplicaService {
         let served = Mutex::default();
         ReplicaService { inner: Arc::new(Inner { node, shards, layouts, peers, watches, runtime, served }) }
     }
 }
 
-impl<S: Store> Serve for ReplicaService<S> {
+impl Serve for ReplicaService {
     fn serve(&self, from: NodeId, body: Bytes) -> BoxFuture<'static, Result<Bytes, Refusal>> {
         let inner = Arc::clone(&self.inner);
         Box::pin(async move { inner.answer(from, &body).await.map(Bytes::from) })
@@ -86,7 +85,7 @@ impl<S: Store> Serve for ReplicaService<S> {
     }
 }
 
-impl<S: Store> Inner<S> {
+impl Inner {
     async fn answer(self: &Arc<Self>, from: NodeId, body: &[u8]) -> Result<Vec<u8>, Refusal> {
         let message = Message::decode(body).map_err(|error| refusal(from, &error.into()))?;
         let shards = &self.shards;
@@ -277,7 +276,7 @@ impl<S: Store> Inner<S> {
 
 /// Signals every commit. Where there is no room for a signal it is sent later, one for all commits until then; without a
 /// link the other node knows that it hears nothing.
-async fn signal<S: Store>(inner: Arc<Inner<S>>, to: NodeId, poll: u64, subscription: Subscription) {
+async fn signal(inner: Arc<Inner>, to: NodeId, poll: u64, subscription: Subscription) {
     loop {
         subscription.changed().await;
         let body = Bytes::from(Message::Signal { poll }.encode());
@@ -291,7 +290,8 @@ async fn signal<S: Store>(inner: Arc<Inner<S>>, to: NodeId, poll: u64, subscript
 }
 
 fn item_key(partition: [u8; 16], sort_key: &str) -> Result<ItemKey, ShowError> {
-    let sort_key = SortKey::new(sort_key).map_err(|_| super::message::MessageError::Malformed)?;
+    let sort_key =
+        SortKey::new(sort_key).map_err(|_| crate::replication::message::MessageError::Malformed)?;
     Ok(ItemKey { partition: PartitionHash(partition), sort_key })
 }
 

@@ -9,7 +9,7 @@
 //! ```
 //!
 //! The cores here read nothing themselves: they say what to ask of every source, and are given the pages that came
-//! back. A node that holds a shard alone has one source, its own snapshot ([`local`]).
+//! back. A node that holds a shard alone has one source, its own snapshot ([`local_replica`]).
 //!
 //! Laws, each a test of this module:
 //!
@@ -18,38 +18,21 @@
 //! * pages of any size, put together, show every item of the range exactly once.
 
 pub mod actor;
-pub mod changed;
-pub mod changes;
-pub mod changes_read;
-pub mod coordinator;
-pub mod count;
-mod counts;
-pub mod delete;
-pub mod handle;
-mod heal;
 pub mod index;
-pub mod item_state;
-pub mod items;
-pub mod listed;
-pub mod local;
-mod mend;
-pub mod merged;
+pub mod item_read;
+pub mod local_replica;
 pub mod message;
-pub mod order;
-pub mod page;
-pub mod pages;
-pub mod plan;
+pub mod nearest;
 pub mod poll;
-pub mod quorum_index;
-pub mod range_changes;
-pub mod read;
+pub mod range_poll;
+pub mod range_read;
+mod repair;
+pub mod replicas;
 mod serve;
-pub mod subscriptions;
+mod stats;
 #[cfg(test)]
 mod tests;
-pub mod watch;
-mod watches;
-mod writes;
+pub mod write;
 
-pub use counts::ReplicaCounts;
-pub use heal::HealError;
+pub use repair::damaged_row::HealError;
+pub use stats::ReplicaCounts;

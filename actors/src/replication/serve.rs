@@ -1,20 +1,20 @@
 //! What a replica answers from its own store: a snapshot, and the shard clock that was read before it.
 
-use super::count::outline;
-use super::index::{IndexReader, Next};
-use super::items::{Ask, SourcePage};
-use super::local::{index_page, items_page};
-use super::merged::HashPage;
-use super::message::{
+use crate::causality::SeenMarker;
+use crate::ids::{ActorId, BucketId, ItemKey, PartitionHash, ShardIndex};
+use crate::replication::index::lanes::{IndexReader, Next};
+use crate::replication::index::outline::outline;
+use crate::replication::local_replica::{index_page, items_page};
+use crate::replication::message::{
     DigestAnswer, Form, MessageError, PageAnswer, PageRows, PartitionRow, PartitionsAnswer, StateAnswer,
     WireClock, WireHash, WireItem, WireState,
 };
-use super::page::{PageBudget, PageLimits, Selection, weight};
-use crate::causality::SeenMarker;
-use crate::ids::{ActorId, BucketId, ItemKey, PartitionHash, ShardIndex};
+use crate::replication::range_read::core::{Ask, SourcePage};
+use crate::replication::range_read::cursor::{PageBudget, PageLimits, Selection, weight};
+use crate::replication::range_read::merge::HashPage;
 use crate::shard::{PollError, Shards, View};
 use crate::store::range::KeyRange;
-use crate::store::{Snapshot, Store, StoreError};
+use crate::store::{Snapshot, StoreError};
 
 /// Why a replica shows nothing.
 #[derive(Debug, thiserror::Error)]
@@ -31,7 +31,7 @@ pub(super) enum ShowError {
 }
 
 /// The hash of an item.
-pub(super) fn item_digest<S: Store>(shards: &Shards<S>, key: &ItemKey) -> Result<DigestAnswer, ShowError> {
+pub(super) fn item_digest(shards: &Shards, key: &ItemKey) -> Result<DigestAnswer, ShowError> {
     let shard = key.partition.shard();
     let snapshot = shards.rows(shard)?;
     let hash = snapshot.item(key)?.map(|item| WireHash(item.state_hash()));
@@ -39,11 +39,7 @@ pub(super) fn item_digest<S: Store>(shards: &Shards<S>, key: &ItemKey) -> Result
 }
 
 /// The state of an item, encoded: it borrows from the snapshot.
-pub(super) fn item_state<S: Store>(
-    shards: &Shards<S>,
-    key: &ItemKey,
-    bytes_max: u64,
-) -> Result<Vec<u8>, ShowError> {
+pub(super) fn item_state(shards: &Shards, key: &ItemKey, bytes_max: u64) -> Result<Vec<u8>, ShowError> {
     let shard = key.partition.shard();
     let View { snapshot, clock, .. } = shards.view(shard)?;
     let clock = WireClock::of(&clock);
@@ -66,7 +62,7 @@ pub(super) struct PageQuestion {
 }
 
 /// A page of items, encoded: it borrows from the snapshot.
-pub(super) fn page<S: Store>(shards: &Shards<S>, question: &PageQuestion) -> Result<Vec<u8>, ShowError> {
+pub(super) fn page(shards: &Shards, question: &PageQuestion) -> Result<Vec<u8>, ShowError> {
     let PageQuestion { partition, selection, limits, form } = question;
     let shard = partition.shard();
     let View { snapshot, clock, .. } = shards.view(shard)?;
@@ -102,8 +98,8 @@ fn rows<'p>(page: &'p SourcePage<'_>, form: Form) -> PageRows<'p> {
 }
 
 /// The items of a page that changed since these pairs of a seen marker, each with its hash; without pairs, all of them.
-pub(super) async fn changed_rows<S: Store>(
-    shards: &Shards<S>,
+pub(super) async fn changed_rows(
+    shards: &Shards,
     partition: PartitionHash,
     selection: &Selection,
     seen: &[(ActorId, u64)],
@@ -129,8 +125,8 @@ pub(super) async fn changed_rows<S: Store>(
 }
 
 /// A page of the partitions that this node shows, of all of its stores.
-pub(super) fn partitions<S: Store>(
-    shards: &Shards<S>,
+pub(super) fn partitions(
+    shards: &Shards,
     bucket: BucketId,
     range: &KeyRange,
     rows_max: usize,

@@ -28,10 +28,10 @@ use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 
 /// One shard at work.
-pub(super) struct ShardActor<S: Store> {
+pub(super) struct ShardActor {
     shard: ShardIndex,
     core: ShardCore,
-    parts: ShardParts<S>,
+    parts: ShardParts,
     /// The way to the lane and the other replicas.
     courier: Rc<Courier>,
     requests: BTreeMap<RequestId, (Answer, Option<FollowedWrite>)>,
@@ -52,9 +52,10 @@ pub(super) struct ShardActor<S: Store> {
 }
 
 /// What a shard is plugged into.
-pub(super) struct ShardParts<S: Store> {
+#[derive(Clone)]
+pub(super) struct ShardParts {
     /// The store that its snapshots come from.
-    pub(super) store: Arc<S>,
+    pub(super) store: Arc<dyn Store>,
     /// The lane that commits to that store.
     pub(super) lane: LaneHandle,
     /// The node's gauge of pollers.
@@ -63,27 +64,16 @@ pub(super) struct ShardParts<S: Store> {
     pub(super) looks: Arc<Looks>,
 }
 
-impl<S: Store> Clone for ShardParts<S> {
-    fn clone(&self) -> ShardParts<S> {
-        ShardParts {
-            store: Arc::clone(&self.store),
-            lane: self.lane.clone(),
-            poller_gauge: Arc::clone(&self.poller_gauge),
-            looks: Arc::clone(&self.looks),
-        }
-    }
-}
-
-impl<S: Store> ShardActor<S> {
+impl ShardActor {
     /// A shard around `core`, ready to start.
     pub(super) fn new(
         shard: ShardIndex,
         core: ShardCore,
-        parts: ShardParts<S>,
+        parts: ShardParts,
         courier: Rc<Courier>,
         shown: Arc<Shown>,
         mail: Arc<Mail>,
-    ) -> ShardActor<S> {
+    ) -> ShardActor {
         let (turn, gate, awaited) = (Turn::default(), Gate::default(), Rc::default());
         ShardActor {
             shard,
@@ -345,7 +335,7 @@ fn send<T>(answer: oneshot::Sender<T>, outcome: T) {
     let _ = answer.send(outcome);
 }
 
-impl<S: Store> Actor for ShardActor<S> {
+impl Actor for ShardActor {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Context<Self>) {
@@ -355,7 +345,7 @@ impl<S: Store> Actor for ShardActor<S> {
     }
 }
 
-impl<S: Store> StreamHandler<Input> for ShardActor<S> {
+impl StreamHandler<Input> for ShardActor {
     fn handle(&mut self, input: Input, ctx: &mut Context<Self>) {
         match input {
             Input::Persisted(Persisted { batch, outcome, room }) => {

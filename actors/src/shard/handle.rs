@@ -24,7 +24,7 @@ use crate::store::lane::LaneHandle;
 use crate::store::range::KeyRange;
 use crate::store::set::lane_of;
 use crate::store::totals::Growth;
-use crate::store::{ShardMeta, Snapshot, Store, StoreError};
+use crate::store::{ShardMeta, Snapshot, Store, StoreError, StoreSnapshot};
 use crate::transport::Peers;
 use crate::waits::FollowedWrite;
 use actix::prelude::{Actor, ArbiterHandle};
@@ -39,16 +39,17 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::timeout;
 
 /// The shards of this node: cheap to clone, usable from any thread.
-pub struct Shards<S: Store> {
-    inner: Arc<Inner<S>>,
+#[derive(Clone)]
+pub struct Shards {
+    inner: Arc<Inner>,
 }
 
-struct Inner<S: Store> {
+struct Inner {
     /// By shard index.
     shards: Vec<Arc<Mail>>,
     /// By shard index.
     shown: Vec<Arc<Shown>>,
-    stores: Vec<Arc<S>>,
+    stores: Vec<Arc<dyn Store>>,
     pollers: Arc<AtomicUsize>,
     next_poll: AtomicU64,
     votes: OnceLock<Votes>,
@@ -59,13 +60,7 @@ struct Inner<S: Store> {
 /// Whether the node's answers about a shard count.
 pub type Votes = Arc<dyn Fn(ShardIndex) -> bool + Send + Sync>;
 
-impl<S: Store> Clone for Shards<S> {
-    fn clone(&self) -> Shards<S> {
-        Shards { inner: Arc::clone(&self.inner) }
-    }
-}
-
-impl<S: Store> Shards<S> {
+impl Shards {
     /// Starts every shard of the ring, spread over `arbiters`. Lane `i` commits to store `i`; the shards' actor ids
     /// come from `rng`. `node` is this one, and `peers` lead to the other replicas.
     ///
@@ -76,11 +71,11 @@ impl<S: Store> Shards<S> {
         peers: &Peers,
         limits: ShardLimits,
         rng: &mut dyn Rng,
-        lanes: &[(Arc<S>, LaneHandle)],
+        lanes: &[(Arc<dyn Store>, LaneHandle)],
         arbiters: &[ArbiterHandle],
-    ) -> Result<Shards<S>, StoreError> {
+    ) -> Result<Shards, StoreError> {
         let (pollers, looks) = (Arc::new(AtomicUsize::new(0)), Arc::new(Looks::default()));
-        let parts: Vec<ShardParts<S>> = lanes
+        let parts: Vec<ShardParts> = lanes
             .iter()
             .map(|(store, lane)| ShardParts {
                 store: Arc::clone(store),
@@ -198,7 +193,7 @@ impl<S: Store> Shards<S> {
     ///
     /// # Errors
     /// [`StoreError`] if none can be taken, or the shard has to be looked through before ([`Shards::look_through`]).
-    pub fn view(&self, shard: ShardIndex) -> Result<View<S::Snapshot<'_>>, StoreError> {
+    pub fn view(&self, shard: ShardIndex) -> Result<View<StoreSnapshot<'_>>, StoreError> {
         self.hold_back(shard)?;
         let store = self.store(shard);
         self.inner.shown[shard.index()].view(|| store.snapshot())
@@ -272,12 +267,12 @@ impl<S: Store> Shards<S> {
     }
 
     /// The store that holds a shard: reads take snapshots of it and never wait for the shard.
-    pub fn store(&self, shard: ShardIndex) -> &Arc<S> {
+    pub fn store(&self, shard: ShardIndex) -> &Arc<dyn Store> {
         &self.inner.stores[lane_of(shard, self.inner.stores.len())]
     }
 
     /// Every store of the node.
-    pub fn stores(&self) -> &[Arc<S>] {
+    pub fn stores(&self) -> &[Arc<dyn Store>] {
         &self.inner.stores
     }
 

@@ -47,7 +47,7 @@ impl Looks {
 
     /// Looks for rows that are gone, as soon as there is a place; what corrects their partitions, or `None` if nothing is missing. A shard
     /// that cannot be read lacks an unknown part.
-    pub(super) async fn look<S: Store>(&self, store: Arc<S>, shard: ShardIndex) -> Option<Vec<Write>> {
+    pub(super) async fn look(&self, store: Arc<dyn Store>, shard: ShardIndex) -> Option<Vec<Write>> {
         // Nobody closes it.
         let _place = self.places.acquire().await;
         let looked = aside::run_in_any_case(move || look_through(&*store, shard)).await;
@@ -67,7 +67,7 @@ impl Looks {
 ///
 /// # Errors
 /// [`StoreError`] if the shard cannot be read.
-pub fn look_through<S: Store>(store: &S, shard: ShardIndex) -> Result<Vec<Write>, StoreError> {
+pub fn look_through(store: &dyn Store, shard: ShardIndex) -> Result<Vec<Write>, StoreError> {
     let (mut lacking, mut after) = (Vec::new(), None);
     loop {
         let looked = store.snapshot()?.look_for_missing(shard, after, LOOK_ROWS_MAX)?;

@@ -3,7 +3,6 @@
 use super::message::{MergeAnswer, MergeRefusal, MergeRequest};
 use super::{Shards, States, short_clock};
 use crate::ids::{NodeId, ShardIndex};
-use crate::store::Store;
 use crate::transport::{Refusal, Serve};
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -14,19 +13,19 @@ use std::sync::Arc;
 pub type Holds = Arc<dyn Fn(ShardIndex) -> bool + Send + Sync>;
 
 /// Merges what coordinators send, and answers after the commit.
-pub struct MergeServer<S: Store> {
-    shards: Shards<S>,
+pub struct MergeServer {
+    shards: Shards,
     holds: Holds,
 }
 
-impl<S: Store> MergeServer<S> {
+impl MergeServer {
     /// Serves the shards that this node `holds`.
-    pub fn new(shards: Shards<S>, holds: Holds) -> MergeServer<S> {
+    pub fn new(shards: Shards, holds: Holds) -> MergeServer {
         MergeServer { shards, holds }
     }
 }
 
-impl<S: Store> Serve for MergeServer<S> {
+impl Serve for MergeServer {
     fn serve(&self, _: NodeId, body: Bytes) -> BoxFuture<'static, Result<Bytes, Refusal>> {
         let (shards, holds) = (self.shards.clone(), Arc::clone(&self.holds));
         async move {
@@ -60,7 +59,7 @@ impl<S: Store> Serve for MergeServer<S> {
 }
 
 /// The states of a merge with the sender's whole clock, or the answer that asks for it.
-fn with_whole_clock<S: Store>(shards: &Shards<S>, merge: MergeRequest) -> Result<States, MergeAnswer> {
+fn with_whole_clock(shards: &Shards, merge: MergeRequest) -> Result<States, MergeAnswer> {
     let MergeRequest { shard, states, omitted } = merge;
     let Some(omitted) = omitted else { return Ok(states) };
     let own = shards.clock(shard);

@@ -38,6 +38,7 @@ use super::rows::Keyspace;
 use super::segments::SegmentDigests;
 use super::totals::Listing;
 use super::{CommitError, Epoch, FailureCause, Store, StoreError, Write};
+use crate::store::StoreSnapshot;
 use compact::{Compaction, Placing};
 use env::FolderLock;
 use growth::Growth;
@@ -102,12 +103,20 @@ pub struct LmdbStore {
     _in_use: FolderLock,
 }
 
-impl Store for LmdbStore {
-    type Snapshot<'s> = LmdbSnapshot<'s>;
-
-    fn snapshot(&self) -> Result<LmdbSnapshot<'_>, StoreError> {
+impl LmdbStore {
+    /// [`Store::snapshot`] with its concrete type.
+    ///
+    /// # Errors
+    /// [`StoreError::Unreadable`].
+    pub fn snapshot(&self) -> Result<LmdbSnapshot<'_>, StoreError> {
         let txn = self.env.read_txn()?;
         Ok(LmdbSnapshot::new(txn, self.tables, &self.damage))
+    }
+}
+
+impl Store for LmdbStore {
+    fn snapshot(&self) -> Result<StoreSnapshot<'_>, StoreError> {
+        Ok(Box::new(LmdbStore::snapshot(self)?))
     }
 
     fn commit(&self, writes: &mut dyn Iterator<Item = &Write>) -> Result<(), CommitError> {

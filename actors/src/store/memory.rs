@@ -10,6 +10,7 @@ use super::rows::{Keyspace, RowBounds, RowChange, RowIter, RowView};
 use super::segments::SegmentDigests;
 use super::tree::{Tree, TreeNeed};
 use super::{CommitError, Epoch, Store, StoreError, Write};
+use crate::store::StoreSnapshot;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -121,11 +122,19 @@ impl MemoryStore {
     }
 }
 
-impl Store for MemoryStore {
-    type Snapshot<'s> = MemorySnapshot;
-
-    fn snapshot(&self) -> Result<MemorySnapshot, StoreError> {
+impl MemoryStore {
+    /// [`Store::snapshot`] with its concrete type.
+    ///
+    /// # Errors
+    /// [`StoreError::Unreadable`].
+    pub fn snapshot(&self) -> Result<MemorySnapshot, StoreError> {
         Ok(MemorySnapshot(self.image()))
+    }
+}
+
+impl Store for MemoryStore {
+    fn snapshot(&self) -> Result<StoreSnapshot<'_>, StoreError> {
+        Ok(Box::new(MemoryStore::snapshot(self)?))
     }
 
     fn commit(&self, writes: &mut dyn Iterator<Item = &Write>) -> Result<(), CommitError> {

@@ -221,18 +221,16 @@ fn item_grows(old: &Item<'_>, new: &Item<'_>) -> bool {
     old.is_empty() || (!deletes && new.encoded_bytes() > old.encoded_bytes())
 }
 
+/// A consistent view of a [`Store`], as of the last commit before it was taken. Read it through [`Snapshot`].
+pub type StoreSnapshot<'s> = Box<dyn rows::RowView + 's>;
+
 /// An environment. Cheap to share; many snapshots beside one committing lane.
 pub trait Store: Send + Sync + 'static {
-    /// A consistent view, as of the last commit before it was taken.
-    type Snapshot<'s>: Snapshot
-    where
-        Self: 's;
-
     /// Takes a view. Keep it short: as long as it lives, pages that were replaced since cannot be used again.
     ///
     /// # Errors
     /// [`StoreError::Unreadable`].
-    fn snapshot(&self) -> Result<Self::Snapshot<'_>, StoreError>;
+    fn snapshot(&self) -> Result<StoreSnapshot<'_>, StoreError>;
 
     /// Applies all writes in order in one transaction, and returns once it is durable (as far as the configured
     /// durability says). Blocks for as long as the disk takes.

@@ -80,3 +80,22 @@ pub trait RowView {
     /// The row of an item is damaged. Whoever can heal it may want to know.
     fn note_damage(&self, _key: &[u8]) {}
 }
+
+impl RowView for Box<dyn RowView + '_> {
+    fn row(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<&[u8]>, StoreError> {
+        (**self).row(keyspace, key)
+    }
+
+    fn range(
+        &self,
+        keyspace: Keyspace,
+        bounds: RowBounds,
+        descending: bool,
+    ) -> Result<RowIter<'_>, StoreError> {
+        (**self).range(keyspace, bounds, descending)
+    }
+
+    fn note_damage(&self, key: &[u8]) {
+        (**self).note_damage(key);
+    }
+}

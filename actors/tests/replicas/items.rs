@@ -1,9 +1,9 @@
 use crate::world::{partition, with_cluster};
 use troupe_actors::causality::{Context, Value};
 use troupe_actors::ids::SortKey;
-use troupe_actors::replication::handle::ReadError;
-use troupe_actors::replication::items::Ask;
-use troupe_actors::replication::page::{PageLimits, Selection};
+use troupe_actors::replication::range_read::core::Ask;
+use troupe_actors::replication::range_read::cursor::{PageLimits, Selection};
+use troupe_actors::replication::replicas::ReadError;
 use troupe_actors::store::range::KeyRange;
 
 #[test]

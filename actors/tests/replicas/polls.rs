@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use troupe_actors::causality::{Context, SeenMarker};
 use troupe_actors::ids::{ItemKey, SortKey};
-use troupe_actors::replication::watch::Rung;
+use troupe_actors::replication::poll::shell::Rung;
 use troupe_actors::shard::Watched;
 use troupe_actors::store::range::KeyRange;
 

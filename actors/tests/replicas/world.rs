@@ -8,11 +8,11 @@ use std::time::Duration;
 use troupe_actors::causality::{Context, Item, Value};
 use troupe_actors::ids::{BucketId, ItemKey, NodeId, Partition, PartitionKey, ShardIndex, SortKey};
 use troupe_actors::layout::{Layout, LayoutParameters, LayoutVersion, NodeRole, StagedRole};
-use troupe_actors::replication::coordinator::CoordinateError;
-use troupe_actors::replication::handle::{ReadError, Replicas};
-use troupe_actors::replication::items::{Filter, ItemsReader, Progress};
-use troupe_actors::replication::listed::Listed;
-use troupe_actors::replication::page::{PageBudget, PageLimits, Selection};
+use troupe_actors::replication::index::shell::Listed;
+use troupe_actors::replication::range_read::core::{Filter, ItemsReader, Progress};
+use troupe_actors::replication::range_read::cursor::{PageBudget, PageLimits, Selection};
+use troupe_actors::replication::replicas::{ReadError, Replicas};
+use troupe_actors::replication::write::core::CoordinateError;
 use troupe_actors::shard::{ItemWrite, MergeServer, ShardLimits, Shards, WritePlan};
 use troupe_actors::store::counters::PartitionCounters;
 use troupe_actors::store::lane::LaneHandle;
@@ -30,8 +30,8 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 
 pub(crate) struct Node {
     pub(crate) id: NodeId,
-    pub(crate) shards: Shards<MemoryStore>,
-    pub(crate) replicas: Replicas<MemoryStore>,
+    pub(crate) shards: Shards,
+    pub(crate) replicas: Replicas,
 }
 
 pub(crate) struct Cluster {
@@ -215,7 +215,7 @@ impl Cluster {
 
 impl Node {
     fn start(id: NodeId, network: &MemoryNetwork, layout: &Layout) -> Node {
-        let store = Arc::new(MemoryStore::new(Epoch(u64::from(id.0[0]))));
+        let store: Arc<dyn Store> = Arc::new(MemoryStore::new(Epoch(u64::from(id.0[0]))));
         let on_broken = Box::new(|failure: &_| panic!("{failure}"));
         let lane = LaneActor::start_on(&Arbiter::current(), Arc::clone(&store), on_broken);
         let lanes = [(store, LaneHandle::new(lane.recipient()))];

@@ -2,7 +2,7 @@ use crate::world::{Cluster, partition, texts, with_cluster, with_nodes};
 use std::sync::Arc;
 use troupe_actors::causality::{CLOSED, Context, Item, Value};
 use troupe_actors::ids::{ActorId, SortKey};
-use troupe_actors::replication::coordinator::CoordinateError;
+use troupe_actors::replication::write::core::CoordinateError;
 use troupe_actors::shard::clock::{Moment, PeerSide};
 use troupe_actors::shard::message::{MergeAnswer, MergeRefusal, MergeRequest};
 use troupe_actors::shard::{BatchPart, ItemState, ItemWrite, MergeServer, RoundEnd, States};

@@ -12,7 +12,7 @@ use crate::token::{SentToken, Token};
 use crate::world::{Message, RequestNumber, World};
 use troupe_actors::causality::SeenMarker;
 use troupe_actors::control::Command;
-use troupe_actors::replication::items::Filter;
+use troupe_actors::replication::range_read::core::Filter;
 use troupe_actors::store::range::KeyRange;
 
 /// A request.

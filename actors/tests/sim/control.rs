@@ -16,7 +16,7 @@ use troupe_actors::ids::{BucketId, NodeId};
 use troupe_actors::layout::{Incarnation, LayoutParameters, NodeRole, StagedRole};
 use troupe_actors::store::lane::Batch;
 use troupe_actors::store::lane::{BatchId, Fence, Owner, PersistError};
-use troupe_actors::store::{Snapshot, Store, Write};
+use troupe_actors::store::{Snapshot, Write};
 
 const NODE: NodeId = NodeId([0xaa; 32]);
 

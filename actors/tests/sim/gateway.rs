@@ -13,10 +13,10 @@ use crate::token::Token;
 use crate::world::{Message, RequestNumber, World};
 use troupe_actors::causality::{Context, Item, Value};
 use troupe_actors::ids::Partition;
-use troupe_actors::replication::delete::deletion;
-use troupe_actors::replication::index::IndexReader;
-use troupe_actors::replication::items::{Filter, ItemsReader};
-use troupe_actors::replication::page::Selection;
+use troupe_actors::replication::index::lanes::IndexReader;
+use troupe_actors::replication::range_read::core::{Filter, ItemsReader};
+use troupe_actors::replication::range_read::cursor::Selection;
+use troupe_actors::replication::range_read::delete::deletion;
 use troupe_actors::shard::ItemWrite;
 
 impl World {

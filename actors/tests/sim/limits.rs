@@ -1,7 +1,7 @@
 //! The bounds of a simulated node: so low that every run meets them.
 
 use crate::random::Random;
-use troupe_actors::replication::page::PageLimits;
+use troupe_actors::replication::range_read::cursor::PageLimits;
 use troupe_actors::shard::ShardLimits;
 
 pub(crate) const SHARD_LIMITS: ShardLimits = ShardLimits {

@@ -20,7 +20,7 @@ use troupe_actors::shard::{
 };
 use troupe_actors::store::lane::Batch;
 use troupe_actors::store::lane::{BatchId, PersistError};
-use troupe_actors::store::{CommitError, Snapshot, Store, StoredItem, Write};
+use troupe_actors::store::{CommitError, Snapshot, StoredItem, Write};
 
 /// One life of the node, from one start to the next stop or crash.
 pub(crate) struct Node {

@@ -11,8 +11,8 @@ use crate::streams::{Source, Stream};
 use crate::token::Token;
 use crate::world::{RequestNumber, World};
 use troupe_actors::causality::SeenMarker;
-use troupe_actors::replication::changes::ChangesReader;
-use troupe_actors::replication::poll::{Effect, Event, PollCore};
+use troupe_actors::replication::poll::core::{Effect, Event, PollCore};
+use troupe_actors::replication::range_poll::sole::ChangesReader;
 use troupe_actors::shard::{Changes, PollId, Watched};
 use troupe_actors::store::range::KeyRange;
 

@@ -13,9 +13,9 @@ use troupe_actors::causality::SeenMarker;
 use troupe_actors::clock::WallMs;
 use troupe_actors::ids::ActorId;
 use troupe_actors::shard::ShardCore;
+use troupe_actors::store::Snapshot;
 use troupe_actors::store::lane::Fence;
 use troupe_actors::store::range::KeyRange;
-use troupe_actors::store::{Snapshot, Store};
 
 impl World {
     /// A copy of a stopped node's disk that the machine may go back to, and who comes back to it: rather one that the

@@ -1,12 +1,12 @@
 //! The shards of a node as passes over them read them.
 
-use crate::disk::{DiskSnapshot, DiskStore};
+use crate::disk::DiskStore;
 use crate::keyspace::SHARDS;
 use std::collections::BTreeSet;
 use troupe_actors::antientropy::StoredShards;
 use troupe_actors::ids::{ActorId, ShardIndex};
 use troupe_actors::shard::{Moment, ShardCore, View};
-use troupe_actors::store::{Store, StoreError};
+use troupe_actors::store::{Store, StoreError, StoreSnapshot};
 
 /// The shards of a node as its stored replica sees them.
 pub(crate) struct Seen<'n> {
@@ -23,16 +23,14 @@ impl Seen<'_> {
 }
 
 impl StoredShards for Seen<'_> {
-    type Store = DiskStore;
-
-    fn store(&self, _: ShardIndex) -> &DiskStore {
+    fn store(&self, _: ShardIndex) -> &dyn Store {
         self.store
     }
 
-    fn view(&self, shard: ShardIndex) -> Result<View<DiskSnapshot>, StoreError> {
+    fn view(&self, shard: ShardIndex) -> Result<View<StoreSnapshot<'_>>, StoreError> {
         let clock = self.core(shard).clock();
         let (actor, committed) = (clock.actor(), clock.committed());
-        Ok(View { snapshot: self.store.snapshot()?, clock: clock.shown(), actor, committed })
+        Ok(View { snapshot: Store::snapshot(self.store)?, clock: clock.shown(), actor, committed })
     }
 
     fn moment(&self, shard: ShardIndex) -> Moment {

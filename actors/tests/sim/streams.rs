@@ -11,14 +11,13 @@ use crate::oracle::{History, WriteId};
 use crate::world::{RequestNumber, World};
 use troupe_actors::causality::{Context, Item};
 use troupe_actors::ids::{ItemKey, SortKey};
-use troupe_actors::replication::changes::{ChangesReader, Verdict};
-use troupe_actors::replication::delete::tombstone;
-use troupe_actors::replication::index::{IndexReader, Next};
-use troupe_actors::replication::items::{ItemsReader, Progress};
-use troupe_actors::replication::local::{index_page, read_items};
-use troupe_actors::replication::page::{PageBudget, PageLimits};
+use troupe_actors::replication::index::lanes::{IndexReader, Next};
+use troupe_actors::replication::local_replica::{index_page, read_items};
+use troupe_actors::replication::range_poll::sole::{ChangesReader, Verdict};
+use troupe_actors::replication::range_read::core::{ItemsReader, Progress};
+use troupe_actors::replication::range_read::cursor::{PageBudget, PageLimits};
+use troupe_actors::replication::range_read::delete::tombstone;
 use troupe_actors::shard::PollId;
-use troupe_actors::store::Store;
 use troupe_actors::store::counters::PartitionCounters;
 
 /// An answer while it is sent.

@@ -15,7 +15,7 @@ use crate::upkeep::{Pace, Upkeep};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use troupe_actors::clock::WallMs;
 use troupe_actors::mutation::{Mutation, turn_on};
-use troupe_actors::replication::page::PageLimits;
+use troupe_actors::replication::range_read::cursor::PageLimits;
 use troupe_actors::store::Epoch;
 use troupe_actors::store::lane::PersistError;
 

@@ -1,9 +1,9 @@
 //! Partitions whose rows are counted a few at a time.
 
 use crate::model::{Model, commit, partition};
+use troupe_actors::store::Epoch;
 use troupe_actors::store::audit::{Audited, Auditing};
 use troupe_actors::store::memory::MemoryStore;
-use troupe_actors::store::{Epoch, Store};
 
 fn step(store: &MemoryStore, audit: &mut Auditing, bytes_max: usize) -> Audited {
     audit.step(&store.snapshot().unwrap(), bytes_max).unwrap()

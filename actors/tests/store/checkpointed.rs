@@ -1,9 +1,8 @@
 //! A journalled store whose checkpoint is always half way.
 
-use troupe_actors::store::journalled::{JournalledSnapshot, NodeStore};
-use troupe_actors::store::lmdb::LmdbSnapshot;
+use troupe_actors::store::journalled::NodeStore;
 use troupe_actors::store::segments::SegmentDigests;
-use troupe_actors::store::{CommitError, Epoch, Store, StoreError, Write};
+use troupe_actors::store::{CommitError, Epoch, Store, StoreError, StoreSnapshot, Write};
 
 pub(crate) struct Checkpointed(NodeStore);
 
@@ -14,10 +13,8 @@ impl Checkpointed {
 }
 
 impl Store for Checkpointed {
-    type Snapshot<'s> = JournalledSnapshot<LmdbSnapshot<'s>>;
-
-    fn snapshot(&self) -> Result<Self::Snapshot<'_>, StoreError> {
-        self.0.snapshot()
+    fn snapshot(&self) -> Result<StoreSnapshot<'_>, StoreError> {
+        Ok(Box::new(self.0.snapshot()?))
     }
 
     /// After each commit one row goes into the tree, so that rows lie in all three places.

@@ -7,7 +7,7 @@ use troupe_actors::store::range::KeyRange;
 use troupe_actors::store::rows::{Keyspace, RowChange, RowView};
 use troupe_actors::store::segments::Segment;
 use troupe_actors::store::tree::Tree;
-use troupe_actors::store::{Epoch, Snapshot, Store, StoreError};
+use troupe_actors::store::{Epoch, Snapshot, StoreError};
 
 /// A store of three items, of which the second has a bit changed.
 fn damaged() -> MemoryStore {

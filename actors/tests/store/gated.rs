@@ -2,9 +2,9 @@
 
 use std::sync::Mutex;
 use std::sync::mpsc::{Receiver, Sender, channel};
-use troupe_actors::store::memory::{MemorySnapshot, MemoryStore};
+use troupe_actors::store::memory::MemoryStore;
 use troupe_actors::store::segments::SegmentDigests;
-use troupe_actors::store::{CommitError, Epoch, Store, StoreError, Write};
+use troupe_actors::store::{CommitError, Epoch, Store, StoreError, StoreSnapshot, Write};
 
 pub(crate) struct GatedStore {
     inner: MemoryStore,
@@ -22,10 +22,8 @@ impl GatedStore {
 }
 
 impl Store for GatedStore {
-    type Snapshot<'s> = MemorySnapshot;
-
-    fn snapshot(&self) -> Result<MemorySnapshot, StoreError> {
-        self.inner.snapshot()
+    fn snapshot(&self) -> Result<StoreSnapshot<'_>, StoreError> {
+        Ok(Box::new(self.inner.snapshot()?))
     }
 
     fn commit(&self, writes: &mut dyn Iterator<Item = &Write>) -> Result<(), CommitError> {

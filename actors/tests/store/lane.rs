@@ -39,7 +39,7 @@ struct Door {
 }
 
 impl Door {
-    fn new<S: Store>(lane: &actix::Addr<LaneActor<S>>) -> (Door, Answers) {
+    fn new(lane: &actix::Addr<LaneActor>) -> (Door, Answers) {
         let (done, answers) = mpsc::unbounded_channel();
         (Door { lane: LaneHandle::new(lane.clone().recipient()), done }, Answers(answers))
     }
@@ -74,11 +74,11 @@ impl Answers {
 fn with_lane<S: Store>(
     store: &Arc<S>,
     on_broken: impl Fn(&CommitError) + Send + 'static,
-    scenario: impl AsyncFnOnce(actix::Addr<LaneActor<S>>),
+    scenario: impl AsyncFnOnce(actix::Addr<LaneActor>),
 ) {
     System::new().block_on(async {
         let arbiter = Arbiter::new();
-        let lane = LaneActor::start_on(&arbiter.handle(), Arc::clone(store), Box::new(on_broken));
+        let lane = LaneActor::start_on(&arbiter.handle(), Arc::clone(store) as _, Box::new(on_broken));
         scenario(lane).await;
         arbiter.stop();
         arbiter.join().unwrap();
@@ -273,7 +273,7 @@ fn room_in_a_lane_is_counted_in_bytes_and_in_batches_and_comes_back_by_being_dro
 
 /// Keeps many batches on their way, as the shards of a node do.
 struct Node {
-    lane: actix::Addr<LaneActor<LmdbStore>>,
+    lane: actix::Addr<LaneActor>,
     fences: BTreeMap<ShardIndex, Fence>,
 }
 

@@ -11,7 +11,9 @@ use troupe_actors::store::lmdb::{LmdbOptions, LmdbStore};
 use troupe_actors::store::partition::{PartitionState, StoredPartition};
 use troupe_actors::store::range::KeyRange;
 use troupe_actors::store::segments::Segment;
-use troupe_actors::store::{Epoch, LaneId, Position, Shown, Snapshot, Store, StoredItem, Write};
+use troupe_actors::store::{
+    Epoch, LaneId, Position, Shown, Snapshot, Store, StoreSnapshot, StoredItem, Write,
+};
 
 pub(crate) const BUCKET: BucketId = BucketId([1; 32]);
 
@@ -144,7 +146,7 @@ impl Model {
     }
 
     #[track_caller]
-    fn check_partitions<S: Store>(&self, store: &S, snapshot: &S::Snapshot<'_>) {
+    fn check_partitions<S: Store>(&self, store: &S, snapshot: &StoreSnapshot<'_>) {
         let mut digests: BTreeMap<Segment, u64> = BTreeMap::new();
         for (name, state) in self.partitions() {
             let partition = partition(&name);

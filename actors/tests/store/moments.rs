@@ -9,7 +9,7 @@ use troupe_actors::store::journalled::{Durability, JournalledStore};
 use troupe_actors::store::memory::{MemorySnapshot, MemoryStore};
 use troupe_actors::store::rows::RowChange;
 use troupe_actors::store::tree::{Tree, TreeNeed};
-use troupe_actors::store::{CommitError, Epoch, Store, StoreError, Write};
+use troupe_actors::store::{CommitError, Epoch, StoreError, Write};
 
 type Meanwhile = Box<dyn FnOnce(&Interrupted) + Send>;
 type Interrupted = JournalledStore<InterruptedTree, RecordedFile>;

@@ -17,15 +17,14 @@ use std::sync::Arc;
 use troupe_actors::causality::Item;
 use troupe_actors::ids::{BucketId, Partition, PartitionKey};
 use troupe_actors::limits::PAGE_BYTES_MAX;
-use troupe_actors::replication::delete::{deletion, tombstone};
-use troupe_actors::replication::items::{ItemsReader, Progress};
-use troupe_actors::replication::local::read_items;
-use troupe_actors::replication::page::{PageBudget, PageLimits};
+use troupe_actors::replication::local_replica::read_items;
+use troupe_actors::replication::range_read::core::{ItemsReader, Progress};
+use troupe_actors::replication::range_read::cursor::{PageBudget, PageLimits};
+use troupe_actors::replication::range_read::delete::{deletion, tombstone};
 use troupe_actors::shard::{ItemWrite, Shards};
-use troupe_actors::store::Store;
 use troupe_actors::store::range::KeyRange;
 
-pub(super) fn serve<S: Store>(service: &Service<S>, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
+pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     let queries = parse_delete_batch(request.body, request.grant.bucket)?;
     for query in &queries {
         request.count(Some(&query.partition));
@@ -75,8 +74,8 @@ pub(super) fn parse_delete_batch(body: &[u8], bucket: BucketId) -> Result<Vec<De
 }
 
 /// Answers the queries one after the other, and each page by page: memory does not grow with what is deleted.
-async fn delete_batch<S: Store>(
-    service: &Service<S>,
+async fn delete_batch(
+    service: &Service,
     grant: Grant,
     room: &Room,
     queries: &[DeleteQuery],
@@ -96,8 +95,8 @@ async fn delete_batch<S: Store>(
 }
 
 /// How many items it deleted. `is_begun`: something was deleted before, so that no error may claim that nothing was.
-async fn delete_range<S: Store>(
-    service: &Service<S>,
+async fn delete_range(
+    service: &Service,
     grant: Grant,
     room: &Room,
     query: &DeleteQuery,
@@ -128,9 +127,9 @@ async fn delete_range<S: Store>(
 }
 
 /// Tombstones for the items of one page that hold a value.
-async fn next_page<S: Store>(
-    shards: &Shards<S>,
-    sources: &Sources<S>,
+async fn next_page(
+    shards: &Shards,
+    sources: &Sources,
     room: &Room,
     partition: &Partition,
     reader: &mut ItemsReader,

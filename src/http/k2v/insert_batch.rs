@@ -13,11 +13,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use troupe_actors::causality::{Context, TokenKey, Value};
 use troupe_actors::ids::{BucketId, Partition, PartitionKey, ShardIndex, SortKey};
-use troupe_actors::replication::coordinator::CoordinateError;
+use troupe_actors::replication::write::core::CoordinateError;
 use troupe_actors::shard::{BatchPart, ItemWrite};
-use troupe_actors::store::Store;
 
-pub(super) fn serve<S: Store>(service: &Service<S>, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
+pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     let tokens = &request.control.token_key;
     let writes = parse_insert_batch(request.body, request.grant.bucket, tokens, service.value_bytes_max)?;
     let mut parts = Vec::with_capacity(writes.len());

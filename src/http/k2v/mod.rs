@@ -26,10 +26,9 @@ pub(crate) use service::{Admitted, Outcome, Service, TOKEN_HEADER};
 
 use super::error::ApiError;
 use super::route::Call;
-use troupe_actors::store::Store;
 
 /// Serves a request, or begins to.
-pub(crate) fn serve<S: Store>(service: &Service<S>, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
+pub(crate) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     match request.call {
         Call::ReadItem => read_item::serve(service, request),
         Call::PollItem => poll_item::serve(service, request),

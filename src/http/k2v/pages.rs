@@ -16,7 +16,7 @@ use futures_util::future::LocalBoxFuture;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use troupe_actors::limits::PAGE_BYTES_MAX;
-use troupe_actors::replication::handle::ReadError;
+use troupe_actors::replication::replicas::ReadError;
 
 /// Whether there is more to write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -11,10 +11,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 use troupe_actors::control::Control;
 use troupe_actors::ids::{NodeId, ShardIndex};
-use troupe_actors::replication::poll::{Effect, Event, PollCore};
-use troupe_actors::replication::watch::{Rung, Watch};
+use troupe_actors::replication::poll::core::{Effect, Event, PollCore};
+use troupe_actors::replication::poll::shell::{Rung, Watch};
 use troupe_actors::shard::Subscription;
-use troupe_actors::store::Store;
 
 /// How long a poll waits.
 pub(super) fn poll_timeout(seconds: Option<u64>) -> Duration {
@@ -32,8 +31,8 @@ pub(super) struct Terms {
 }
 
 impl Terms {
-    pub(super) fn new<S: Store>(
-        service: &Service<S>,
+    pub(super) fn new(
+        service: &Service,
         request: &Admitted<'_>,
         shard: ShardIndex,
         timeout: Duration,

@@ -10,10 +10,10 @@ use crate::http::held::{settle, settle_any};
 use crate::http::query::Query;
 use troupe_actors::ids::ItemKey;
 use troupe_actors::shard::Watched;
-use troupe_actors::store::{Snapshot, Store};
+use troupe_actors::store::Snapshot;
 
 /// The item may be missing: its token may be newer than a backup that was restored.
-pub(super) fn serve<S: Store>(service: &Service<S>, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
+pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     let accept = Accept::of(request.head)?;
     let (partition, sort_key) = request.item()?;
     let tokens = request.control.token_key.clone();

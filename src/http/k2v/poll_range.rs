@@ -19,17 +19,17 @@ use std::sync::Arc;
 use std::time::Duration;
 use troupe_actors::causality::{Item, SeenMarker, TokenKey};
 use troupe_actors::ids::{Partition, PartitionHash};
-use troupe_actors::replication::changed::RangeChanges;
-use troupe_actors::replication::changes::{ChangesReader, Verdict};
-use troupe_actors::replication::handle::Replicas;
-use troupe_actors::replication::items::Progress;
-use troupe_actors::replication::local::read_items;
-use troupe_actors::replication::page::{PageBudget, PageLimits};
+use troupe_actors::replication::local_replica::read_items;
+use troupe_actors::replication::range_poll::shell::RangeChanges;
+use troupe_actors::replication::range_poll::sole::{ChangesReader, Verdict};
+use troupe_actors::replication::range_read::core::Progress;
+use troupe_actors::replication::range_read::cursor::{PageBudget, PageLimits};
+use troupe_actors::replication::replicas::Replicas;
 use troupe_actors::shard::{Shards, Watched};
 use troupe_actors::store::Store;
 use troupe_actors::store::range::KeyRange;
 
-pub(super) fn serve<S: Store>(service: &Service<S>, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
+pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     let partition = request.partition()?;
     let tokens = request.control.token_key.clone();
     let poll = parse_poll_range(request.body, &partition, &tokens)?;
@@ -87,8 +87,8 @@ pub(super) fn parse_poll_range(
 }
 
 /// The answer, if there is something to say. `is_first`: the client has no marker, and gets one in any case.
-async fn news<S: Store>(
-    mut pages: ChangedItems<S>,
+async fn news(
+    mut pages: ChangedItems,
     is_first: bool,
     room: &Room,
 ) -> Result<Option<HttpResponse>, ApiError> {
@@ -107,9 +107,9 @@ async fn news<S: Store>(
 }
 
 /// The items that changed, while they are sent: `{"seenMarker":…,"items":[…]}`.
-struct ChangedItems<S: Store> {
-    replicas: Replicas<S>,
-    source: Source<S>,
+struct ChangedItems {
+    replicas: Replicas,
+    source: Source,
     tokens: TokenKey,
     partition: Partition,
     is_begun: bool,
@@ -117,21 +117,21 @@ struct ChangedItems<S: Store> {
 }
 
 /// Where the changes are read.
-enum Source<S: Store> {
+enum Source {
     /// In this node's store, as long as it holds the shard alone. The replicas go on with `rest` and `seen` when that ends.
-    Own { store: Arc<S>, reader: Box<ChangesReader>, rest: KeyRange, seen: SeenMarker },
+    Own { store: Arc<dyn Store>, reader: Box<ChangesReader>, rest: KeyRange, seen: SeenMarker },
     /// At as many replicas as the layout asks for.
-    Replicas(Box<RangeChanges<S>>),
+    Replicas(Box<RangeChanges>),
 }
 
-impl<S: Store> ChangedItems<S> {
+impl ChangedItems {
     async fn begin(
         poll: &PollRange,
         partition: &Partition,
-        shards: &Shards<S>,
-        replicas: &Replicas<S>,
+        shards: &Shards,
+        replicas: &Replicas,
         tokens: &TokenKey,
-    ) -> Result<ChangedItems<S>, ApiError> {
+    ) -> Result<ChangedItems, ApiError> {
         let (rest, seen) = (poll.range.clone(), poll.seen.clone().unwrap_or_default());
         let layout = replicas.layout();
         let source = if replicas.is_sole(&layout, partition.shard()) {
@@ -147,7 +147,7 @@ impl<S: Store> ChangedItems<S> {
     }
 }
 
-impl<S: Store> Pages for ChangedItems<S> {
+impl Pages for ChangedItems {
     fn waits(&self) -> bool {
         matches!(self.source, Source::Replicas(_))
     }

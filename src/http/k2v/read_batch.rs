@@ -12,15 +12,14 @@ use crate::http::limits::BATCH_QUERIES_MAX;
 use serde::Deserialize;
 use troupe_actors::causality::{Item, TokenKey};
 use troupe_actors::ids::{BucketId, Partition, PartitionKey};
-use troupe_actors::replication::handle::Replicas;
-use troupe_actors::replication::items::{Filter, ItemsReader, Progress};
-use troupe_actors::replication::local::read_items;
-use troupe_actors::replication::page::{PageBudget, PageLimits, Selection};
+use troupe_actors::replication::local_replica::read_items;
+use troupe_actors::replication::range_read::core::{Filter, ItemsReader, Progress};
+use troupe_actors::replication::range_read::cursor::{PageBudget, PageLimits, Selection};
+use troupe_actors::replication::replicas::Replicas;
 use troupe_actors::shard::Shards;
-use troupe_actors::store::Store;
 use troupe_actors::store::range::KeyRange;
 
-pub(super) fn serve<S: Store>(service: &Service<S>, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
+pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     let queries = parse_read_batch(request.body, request.grant.bucket)?;
     for query in &queries {
         request.count(Some(&query.partition));
@@ -94,9 +93,9 @@ impl ReadQuery {
 }
 
 /// The answers to the queries of a ReadBatch.
-struct ReadBatchPages<S: Store> {
-    shards: Shards<S>,
-    replicas: Replicas<S>,
+struct ReadBatchPages {
+    shards: Shards,
+    replicas: Replicas,
     tokens: TokenKey,
     queries: std::vec::IntoIter<ReadQuery>,
     current: Option<Current>,
@@ -110,13 +109,8 @@ struct Current {
     has_items: bool,
 }
 
-impl<S: Store> ReadBatchPages<S> {
-    fn new(
-        shards: Shards<S>,
-        replicas: Replicas<S>,
-        tokens: TokenKey,
-        queries: Vec<ReadQuery>,
-    ) -> ReadBatchPages<S> {
+impl ReadBatchPages {
+    fn new(shards: Shards, replicas: Replicas, tokens: TokenKey, queries: Vec<ReadQuery>) -> ReadBatchPages {
         let queries = queries.into_iter();
         ReadBatchPages { shards, replicas, tokens, queries, current: None, is_begun: false }
     }
@@ -132,7 +126,7 @@ impl<S: Store> ReadBatchPages<S> {
     }
 }
 
-impl<S: Store> Pages for ReadBatchPages<S> {
+impl Pages for ReadBatchPages {
     fn waits(&self) -> bool {
         Sources::now(&self.replicas).wait()
     }

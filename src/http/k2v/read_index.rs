@@ -9,17 +9,17 @@ use crate::http::json::{push_bool, push_number, push_optional_number, push_strin
 use crate::http::query::Query;
 use std::sync::Arc;
 use troupe_actors::ids::BucketId;
-use troupe_actors::replication::handle::Replicas;
-use troupe_actors::replication::index::{IndexReader, Next};
-use troupe_actors::replication::listed::{IndexPages, Listed};
-use troupe_actors::replication::local::index_page;
-use troupe_actors::replication::page::{PageBudget, PageLimits};
-use troupe_actors::replication::plan::PlanError;
+use troupe_actors::replication::index::lanes::{IndexReader, Next};
+use troupe_actors::replication::index::shell::{IndexPages, Listed};
+use troupe_actors::replication::local_replica::index_page;
+use troupe_actors::replication::range_read::cursor::{PageBudget, PageLimits};
+use troupe_actors::replication::replicas::Replicas;
+use troupe_actors::replication::write::plan::PlanError;
 use troupe_actors::store::Store;
 use troupe_actors::store::counters::PartitionCounters;
 use troupe_actors::store::range::KeyRange;
 
-pub(super) fn serve<S: Store>(service: &Service<S>, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
+pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     request.count(None);
     let listing = parse_read_index(&request.query)?;
     let pages = ReadIndexPages::new(service, request, listing)?;
@@ -55,28 +55,24 @@ fn non_negative(digits: &str) -> Option<u64> {
 }
 
 /// The listing while it is sent.
-struct ReadIndexPages<S: Store> {
+struct ReadIndexPages {
     listing: Listing,
-    replicas: Replicas<S>,
-    source: Source<S>,
+    replicas: Replicas,
+    source: Source,
     is_begun: bool,
     rows: u64,
 }
 
 /// Where the partitions are counted.
-enum Source<S: Store> {
+enum Source {
     /// This node holds every shard alone: each of its stores is a source of the index.
-    Own { reader: IndexReader, stores: Vec<Arc<S>>, bucket: BucketId, rest: KeyRange },
+    Own { reader: IndexReader, stores: Vec<Arc<dyn Store>>, bucket: BucketId, rest: KeyRange },
     /// As many replicas as the layout asks for.
-    Replicas(Box<IndexPages<S>>),
+    Replicas(Box<IndexPages>),
 }
 
-impl<S: Store> ReadIndexPages<S> {
-    fn new(
-        service: &Service<S>,
-        request: &Admitted<'_>,
-        listing: Listing,
-    ) -> Result<ReadIndexPages<S>, ApiError> {
+impl ReadIndexPages {
+    fn new(service: &Service, request: &Admitted<'_>, listing: Listing) -> Result<ReadIndexPages, ApiError> {
         let (bucket, range) = (request.grant.bucket, listing.range()?);
         if !request.control.layout.is_assigned() {
             return Err(PlanError::NoLayout.into());
@@ -88,7 +84,7 @@ impl<S: Store> ReadIndexPages<S> {
     }
 }
 
-impl<S: Store> Pages for ReadIndexPages<S> {
+impl Pages for ReadIndexPages {
     fn waits(&self) -> bool {
         matches!(self.source, Source::Replicas(_)) || Sources::now(&self.replicas).wait()
     }

@@ -12,13 +12,13 @@ use actix_web::{HttpResponse, HttpResponseBuilder};
 use std::sync::Arc;
 use troupe_actors::causality::{Item, TokenKey, Value};
 use troupe_actors::ids::{ItemKey, Partition};
-use troupe_actors::replication::handle::Replicas;
-use troupe_actors::store::{Snapshot, Store};
+use troupe_actors::replication::replicas::Replicas;
+use troupe_actors::store::Snapshot;
 
 const OCTETS: HeaderValue = HeaderValue::from_static("application/octet-stream");
 
 /// Answers with the item as it is now.
-pub(super) fn serve<S: Store>(service: &Service<S>, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
+pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     let accept = Accept::of(request.head)?;
     let (partition, sort_key) = request.item()?;
     let shard = partition.shard();
@@ -52,8 +52,8 @@ pub(super) fn serve<S: Store>(service: &Service<S>, request: &Admitted<'_>) -> R
 }
 
 /// Answers with the item as a quorum of its replicas holds it.
-async fn read_at_replicas<S: Store>(
-    replicas: Replicas<S>,
+async fn read_at_replicas(
+    replicas: Replicas,
     partition: Partition,
     key: ItemKey,
     accept: Accept,

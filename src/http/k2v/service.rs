@@ -16,10 +16,9 @@ use std::sync::Arc;
 use troupe_actors::causality::{Context, Value};
 use troupe_actors::control::{Control, ControlSnapshot};
 use troupe_actors::ids::{Partition, PartitionKey, ShardIndex, SortKey};
-use troupe_actors::replication::handle::Replicas;
-use troupe_actors::replication::plan::PlanError;
+use troupe_actors::replication::replicas::Replicas;
+use troupe_actors::replication::write::plan::PlanError;
 use troupe_actors::shard::{ItemWrite, Shards};
-use troupe_actors::store::Store;
 
 /// Carries a causality token in either direction.
 pub(crate) const TOKEN_HEADER: HeaderName = HeaderName::from_static("x-garage-causality-token");
@@ -28,11 +27,12 @@ pub(crate) const TOKEN_HEADER: HeaderName = HeaderName::from_static("x-garage-ca
 pub(super) const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
 /// What calls are served with.
-pub(crate) struct Service<S: Store> {
+#[derive(Clone)]
+pub(crate) struct Service {
     /// The shards of this node.
-    pub(crate) shards: Shards<S>,
+    pub(crate) shards: Shards,
     /// The replicas of all shards.
-    pub(crate) replicas: Replicas<S>,
+    pub(crate) replicas: Replicas,
     /// Longest value in bytes.
     pub(crate) value_bytes_max: usize,
     /// Buckets, keys, permissions, layout.
@@ -41,19 +41,6 @@ pub(crate) struct Service<S: Store> {
     pub(crate) stopping: Stopping,
     /// Memory for answers.
     pub(crate) answers: Arc<Budget>,
-}
-
-impl<S: Store> Clone for Service<S> {
-    fn clone(&self) -> Service<S> {
-        Service {
-            shards: self.shards.clone(),
-            replicas: self.replicas.clone(),
-            value_bytes_max: self.value_bytes_max,
-            control: self.control.clone(),
-            stopping: self.stopping.clone(),
-            answers: Arc::clone(&self.answers),
-        }
-    }
 }
 
 /// Who is asked about a shard.
@@ -145,7 +132,7 @@ impl Admitted<'_> {
     }
 }
 
-impl<S: Store> Service<S> {
+impl Service {
     /// Who is asked about a shard.
     pub(super) fn route(&self, control: &ControlSnapshot, shard: ShardIndex) -> Result<Route, PlanError> {
         let layout = &control.layout;

@@ -4,20 +4,19 @@ use crate::http::error::ApiError;
 use troupe_actors::causality::Item;
 use troupe_actors::ids::{Partition, ShardIndex};
 use troupe_actors::layout::Layout;
-use troupe_actors::replication::handle::Replicas;
-use troupe_actors::replication::items::{ItemsReader, Progress};
-use troupe_actors::replication::page::{PageBudget, PageLimits};
-use troupe_actors::store::Store;
+use troupe_actors::replication::range_read::core::{ItemsReader, Progress};
+use troupe_actors::replication::range_read::cursor::{PageBudget, PageLimits};
+use troupe_actors::replication::replicas::Replicas;
 
 /// The replicas, by the layout of one page. It is dropped before the page is sent: a slow client holds up no change of the layout.
-pub(super) struct Sources<S: Store> {
-    pub(super) replicas: Replicas<S>,
+pub(super) struct Sources {
+    pub(super) replicas: Replicas,
     pub(super) layout: Layout,
 }
 
-impl<S: Store> Sources<S> {
+impl Sources {
     /// By the present layout.
-    pub(super) fn now(replicas: &Replicas<S>) -> Sources<S> {
+    pub(super) fn now(replicas: &Replicas) -> Sources {
         Sources { replicas: replicas.clone(), layout: replicas.layout() }
     }
 
@@ -34,7 +33,7 @@ impl<S: Store> Sources<S> {
     /// Lets a reader read what a quorum of the partition's replicas holds, until the page is full or nothing is left.
     ///
     /// # Errors
-    /// [`ReadError::NeedsRoom`](troupe_actors::replication::handle::ReadError) if the next item has more than `item_bytes_max`
+    /// [`ReadError::NeedsRoom`](troupe_actors::replication::replicas::ReadError) if the next item has more than `item_bytes_max`
     /// bytes: the reader stands before it.
     pub(super) async fn read_items(
         &self,

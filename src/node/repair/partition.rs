@@ -6,10 +6,10 @@ use std::sync::{Arc, PoisonError};
 use tokio::sync::mpsc;
 use troupe_actors::ids::{Partition, PartitionHash, ShardIndex, SortKey};
 use troupe_actors::limits::AUDIT_STEP_BYTES;
+use troupe_actors::store::Write;
 use troupe_actors::store::audit::{Audit, Audited, Auditing};
 use troupe_actors::store::journalled::NodeStore;
 use troupe_actors::store::lane::{BatchId, Owner, Persist, PersistError};
-use troupe_actors::store::{Store, Write};
 
 impl Run<'_> {
     /// Corrects what a partition is kept with, and heals its damaged items.

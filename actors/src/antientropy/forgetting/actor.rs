@@ -6,17 +6,17 @@ use crate::clock::{monotonic_now, wall_now};
 use crate::ids::{NodeId, ShardIndex};
 use crate::limits::{FORGETTING_INTERVAL_MS, FORGETTING_PASSES_IN_DELAY, FORGETTING_REST_FACTOR};
 use crate::shard::{Removal, Shards};
-use crate::store::{Position, Store};
+use crate::store::Position;
 use actix::prelude::*;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// What forgetting stands on.
-pub struct ForgettingParts<S: Store> {
+pub struct ForgettingParts {
     /// This node.
     pub node: NodeId,
     /// Its shards.
-    pub shards: Shards<S>,
+    pub shards: Shards,
     /// The layout.
     pub layout: CurrentLayout,
     /// How long deletions are kept.
@@ -25,7 +25,7 @@ pub struct ForgettingParts<S: Store> {
 
 impl Forgetting {
     /// Starts the actor on an arbiter: it reads stores.
-    pub fn start<S: Store>(parts: ForgettingParts<S>, arbiter: &ArbiterHandle) -> Forgetting {
+    pub fn start(parts: ForgettingParts, arbiter: &ArbiterHandle) -> Forgetting {
         let handle = Forgetting::default();
         let seen = handle.clone();
         // Nobody speaks to it.
@@ -37,12 +37,12 @@ impl Forgetting {
     }
 }
 
-struct ForgettingActor<S: Store> {
-    parts: Arc<ForgettingParts<S>>,
+struct ForgettingActor {
+    parts: Arc<ForgettingParts>,
     seen: Forgetting,
 }
 
-impl<S: Store> Actor for ForgettingActor<S> {
+impl Actor for ForgettingActor {
     type Context = Context<Self>;
 
     fn started(&mut self, context: &mut Context<Self>) {
@@ -60,7 +60,7 @@ impl<S: Store> Actor for ForgettingActor<S> {
 }
 
 /// One pass over all shards that this node holds.
-async fn pass<S: Store>(parts: &ForgettingParts<S>, seen: &Forgetting) {
+async fn pass(parts: &ForgettingParts, seen: &Forgetting) {
     let before = seen.progress();
     let mut progress = ForgettingProgress { kept: 0, passes: before.passes + 1, ..before };
     for shard in ShardIndex::all() {
@@ -80,8 +80,8 @@ async fn pass<S: Store>(parts: &ForgettingParts<S>, seen: &Forgetting) {
     seen.progress.store(Arc::new(progress));
 }
 
-async fn sweep<S: Store>(
-    parts: &ForgettingParts<S>,
+async fn sweep(
+    parts: &ForgettingParts,
     shard: ShardIndex,
     is_sole_replica: bool,
     progress: &mut ForgettingProgress,

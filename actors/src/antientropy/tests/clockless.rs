@@ -7,7 +7,7 @@ use crate::mutation::{Mutation, turn_on};
 use crate::shard::{Moment, View};
 use crate::store::memory::MemoryStore;
 use crate::store::segments::Segment;
-use crate::store::{Epoch, Position, Store, StoreError, Write};
+use crate::store::{Epoch, Position, Store, StoreError, StoreSnapshot, Write};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
@@ -18,15 +18,13 @@ struct Held<'s> {
 }
 
 impl<'s> StoredShards for Held<'s> {
-    type Store = MemoryStore;
-
-    fn store(&self, _: ShardIndex) -> &MemoryStore {
+    fn store(&self, _: ShardIndex) -> &dyn Store {
         self.store
     }
 
-    fn view(&self, _: ShardIndex) -> Result<View<<MemoryStore as Store>::Snapshot<'_>>, StoreError> {
+    fn view(&self, _: ShardIndex) -> Result<View<StoreSnapshot<'_>>, StoreError> {
         let (clock, actor, committed) = (Context::empty(), ActorId(1), 0);
-        Ok(View { snapshot: self.store.snapshot()?, clock, actor, committed })
+        Ok(View { snapshot: Store::snapshot(self.store)?, clock, actor, committed })
     }
 
     fn moment(&self, _: ShardIndex) -> Moment {

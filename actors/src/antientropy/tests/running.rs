@@ -28,7 +28,7 @@ const ITEMS: usize = 300;
 const PATIENCE: Duration = Duration::from_secs(60);
 
 struct Running {
-    shards: Shards<MemoryStore>,
+    shards: Shards,
     store: Arc<MemoryStore>,
     entropy: Entropy,
 }
@@ -65,10 +65,10 @@ fn start_with_shards_on(
     let peers: Peers = network.node(id(node));
     let here = Arbiter::current();
     let store = Arc::new(MemoryStore::new(Epoch(node as u64 + 1)));
-    let lane = LaneActor::start_on(&here, Arc::clone(&store), Box::new(|_| ()));
+    let lane = LaneActor::start_on(&here, Arc::clone(&store) as _, Box::new(|_| ()));
     let lane = LaneHandle::new(lane.recipient());
     let mut rng = rand::rngs::StdRng::seed_from_u64(node as u64);
-    let lanes = [(Arc::clone(&store), lane)];
+    let lanes = [(Arc::clone(&store) as _, lane)];
     let limits = ShardLimits::default();
     let shards =
         Shards::start(id(node), &peers, limits, &mut rng, &lanes, std::slice::from_ref(arbiter)).unwrap();

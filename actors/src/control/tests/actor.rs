@@ -3,7 +3,7 @@ use crate::layout::LayoutParameters;
 use crate::store::lane::actor::LaneActor;
 use crate::store::lane::{LaneHandle, Owner, Persist, PersistAll, PersistError, Persisted};
 use crate::store::memory::MemoryStore;
-use crate::store::{CommitError, Epoch, Failure, FailureCause, Snapshot, Store};
+use crate::store::{CommitError, Epoch, Failure, FailureCause, Snapshot};
 use actix::prelude::*;
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -29,7 +29,7 @@ async fn start(
 ) -> (Result<Control, StartError>, mpsc::UnboundedReceiver<CommitError>) {
     let (report, reported) = mpsc::unbounded_channel();
     let on_broken = Box::new(move |failure: &CommitError| report.send(failure.clone()).unwrap());
-    let lane = LaneActor::start_on(&Arbiter::current(), Arc::clone(disk), on_broken);
+    let lane = LaneActor::start_on(&Arbiter::current(), Arc::clone(disk) as _, on_broken);
     let rows = disk.snapshot().unwrap().control().unwrap();
     (Control::start(&rows, LaneHandle::new(lane.recipient()), options(1)).await, reported)
 }

@@ -9,7 +9,7 @@
 use super::MessageError;
 use crate::ids::SortKey;
 use crate::limits::SORT_KEY_BYTES_MAX;
-use crate::replication::page::Selection;
+use crate::replication::range_read::cursor::Selection;
 use crate::store::range::KeyRange;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;

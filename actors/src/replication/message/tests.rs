@@ -1,7 +1,7 @@
 use super::*;
 use crate::causality::{Context, Dot, Item, Value};
 use crate::ids::{Partition, PartitionKey, SortKey};
-use crate::replication::page::Selection;
+use crate::replication::range_read::cursor::Selection;
 use crate::shard::ItemWrite;
 use crate::store::counters::PartitionCounters;
 use crate::store::range::KeyRange;

@@ -1,5 +1,5 @@
 use crate::mutation::{Mutation, turn_on};
-use crate::replication::poll::{Effect, Event, PollCore};
+use crate::replication::poll::core::{Effect, Event, PollCore};
 
 /// Feeds events to a new poll and tells what it wants done, its first wish included.
 fn wishes(events: &[Event]) -> Vec<Option<Effect>> {

@@ -7,7 +7,7 @@ use crate::shard::mail::Request;
 use crate::shard::tally::Tally;
 use crate::shard::{ItemWrite, States, WriteError, WritePlan};
 use crate::store::set::lane_of;
-use crate::store::{Snapshot, Store};
+use crate::store::{Snapshot, StoreSnapshot};
 use crate::waits::FollowedWrite;
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ pub struct BatchPart {
     pub writes: Arc<Vec<ItemWrite>>,
 }
 
-impl<S: Store> Shards<S> {
+impl Shards {
     /// Writes the parts of one client's batch, each in one transaction, and waits for all of them at once. The outcomes are those that
     /// [`Shards::write`] would have, in the order of the parts.
     pub async fn write_all(&self, parts: Vec<(BatchPart, WritePlan)>) -> Vec<Result<(), WriteError>> {
@@ -58,7 +58,7 @@ impl<S: Store> Shards<S> {
         let has_quota =
             writes.peek().is_some_and(|write| self.room_of(std::slice::from_ref(write)).is_some());
         // One for each lane: a batch is read as of one moment.
-        let mut snapshots: Vec<Option<S::Snapshot<'_>>> = self.stores().iter().map(|_| None).collect();
+        let mut snapshots: Vec<Option<StoreSnapshot<'_>>> = self.stores().iter().map(|_| None).collect();
         let mut is_new = |write: &ItemWrite| {
             let shard = write.partition.shard();
             let snapshot = &mut snapshots[lane_of(shard, self.stores().len())];

@@ -6,12 +6,12 @@ use crate::limits::LOOK_PATIENCE_MS;
 use crate::shard::WriteError;
 use crate::shard::looks::HasOthers;
 use crate::shard::mail::Request;
-use crate::store::{FailureCause, Store, StoreError};
+use crate::store::{FailureCause, StoreError, StoreSnapshot};
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-impl<S: Store> Shards<S> {
+impl Shards {
     /// From now on shards of which other nodes hold replicas are looked through before they are used for the first time. The first call
     /// holds.
     pub fn look_through_first(&self, has_others: HasOthers) {
@@ -48,7 +48,7 @@ impl<S: Store> Shards<S> {
     ///
     /// # Errors
     /// [`StoreError`] if none can be taken, or the shard has to be looked through before.
-    pub fn rows(&self, shard: ShardIndex) -> Result<S::Snapshot<'_>, StoreError> {
+    pub fn rows(&self, shard: ShardIndex) -> Result<StoreSnapshot<'_>, StoreError> {
         self.hold_back(shard)?;
         self.store(shard).snapshot()
     }

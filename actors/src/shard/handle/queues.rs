@@ -1,9 +1,8 @@
 //! How much waits for the shards.
 
 use super::Shards;
-use crate::store::Store;
 
-impl<S: Store> Shards<S> {
+impl Shards {
     /// Requests that wait for their turn, of all shards together, and of the one with the most.
     pub fn waiting(&self) -> (usize, usize) {
         let waiting = self.inner.shards.iter().map(|queue| queue.requests());

@@ -4,10 +4,10 @@ use super::{Shards, outcome};
 use crate::ids::{NodeId, Partition, ShardIndex, SortKey};
 use crate::shard::mail::Request;
 use crate::shard::{Event, PollError, Removal, RoundEnd, WriteError};
-use crate::store::{Position, ShardState, Store};
+use crate::store::{Position, ShardState};
 use tokio::sync::oneshot;
 
-impl<S: Store> Shards<S> {
+impl Shards {
     /// Everything that a round of anti-entropy brought is stored here: the shard's clock is raised.
     ///
     /// # Errors

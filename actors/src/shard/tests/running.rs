@@ -38,14 +38,14 @@ impl Handler<PersistAll> for TestLane {
 }
 
 /// All shards on this thread, over a lane whose batches come out at the other end.
-fn start(limits: ShardLimits) -> (Shards<MemoryStore>, mpsc::UnboundedReceiver<Persist>) {
+fn start(limits: ShardLimits) -> (Shards, mpsc::UnboundedReceiver<Persist>) {
     start_over(MemoryStore::new(Epoch(1)), limits)
 }
 
-fn start_over<S: Store>(store: S, limits: ShardLimits) -> (Shards<S>, mpsc::UnboundedReceiver<Persist>) {
+fn start_over(store: impl Store, limits: ShardLimits) -> (Shards, mpsc::UnboundedReceiver<Persist>) {
     let (sender, batches) = mpsc::unbounded_channel();
     let lane = LaneHandle::new(TestLane(sender).start().recipient());
-    let stores = [(Arc::new(store), lane)];
+    let stores = [(Arc::new(store) as _, lane)];
     let mut rng = rand::rngs::StdRng::seed_from_u64(7);
     (Shards::start(NODE, &Alone::peers(), limits, &mut rng, &stores, &[Arbiter::current()]).unwrap(), batches)
 }
@@ -60,7 +60,7 @@ fn write_to(partition: &str, key: &str, value: &[u8]) -> ItemWrite {
 }
 
 /// Puts a write into its shard's queue, and does not wait.
-fn enqueue(shards: &Shards<MemoryStore>, write: ItemWrite) -> oneshot::Receiver<Result<(), WriteError>> {
+fn enqueue(shards: &Shards, write: ItemWrite) -> oneshot::Receiver<Result<(), WriteError>> {
     let (answer, answered) = oneshot::channel();
     let (shard, plan) = (write.partition.shard(), WritePlan::sole_replica(NODE));
     let request =

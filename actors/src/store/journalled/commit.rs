@@ -11,7 +11,7 @@ use crate::store::journal::JournalFile;
 use crate::store::journal::record::{self, HEAD_BYTES, RecordBuilder};
 use crate::store::memtable::Memtable;
 use crate::store::tree::{Tree, TreeNeed};
-use crate::store::{CommitError, FailureCause, Store, Write};
+use crate::store::{CommitError, FailureCause, Write};
 use std::io;
 use std::sync::{Arc, MutexGuard, PoisonError};
 

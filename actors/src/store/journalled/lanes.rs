@@ -5,7 +5,7 @@
 use super::{Durability, JournalOptions, NodeStore};
 use crate::store::lmdb::{CopyError, LmdbOptions, LmdbStore, OpenError, loss, witness};
 use crate::store::set::StoreSet;
-use crate::store::{Epoch, LaneId, Store};
+use crate::store::{Epoch, LaneId};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::ops::ControlFlow;

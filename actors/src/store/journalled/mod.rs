@@ -56,6 +56,7 @@ use super::tree::Tree;
 use super::{CommitError, Epoch, Store, StoreError, Write};
 use crate::clock::monotonic_now;
 use crate::mutation::{Mutation, is_on};
+use crate::store::StoreSnapshot;
 use arc_swap::ArcSwap;
 use checkpoint::Checkpoint;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
@@ -195,11 +196,19 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     }
 }
 
-impl<T: Tree, F: JournalFile> Store for JournalledStore<T, F> {
-    type Snapshot<'s> = JournalledSnapshot<T::View<'s>>;
-
-    fn snapshot(&self) -> Result<JournalledSnapshot<T::View<'_>>, StoreError> {
+impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
+    /// [`Store::snapshot`] with its concrete type.
+    ///
+    /// # Errors
+    /// [`StoreError::Unreadable`].
+    pub fn snapshot(&self) -> Result<JournalledSnapshot<T::View<'_>>, StoreError> {
         JournalledSnapshot::take(&self.tables, &self.tree)
+    }
+}
+
+impl<T: Tree, F: JournalFile> Store for JournalledStore<T, F> {
+    fn snapshot(&self) -> Result<StoreSnapshot<'_>, StoreError> {
+        Ok(Box::new(JournalledStore::snapshot(self)?))
     }
 
     fn commit(&self, writes: &mut dyn Iterator<Item = &Write>) -> Result<(), CommitError> {

@@ -2,11 +2,11 @@
 
 use super::{JournalledStore, NodeStore};
 use crate::clock::monotonic_now;
+use crate::store::StoreError;
 use crate::store::journal::JournalFile;
 use crate::store::lmdb::StoreStats;
 use crate::store::rows::Keyspace;
 use crate::store::tree::Tree;
-use crate::store::{Store, StoreError};
 use std::time::Duration;
 
 /// What lies between a journal and its tree.

@@ -7,7 +7,7 @@ use crate::store::row_sums::RowSums;
 use crate::store::rows::{Keyspace, RowChange};
 use crate::store::segments::Stock;
 use crate::store::tree::Tree;
-use crate::store::{CommitError, Store, StoreError};
+use crate::store::{CommitError, StoreError};
 use std::ops::Bound;
 use std::sync::{MutexGuard, PoisonError};
 

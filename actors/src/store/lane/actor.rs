@@ -29,18 +29,18 @@ const DRAINS_MAX: usize = 16;
 pub type OnBroken = Box<dyn Fn(&CommitError) + Send>;
 
 /// The actor.
-pub struct LaneActor<S: Store> {
+pub struct LaneActor {
     core: LaneCore<Persist>,
-    store: Arc<S>,
+    store: Arc<dyn Store>,
     on_broken: OnBroken,
     started_at: Instant,
     /// Batches that arrived so far.
     arrived: u64,
 }
 
-impl<S: Store> LaneActor<S> {
+impl LaneActor {
     /// Starts the lane of `store` on an arbiter that nothing else runs on.
-    pub fn start_on(arbiter: &ArbiterHandle, store: Arc<S>, on_broken: OnBroken) -> Addr<LaneActor<S>> {
+    pub fn start_on(arbiter: &ArbiterHandle, store: Arc<dyn Store>, on_broken: OnBroken) -> Addr<LaneActor> {
         // Made at its full length: `start_in_arbiter` begins with 16 places, and early senders found no room.
         let (sender, mailbox) = channel(LANE_BATCHES_MAX + DRAINS_MAX);
         arbiter.spawn_fn(move || {
@@ -50,7 +50,7 @@ impl<S: Store> LaneActor<S> {
         Addr::new(sender)
     }
 
-    fn step(&mut self, event: Event<Persist>, ctx: &mut Context<LaneActor<S>>) {
+    fn step(&mut self, event: Event<Persist>, ctx: &mut Context<LaneActor>) {
         let mut next = Some(event);
         while let Some(event) = next.take() {
             for effect in self.core.step(self.now_ms(), event) {
@@ -60,12 +60,12 @@ impl<S: Store> LaneActor<S> {
     }
 
     /// Runs one effect. A commit is the last of its step, and what became of it is the next event.
-    fn run(&mut self, effect: Effect<Persist>, ctx: &mut Context<LaneActor<S>>) -> Option<Event<Persist>> {
+    fn run(&mut self, effect: Effect<Persist>, ctx: &mut Context<LaneActor>) -> Option<Event<Persist>> {
         match effect {
             Effect::ScheduleFlush => {
                 // The context polls what was spawned only after it drained the mailbox: `ContextFut::poll` in actix.
                 let flush = actix::fut::ready(());
-                ctx.spawn(flush.map(|(), lane: &mut LaneActor<S>, ctx| lane.step(Event::Flush, ctx)));
+                ctx.spawn(flush.map(|(), lane: &mut LaneActor, ctx| lane.step(Event::Flush, ctx)));
                 None
             }
             Effect::Commit(group) => {
@@ -99,14 +99,14 @@ impl<S: Store> LaneActor<S> {
     }
 }
 
-impl<S: Store> Actor for LaneActor<S> {
-    type Context = Context<LaneActor<S>>;
+impl Actor for LaneActor {
+    type Context = Context<LaneActor>;
 }
 
-impl<S: Store> Handler<PersistAll> for LaneActor<S> {
+impl Handler<PersistAll> for LaneActor {
     type Result = ();
 
-    fn handle(&mut self, PersistAll(batches): PersistAll, ctx: &mut Context<LaneActor<S>>) {
+    fn handle(&mut self, PersistAll(batches): PersistAll, ctx: &mut Context<LaneActor>) {
         for persist in batches {
             self.arrived += 1;
             let batch = Batch {
@@ -122,20 +122,20 @@ impl<S: Store> Handler<PersistAll> for LaneActor<S> {
     }
 }
 
-impl<S: Store> Handler<Drain> for LaneActor<S> {
+impl Handler<Drain> for LaneActor {
     type Result = ();
 
-    fn handle(&mut self, _: Drain, ctx: &mut Context<LaneActor<S>>) {
+    fn handle(&mut self, _: Drain, ctx: &mut Context<LaneActor>) {
         while !self.core.is_idle() {
             self.step(Event::Flush, ctx);
         }
     }
 }
 
-impl<S: Store> Handler<LookForRoom> for LaneActor<S> {
+impl Handler<LookForRoom> for LaneActor {
     type Result = Result<(), CommitError>;
 
-    fn handle(&mut self, _: LookForRoom, _: &mut Context<LaneActor<S>>) -> Self::Result {
+    fn handle(&mut self, _: LookForRoom, _: &mut Context<LaneActor>) -> Self::Result {
         self.store.look_for_room()
     }
 }

@@ -15,7 +15,6 @@ use super::copy::CopyError;
 use super::destination::Destination;
 use super::{LmdbStore, OpenError, witness};
 use crate::limits::{CHECKPOINT_STEP_BYTES_MAX, COPY_FREE_BYTES_MIN};
-use crate::store::Store;
 use crate::store::keys::environment::{self, CLEAN_KEY};
 use crate::store::memtable::ordered_key;
 use crate::store::rows::{Keyspace, RowChange, RowView};

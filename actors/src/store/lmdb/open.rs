@@ -13,7 +13,7 @@ use crate::store::damage::Damage;
 use crate::store::epoch::{Left, Testimony};
 use crate::store::keys::environment::{self, LaneId};
 use crate::store::segments::SegmentDigests;
-use crate::store::{Epoch, Store, migration};
+use crate::store::{Epoch, migration};
 use heed::{Env, RwTxn, WithoutTls};
 use std::fs;
 use std::path::Path;

@@ -20,9 +20,11 @@ use std::sync::Arc;
 use troupe_actors::causality::SeenMarker;
 use troupe_actors::ids::{ItemKey, NodeId, SortKey};
 use troupe_actors::layout::Layout;
-use troupe_actors::replication::changes_read::{ChangedPage, ChangesRead, Effect, Event, Quorums};
-use troupe_actors::replication::merged::{Differences, HashPage, ReplicaPage, complete, differences};
-use troupe_actors::replication::page::Selection;
+use troupe_actors::replication::range_poll::core::{ChangedPage, ChangesRead, Effect, Event, Quorums};
+use troupe_actors::replication::range_read::cursor::Selection;
+use troupe_actors::replication::range_read::merge::{
+    Differences, HashPage, ReplicaPage, complete, differences,
+};
 use troupe_actors::store::range::KeyRange;
 
 /// A look of a poll, while it is under way.

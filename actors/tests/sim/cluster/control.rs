@@ -16,7 +16,7 @@ use troupe_actors::control::{
 use troupe_actors::ids::NodeId;
 use troupe_actors::layout::{Incarnation, Layout, LayoutParameters, LayoutVersion};
 use troupe_actors::store::lane::{Batch, BatchId, Fence, Owner, PersistError};
-use troupe_actors::store::{Snapshot, Store, Write};
+use troupe_actors::store::{Snapshot, Write};
 
 /// The control plane of one life of a node.
 pub(crate) struct Control {

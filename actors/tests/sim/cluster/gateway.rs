@@ -13,7 +13,7 @@ use crate::token::SentToken;
 use crate::world::RequestNumber;
 use troupe_actors::causality::Context;
 use troupe_actors::layout::Layout;
-use troupe_actors::replication::coordinator::{Coordination, Effect, Outcome, candidates};
+use troupe_actors::replication::write::core::{Coordination, Effect, Outcome, candidates};
 use troupe_actors::transport::{NotSent, RequestError};
 
 /// Writes of one shard that look for a replica to coordinate them.

@@ -30,7 +30,7 @@ use troupe_actors::antientropy::{self, Held};
 use troupe_actors::causality::Context;
 use troupe_actors::clock::WallMs;
 use troupe_actors::ids::NodeId;
-use troupe_actors::replication::read::Event as Read;
+use troupe_actors::replication::item_read::core::Event as Read;
 use troupe_actors::shard::{Event, RequestId, ShardCore};
 use troupe_actors::store::lane::{Batch, BatchId, Fence, PersistError};
 use troupe_actors::store::{CommitError, Epoch, Snapshot, Store};

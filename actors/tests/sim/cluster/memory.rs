@@ -12,7 +12,7 @@ use troupe_actors::ids::NodeId;
 use troupe_actors::incarnation::{Effect, Event, IncarnationCore, Standing, State};
 use troupe_actors::membership;
 use troupe_actors::shard;
-use troupe_actors::store::{ShardState, Snapshot, Store};
+use troupe_actors::store::{ShardState, Snapshot};
 use troupe_actors::transport::Environment;
 
 /// What one life of a node knows of its memory.

@@ -10,7 +10,7 @@ use crate::oracle::Writes;
 use crate::token::Token;
 use crate::world::RequestNumber;
 use troupe_actors::causality::SeenMarker;
-use troupe_actors::replication::poll::{Effect, Event, PollCore};
+use troupe_actors::replication::poll::core::{Effect, Event, PollCore};
 use troupe_actors::shard::Watched;
 use troupe_actors::store::range::KeyRange;
 

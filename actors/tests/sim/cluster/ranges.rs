@@ -13,11 +13,10 @@ use std::borrow::Cow;
 use troupe_actors::causality::Item;
 use troupe_actors::ids::{ItemKey, SortKey};
 use troupe_actors::layout::{Layout, ReplicaSet};
-use troupe_actors::replication::items::{Filter, ItemsReader, Progress, Row, SourcePage};
-use troupe_actors::replication::local::items_page;
-use troupe_actors::replication::merged::{ReplicaPage, merge_pages};
-use troupe_actors::replication::page::{PageBudget, Selection};
-use troupe_actors::store::Store;
+use troupe_actors::replication::local_replica::items_page;
+use troupe_actors::replication::range_read::core::{Filter, ItemsReader, Progress, Row, SourcePage};
+use troupe_actors::replication::range_read::cursor::{PageBudget, Selection};
+use troupe_actors::replication::range_read::merge::{ReplicaPage, merge_pages};
 use troupe_actors::store::range::KeyRange;
 
 /// A range that a client wants to read.
@@ -132,7 +131,7 @@ impl Cluster {
         let clock = core.clock().shown();
         let snapshot = machine.disk.store.snapshot().ok()?;
         let mut budget = PageBudget::new(self.page_limits);
-        let wanted = troupe_actors::replication::items::Ask {
+        let wanted = troupe_actors::replication::range_read::core::Ask {
             selection: &ask.selection,
             items_max: ask.items_max,
             unseen: None,

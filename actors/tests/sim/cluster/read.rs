@@ -18,8 +18,8 @@ use std::collections::BTreeSet;
 use troupe_actors::causality::{Context, Item};
 use troupe_actors::ids::NodeId;
 use troupe_actors::layout::Layout;
-use troupe_actors::replication::item_state::ReplicaItem;
-use troupe_actors::replication::read::{Effect, Event, ItemRead};
+use troupe_actors::replication::item_read::core::{Effect, Event, ItemRead};
+use troupe_actors::replication::item_read::state::ReplicaItem;
 use troupe_actors::shard::{ItemState, States};
 
 /// A read of a client.

@@ -6,13 +6,12 @@ use crate::oracle::Held;
 use std::borrow::Cow;
 use troupe_actors::causality::SeenMarker;
 use troupe_actors::ids::ActorId;
-use troupe_actors::replication::items::{self, Row, SourcePage};
-use troupe_actors::replication::local::items_page;
-use troupe_actors::replication::merged::ReplicaPage;
-use troupe_actors::replication::page::{PageBudget, Selection};
-use troupe_actors::replication::range_changes::{ChangedKeys, Teller};
+use troupe_actors::replication::local_replica::items_page;
+use troupe_actors::replication::range_poll::marker::{ChangedKeys, Teller};
+use troupe_actors::replication::range_read::core::{self as items, Row, SourcePage};
+use troupe_actors::replication::range_read::cursor::{PageBudget, Selection};
+use troupe_actors::replication::range_read::merge::ReplicaPage;
 use troupe_actors::shard::Unseen;
-use troupe_actors::store::Store;
 use troupe_actors::store::range::KeyRange;
 
 /// What a replica is asked by a look at what changed.

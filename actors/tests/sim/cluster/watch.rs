@@ -14,8 +14,8 @@ use std::sync::Arc;
 use troupe_actors::ids::NodeId;
 use troupe_actors::layout::ReplicaSet;
 use troupe_actors::replication::message::WireWatched;
-use troupe_actors::replication::poll;
-use troupe_actors::replication::subscriptions::{Effect, Subscriptions, Waiter};
+use troupe_actors::replication::poll::core as poll;
+use troupe_actors::replication::poll::subscriptions::{Effect, Subscriptions, Waiter};
 use troupe_actors::shard::{Event, PollId, Watched};
 
 /// One poll's places at replicas.

@@ -27,7 +27,7 @@ use troupe_actors::antientropy::EntropyLimits;
 use troupe_actors::clock::WallMs;
 use troupe_actors::layout::Layout;
 use troupe_actors::mutation::{Mutation, turn_on};
-use troupe_actors::replication::page::PageLimits;
+use troupe_actors::replication::range_read::cursor::PageLimits;
 
 /// Everything that can be under way.
 pub(crate) enum Message {

@@ -4,7 +4,7 @@ use crate::oracle::{Held, Oracle};
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use troupe_actors::causality::Item;
-use troupe_actors::replication::items::{Filter, Progress};
+use troupe_actors::replication::range_read::core::{Filter, Progress};
 use troupe_actors::store::range::KeyRange;
 
 pub(crate) const ONCE: &str = "pages show every key once, in order";

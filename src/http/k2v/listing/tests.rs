@@ -3,8 +3,8 @@ use proptest::prelude::*;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use troupe_actors::causality::Item;
-use troupe_actors::replication::items::{Ask, Filter, ItemsReader, Progress, SourcePage};
-use troupe_actors::replication::page::{PageBudget, PageLimits, Selection};
+use troupe_actors::replication::range_read::core::{Ask, Filter, ItemsReader, Progress, SourcePage};
+use troupe_actors::replication::range_read::cursor::{PageBudget, PageLimits, Selection};
 
 /// What a listing returns, said as plainly as the protocol does.
 fn expected(keys: &BTreeSet<String>, listing: &Listing) -> (Vec<String>, Option<String>) {

@@ -6,8 +6,8 @@ use crate::oracle::Held;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use troupe_actors::ids::{NodeId, SortKey};
-use troupe_actors::replication::changes_read::ItemsRead;
-use troupe_actors::replication::merged::{HashPage, MergedPage, ReplicaPage};
+use troupe_actors::replication::range_poll::core::ItemsRead;
+use troupe_actors::replication::range_read::merge::{HashPage, MergedPage, ReplicaPage};
 
 impl Changing {
     /// States of these items were read at a replica that knew so much.

@@ -10,7 +10,7 @@ use crate::keyspace::{ItemIndex, PARTITIONS, shard_of};
 use crate::world::RequestNumber;
 use troupe_actors::causality::{Context, Item};
 use troupe_actors::ids::{ItemKey, SortKey};
-use troupe_actors::replication::changes_read::Repair;
+use troupe_actors::replication::range_poll::core::Repair;
 use troupe_actors::shard::{ItemState, States};
 
 impl Cluster {

@@ -4,7 +4,6 @@ use crate::invariants::{Violation, counters, digests};
 use crate::keyspace::ItemIndex;
 use crate::node::stored_item;
 use crate::oracle::Oracle;
-use troupe_actors::store::Store;
 
 pub(crate) const EXACT: &str =
     "a replica holds every value that it took in and that nothing it took in overwrote, and nothing else";

@@ -1,0 +1,298 @@
+//! Reading one item at a quorum: one replica shows its state, others say by a hash whether they hold the same.
+//!
+//! ```text
+//! nearest ── state ──┐                 equal: answer
+//! second  ── hash  ──┴─▶ compare ──▶ ─┤
+//! third   ── hash, if one is late      differ: state of the other ─▶ merge ─▶ repair who is behind ─▶ answer
+//! ```
+//!
+//! The states are filled with their clocks before they are merged, and a replica without a row holds the empty state:
+//! what it lacks and its clock covers is dead. A replica that may not vote is passed over as if it had not answered.
+//!
+//! **How many are asked.** A read quorum shows every write that was acknowledged. What a read shows need not have been
+//! acknowledged, though: its writer may still wait, or have been refused. So that every later read shows it as well, a *write*
+//! quorum has to hold it, and as many replicas are asked, and repaired where they are behind, before the answer. For an odd
+//! number of replicas the two quorums are the same. For an even one the read goes on with a read quorum if no more can be reached:
+//! what was acknowledged is then still in every read, while a write that was answered with an error may be in one and not in the
+//! next, until the replicas reach each other again.
+//!
+//! A replica that does not merge the state, or not soon, is stood in for by another one. If then fewer than a read quorum hold
+//! the state, nothing is shown. Where enough hold it, the answer does not wait for the repair of the others.
+//!
+//! While the layout changes, the same is asked of every live version: a later read may be of the next one's replicas. They may have
+//! compared themselves before the value came to the replicas that are read now. A version that is not complete is asked and not
+//! needed ([`crate::layout::Layout::other_sets`]): new nodes that die take no data offline.
+
+use crate::causality::Item;
+use crate::ids::NodeId;
+use crate::layout::ReplicaSet;
+use crate::mutation::{Mutation, is_on};
+use crate::replication::item_read::state::ReplicaItem;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+/// What a read wants done.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Effect {
+    /// Ask a replica for its state, and report [`Event::State`] or [`Event::Failed`].
+    AskState(NodeId),
+    /// Ask a replica for the hash of its state, and report [`Event::Hash`] or [`Event::Failed`].
+    AskHash(NodeId),
+    /// Report [`Event::Late`] once an answer takes longer than usual. At most one is under way.
+    Hedge,
+    /// Have these replicas merge the state, and report [`Event::Repaired`] for each: the answer waits for as many as it needs.
+    /// There may be more of them while it waits.
+    Repair(Vec<NodeId>, Item<'static>),
+    /// Have these replicas merge the state, and do not wait for it.
+    RepairLater(Vec<NodeId>, Item<'static>),
+    /// Answer with this item; one without a live value does not exist. Nothing comes after it.
+    Answer(Item<'static>),
+    /// Too few replicas answer. Nothing comes after it.
+    Unavailable,
+}
+
+/// What happens to a read.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Event {
+    /// A replica that may vote showed its state.
+    State(NodeId, ReplicaItem),
+    /// A replica that may vote told the hash of its state.
+    Hash(NodeId, u64),
+    /// A replica cannot be asked, did not answer, or may not vote.
+    Failed(NodeId),
+    /// An answer takes longer than usual.
+    Late,
+    /// Whether a replica holds the state now, durably.
+    Repaired(NodeId, bool),
+}
+
+/// What is known of one replica.
+#[derive(Clone, PartialEq, Eq, Debug)]
+enum Known {
+    Asked,
+    Hash(u64),
+    State(ReplicaItem),
+}
+
+/// One read.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ItemRead {
+    /// So many replicas have to answer.
+    needed: usize,
+    /// So many are to hold what is shown, if they can be reached.
+    wanted: usize,
+    /// The replicas of the other live layout versions.
+    others: Vec<ReplicaSet>,
+    candidates: VecDeque<NodeId>,
+    replicas: BTreeMap<NodeId, Known>,
+    is_hedged: bool,
+    repairing: Option<Repairing>,
+}
+
+/// An answer that waits for a repair.
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct Repairing {
+    merged: Item<'static>,
+    holders: BTreeSet<NodeId>,
+    /// Replicas that were asked to merge it.
+    asked: BTreeSet<NodeId>,
+    /// Those of them that have not said what became of it.
+    awaited: BTreeSet<NodeId>,
+}
+
+impl ItemRead {
+    /// Begins a read at `candidates`: the replicas of `set` that can be reached, the nearest first. `others` are the sets of the other
+    /// live layout versions.
+    pub fn start(
+        candidates: Vec<NodeId>,
+        set: &ReplicaSet,
+        others: Vec<ReplicaSet>,
+    ) -> (ItemRead, Vec<Effect>) {
+        let is_one_enough = is_on(Mutation::ItemFromOneReplica);
+        let mut read = ItemRead {
+            needed: if is_one_enough { 1 } else { set.read_quorum },
+            wanted: if is_one_enough { 1 } else { set.shown_quorum },
+            others: if is_on(Mutation::ShownBeforeTheNextVersionHoldsIt) { Vec::new() } else { others },
+            candidates: candidates.into(),
+            replicas: BTreeMap::new(),
+            is_hedged: false,
+            repairing: None,
+        };
+        let mut effects = Vec::new();
+        read.fill_up(&mut effects);
+        if effects.last() != Some(&Effect::Unavailable) {
+            effects.push(Effect::Hedge);
+        }
+        (read, effects)
+    }
+
+    /// Handles one event.
+    pub fn step(&mut self, event: Event) -> Vec<Effect> {
+        let mut effects = Vec::new();
+        if let Some(repairing) = self.repairing.take() {
+            return self.repaired(repairing, &event);
+        }
+        match event {
+            Event::State(node, item) => _ = self.replicas.insert(node, Known::State(item)),
+            Event::Hash(node, hash) => {
+                if self.replicas.get(&node) == Some(&Known::Asked) {
+                    self.replicas.insert(node, Known::Hash(hash));
+                }
+            }
+            Event::Failed(node) => _ = self.replicas.remove(&node),
+            Event::Late if !self.is_hedged => {
+                self.is_hedged = true;
+                self.ask_next(&mut effects);
+                return effects;
+            }
+            Event::Late | Event::Repaired(..) => return effects,
+        }
+        self.proceed(&mut effects);
+        effects
+    }
+
+    fn repaired(&mut self, mut repairing: Repairing, event: &Event) -> Vec<Effect> {
+        let needs_another = match event {
+            Event::Repaired(node, is_durable) if repairing.awaited.remove(node) => {
+                repairing.holders.extend(is_durable.then_some(*node));
+                if self.is_safe(&repairing.holders) || is_on(Mutation::AnsweredWithoutTheRepair) {
+                    return vec![Effect::Answer(repairing.merged)];
+                }
+                repairing.awaited.is_empty()
+            }
+            Event::Late => !std::mem::replace(&mut self.is_hedged, true),
+            // Whatever else comes late changes nothing any more.
+            _ => false,
+        };
+        let another = if needs_another { self.stand_in(&mut repairing) } else { None };
+        if repairing.awaited.is_empty() {
+            let is_shown = self.is_readable(&repairing.holders);
+            return vec![if is_shown { Effect::Answer(repairing.merged) } else { Effect::Unavailable }];
+        }
+        let effects = another.map(|node| Effect::Repair(vec![node], repairing.merged.clone()));
+        self.repairing = Some(repairing);
+        effects.into_iter().collect()
+    }
+
+    /// A replica of the read set that was not asked to merge the state yet, unless enough of them hold it.
+    fn stand_in(&mut self, repairing: &mut Repairing) -> Option<NodeId> {
+        if self.holding(&repairing.holders) >= self.wanted {
+            return None;
+        }
+        let is_free = |node: &&NodeId| !repairing.asked.contains(node) && !repairing.holders.contains(node);
+        let node = self.replicas.keys().find(is_free).copied().or_else(|| self.candidates.pop_front())?;
+        self.replicas.entry(node).or_insert(Known::Asked);
+        repairing.asked.insert(node);
+        repairing.awaited.insert(node);
+        Some(node)
+    }
+
+    fn proceed(&mut self, effects: &mut Vec<Effect>) {
+        self.fill_up(effects);
+        if effects.last() == Some(&Effect::Unavailable) {
+            return;
+        }
+        let (expected, has_answered) = (self.expected(), |known: &&Known| **known != Known::Asked);
+        if self.replicas.values().filter(has_answered).count() < expected {
+            return;
+        }
+        let states = self.replicas.values().filter_map(|known| match known {
+            Known::State(item) => Some(item),
+            Known::Asked | Known::Hash(_) => None,
+        });
+        let Some(merged) = ReplicaItem::merge_all(states) else {
+            return self.ask_missing_state(None, effects);
+        };
+        let hash = merged.state_hash();
+        let has_state = |known: &Known| matches!(known, Known::State(_));
+        let agrees = |known: &Known| has_state(known) || *known == Known::Hash(hash);
+        let agreeing = self.replicas.values().filter(|known| agrees(known)).count();
+        if agreeing < expected {
+            return self.ask_missing_state(Some(hash), effects);
+        }
+        let behind: Vec<NodeId> = self
+            .replicas
+            .iter()
+            .filter(|(_, known)| matches!(known, Known::State(item) if item.item.state_hash() != hash))
+            .map(|(node, _)| *node)
+            .collect();
+        let holds = |known: &Known| match known {
+            Known::Asked => false,
+            Known::Hash(held) => *held == hash,
+            Known::State(state) => state.item.state_hash() == hash,
+        };
+        let holders = self.replicas.iter().filter(|(_, known)| holds(known)).map(|(node, _)| *node);
+        let holders: BTreeSet<NodeId> = holders.collect();
+        let merged = merged.into_owned();
+        // What does not exist cannot step back behind a value.
+        if merged.sibling_count() == 0 {
+            self.others.clear();
+        }
+        if !self.is_safe(&holders) {
+            let lacking = self.others.iter().filter(|set| !is_held(set, &holders));
+            let lacking = lacking.flat_map(|set| set.nodes.iter()).filter(|node| !holders.contains(node));
+            let awaited: BTreeSet<NodeId> = lacking.copied().chain(behind).collect();
+            effects.push(Effect::Repair(awaited.iter().copied().collect(), merged.clone()));
+            self.repairing = Some(Repairing { merged, holders, asked: awaited.clone(), awaited });
+            return;
+        }
+        if !behind.is_empty() {
+            effects.push(Effect::RepairLater(behind, merged.clone()));
+        }
+        effects.push(Effect::Answer(merged));
+    }
+
+    /// How many replicas have to show the merged state: as many as are wanted, or all that can be reached.
+    fn expected(&self) -> usize {
+        if self.candidates.is_empty() { self.wanted.min(self.replicas.len()) } else { self.wanted }
+    }
+
+    /// How many of the replicas that were read are among these.
+    fn holding(&self, holders: &BTreeSet<NodeId>) -> usize {
+        self.replicas.keys().filter(|node| holders.contains(node)).count()
+    }
+
+    /// Whether every later read shows what these replicas hold, as far as can be seen to, whichever layout version it goes by.
+    fn is_safe(&self, holders: &BTreeSet<NodeId>) -> bool {
+        self.holding(holders) >= self.expected() && self.others.iter().all(|set| is_held(set, holders))
+    }
+
+    /// Whether so many replicas hold it that it may be shown although no more of them take it.
+    fn is_readable(&self, holders: &BTreeSet<NodeId>) -> bool {
+        let is_enough = |set: &ReplicaSet| set.count(holders) >= set.read_quorum;
+        self.holding(holders) >= self.needed && self.others.iter().all(is_enough)
+    }
+
+    /// Asks for the states of those that hold another one, or of the first if nobody has shown any.
+    fn ask_missing_state(&mut self, merged: Option<u64>, effects: &mut Vec<Effect>) {
+        let missing = |known: &Known| matches!(known, Known::Hash(hash) if Some(*hash) != merged);
+        let mut missing: Vec<NodeId> =
+            self.replicas.iter().filter(|(_, known)| missing(known)).map(|(node, _)| *node).collect();
+        if merged.is_none() {
+            missing.truncate(1);
+        }
+        for node in missing {
+            self.replicas.insert(node, Known::Asked);
+            effects.push(Effect::AskState(node));
+        }
+    }
+
+    /// Has as many replicas asked as are wanted and can be reached; the first of all for its state.
+    fn fill_up(&mut self, effects: &mut Vec<Effect>) {
+        while self.replicas.len() < self.wanted && self.ask_next(effects) {}
+        if self.replicas.len() < self.needed {
+            effects.push(Effect::Unavailable);
+        }
+    }
+
+    fn ask_next(&mut self, effects: &mut Vec<Effect>) -> bool {
+        let Some(node) = self.candidates.pop_front() else { return false };
+        let asks_state = self.replicas.is_empty();
+        self.replicas.insert(node, Known::Asked);
+        effects.push(if asks_state { Effect::AskState(node) } else { Effect::AskHash(node) });
+        true
+    }
+}
+
+fn is_held(set: &ReplicaSet, holders: &BTreeSet<NodeId>) -> bool {
+    set.count(holders) >= set.shown_quorum
+}

@@ -1,0 +1,4 @@
+//! Reading one item at a quorum.
+
+pub mod core;
+pub mod state;

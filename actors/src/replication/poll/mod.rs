@@ -1,0 +1,6 @@
+//! Waiting for commits: the part that polls of items and of ranges share.
+
+pub mod core;
+pub(super) mod remote;
+pub mod shell;
+pub mod subscriptions;

@@ -1,0 +1,79 @@
+use crate::ids::{NodeId, ShardIndex};
+use crate::layout::tests::{versions, versions_of};
+use crate::layout::{Layout, LayoutVersion, NodeProgress, Tracker};
+use crate::mutation::{Mutation, turn_on};
+use crate::replication::write::core::candidates;
+use crate::replication::write::plan::{PlanError, can_be_acknowledged, write_plan};
+use crate::transport::LinkState;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+fn node(number: u8) -> NodeId {
+    NodeId([number; 32])
+}
+
+fn shard() -> ShardIndex {
+    ShardIndex::new(7).unwrap()
+}
+
+#[test]
+fn nobody_takes_a_write_before_there_is_a_layout() {
+    let layout = Layout::new(Arc::new(LayoutVersion::empty()));
+    let refused = write_plan(&layout, node(1), shard()).err();
+    assert_eq!(refused, Some(PlanError::NoLayout));
+}
+
+/// A replica that has not heard of the new layout version knows only nodes 1 to 3, and would take the actors of nodes 4 and 5 for ended.
+#[test]
+fn a_replica_that_is_still_receiving_a_shard_coordinates_no_write() {
+    let versions = versions(&[&[1, 2, 3], &[3, 4, 5]]);
+    let coordinators = |layout: &Layout| {
+        let plans = (1..=5).filter(|at| write_plan(layout, node(*at), shard()).is_ok());
+        plans.collect::<Vec<u8>>()
+    };
+    let layout = Layout::of(versions.clone(), BTreeMap::new(), 0);
+    assert_eq!(coordinators(&layout), [1, 2, 3]);
+    turn_on(Some(Mutation::ReceivingReplicaCoordinates));
+    assert_eq!(coordinators(&layout), [1, 2, 3, 4, 5], "the mistake is found");
+    turn_on(None);
+    let asked = candidates(&layout, shard(), <[NodeId]>::to_vec);
+    assert_eq!(asked, [3, 4, 5, 1, 2].map(node), "another node may have heard already that reads have moved");
+
+    let synced = BTreeMap::from([(2, ShardIndex::all().collect())]);
+    let tracker = Tracker { acked: 2, synced, ..Tracker::default() };
+    let everybody =
+        (1..=5).map(|at| (node(at), NodeProgress { tracker: tracker.clone(), ..NodeProgress::default() }));
+    let layout = Layout::of(versions, everybody.collect(), 0);
+    assert_eq!(coordinators(&layout), [3, 4, 5]);
+    assert_eq!(candidates(&layout, shard(), <[NodeId]>::to_vec), [3, 4, 5].map(node));
+}
+
+/// A layout version retires once nobody writes by it. Whoever asked for the write may have hung up.
+#[test]
+fn a_plan_holds_its_layout() {
+    let layout = Layout::of(versions(&[&[1, 2, 3]]), BTreeMap::new(), 0);
+    let used = layout.watch();
+    let plan = write_plan(&layout, node(1), shard()).unwrap();
+    drop(layout);
+    assert!(used.is_held());
+    drop(plan);
+    assert!(!used.is_held());
+}
+
+/// A write that one of two replicas stored alone would be refused, and reads of that replica would show it all the same.
+#[test]
+fn a_replica_that_reaches_too_few_others_coordinates_no_write() {
+    let plan = |copies: u8, nodes: &[u8]| {
+        let layout = Layout::of(versions_of(&[(copies, nodes)]), BTreeMap::new(), 0);
+        write_plan(&layout, node(1), shard()).unwrap()
+    };
+    let links = |up: &[u8]| {
+        let link = |number: &u8| (node(*number), LinkState { is_up: true, ..LinkState::default() });
+        up.iter().map(link).collect::<BTreeMap<_, _>>()
+    };
+    assert!(!can_be_acknowledged(&plan(2, &[1, 2]), node(1), &links(&[])));
+    assert!(can_be_acknowledged(&plan(2, &[1, 2]), node(1), &links(&[2])));
+    assert!(!can_be_acknowledged(&plan(4, &[1, 2, 3, 4]), node(1), &links(&[2])));
+    assert!(can_be_acknowledged(&plan(3, &[1, 2, 3]), node(1), &links(&[3])));
+    assert!(can_be_acknowledged(&plan(1, &[1]), node(1), &links(&[])));
+}
