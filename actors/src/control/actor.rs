@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot, watch};
 
-/// Makes rows of the control plane durable, as one batch among those of the shards.
+/// Persists control plane rows as one batch in the lane that the shards use.
 pub(super) async fn write_rows(
     lane: LaneHandle,
     batch: BatchId,
@@ -34,17 +34,17 @@ pub(super) async fn write_rows(
     let row = |(key, value)| Write::PutControl { key, value, grows };
     let writes: Vec<Write> = rows.into_iter().map(row).collect();
     let (done, mut answered) = mpsc::unbounded_channel();
-    // A change of the control plane waits for its turn where a client is told that the node is overloaded.
+    // A control plane change waits for capacity, where a client's write would be refused as overload.
     let room = lane.reserve_next(writes.iter().map(Write::bytes).sum());
     let room = room.await.map_err(|_| PersistError::Stopping)?;
-    // A fence of its own: the batch was made after the one before was answered, and does not build on a refused one.
+    // Use a fresh fence: the previous batch was answered, so this one does not build on a refused batch.
     let (owner, fence) = (Owner::Control, lane.fresh_fence());
     let persist = Persist { owner, fence, batch, writes, room, done: Arc::new(done) };
     lane.send(persist).map_err(|_| PersistError::Stopping)?;
     answered.recv().await.map_or(Err(PersistError::Stopping), |persisted| persisted.outcome)
 }
 
-/// Runs a [`ControlCore`]: hands rows to the lane, publishes, answers, speaks with peers.
+/// The shell of a [`ControlCore`]: it persists rows, publishes snapshots, answers callers and sends messages.
 struct ControlActor {
     core: ControlCore,
     lane: LaneHandle,
@@ -61,7 +61,7 @@ struct ControlActor {
     layouts: ShownLayouts,
 }
 
-/// What every handle reads.
+/// The state that handles read without a message to the actor.
 struct Shared {
     snapshot: ArcSwap<ControlSnapshot>,
     layout_changed: watch::Sender<()>,
@@ -69,7 +69,7 @@ struct Shared {
     started: Instant,
 }
 
-/// Is told the cluster's identity as soon as there is one.
+/// A callback that receives the cluster id as soon as there is one.
 pub type OnCluster = Box<dyn Fn(ClusterId) + Send>;
 
 /// The control plane of a running node. Cheap to clone.
@@ -80,8 +80,8 @@ pub struct Control {
 }
 
 impl Control {
-    /// Starts the actor on the current arbiter. `rows` are what the store holds, and `lane` commits to that store: as a
-    /// batch among those of the shards, in one transaction with them.
+    /// Starts the actor on the current arbiter. `rows` are the stored control rows. `lane` commits to the same store,
+    /// in the same transactions as the shards' batches.
     ///
     /// # Errors
     /// [`StartError`].
@@ -124,8 +124,8 @@ impl Control {
         Ok(Control { actor, shared })
     }
 
-    /// The newest snapshot. Hold it for one request, so that the request sees one state of affairs, and no longer: a change
-    /// of the layout waits for requests that hold an older one.
+    /// The newest snapshot. Hold it for exactly one request: the request then sees one consistent state, and a layout
+    /// change waits for requests that hold an older snapshot.
     pub fn snapshot(&self) -> Arc<ControlSnapshot> {
         self.shared.snapshot.load_full()
     }
@@ -135,55 +135,55 @@ impl Control {
         self.shared.snapshot.load().trusted.contains(node)
     }
 
-    /// Hears of every snapshot from now on that has another layout than the one before, or one that came further.
+    /// Subscribes to changes of the layout, including progress of a layout change.
     pub fn layout_changes(&self) -> watch::Receiver<()> {
         self.shared.layout_changed.subscribe()
     }
 
-    /// How this node stands, and what is wrong with its peers.
+    /// This node's readiness, and the problems that it sees with its peers.
     pub fn status(&self) -> Arc<ControlStatus> {
         self.shared.status.load_full()
     }
 
-    /// Whether requests may be served: this node knows the cluster, and heard of a majority of it lately.
+    /// Whether requests may be served: this node has joined the cluster and recently agreed with enough voters.
     pub fn serves(&self) -> bool {
         self.shared.status.load().standing.serves(self.shared.uptime_ms())
     }
 
-    /// Asks for a change; on `Ok` it is durable, every later [`Control::snapshot`] has it, and a majority of the nodes with a
-    /// role hold it.
+    /// Applies a command. On `Ok` the change is durable, every later [`Control::snapshot`] contains it, and a majority
+    /// of the voters hold it.
     ///
     /// # Errors
-    /// [`ControlError`] says why the change was not made, or who does not hold it.
+    /// [`ControlError`] gives the reason why the change was not made or not confirmed.
     pub async fn change(&self, command: Command) -> Result<(), ControlError> {
         self.actor.send(Change(command)).await.unwrap_or(Err(ControlError::Stopped))
     }
 
-    /// Says that this node holds everything of `shards` that replicas of older layout versions hold, compared for the
-    /// version that the layout's `sync_version` named.
+    /// Reports that this node holds all data of `shards` that the replicas of older layout versions hold. `version` is
+    /// the layout's `sync_version` at the time of the comparison.
     pub async fn synced(&self, version: u64, shards: ShardSet) {
         // A node that stops compares again after its next start.
         let _ = self.actor.send(Happened(Event::Synced { version, shards })).await;
     }
 
-    /// Says whether this node still has everything that it ever stored. Until this says otherwise it is believed to.
+    /// Reports whether this node still has everything that it ever stored. The default is `true`.
     pub async fn remembers(&self, remembers: bool) {
-        // A node that stops asks again after its next start.
+        // A node that stops checks again after its next start.
         let _ = self.actor.send(Happened(Event::Remembers(remembers))).await;
     }
 
-    /// Has this node vote on changes again although the other voters have not told it what it had promised before it lost its disk.
+    /// Lets this node vote again although too few voters answered the recovery of its lost promises.
     pub async fn accept_lost_promises(&self) {
-        // A node that stops is told again.
+        // If the node stops, the operator repeats the command.
         let _ = self.actor.send(Happened(Event::PromisesLost)).await;
     }
 
-    /// What peers reach the control plane by: to be served as [`Subsystem::Control`].
+    /// The service for peers' messages, to be registered as [`Subsystem::Control`].
     pub fn service(&self) -> Arc<dyn Serve> {
         Arc::new(Service { actor: self.actor.clone() })
     }
 
-    /// Has it speak to peers from now on.
+    /// Connects the control plane to the transport.
     pub async fn connect(&self, peers: Peers, on_cluster: OnCluster) {
         // A node that stops needs no peers.
         let _ = self.actor.send(Connect { peers, on_cluster }).await;
@@ -203,7 +203,8 @@ impl std::fmt::Debug for Control {
     }
 }
 
-/// The side that peers talk to. What does not fit in the mailbox is lost: the next exchange makes up for it.
+/// Receives peers' messages. A message that does not fit in the mailbox is dropped, and the next exchange makes up for
+/// it.
 struct Service {
     actor: Addr<ControlActor>,
 }
@@ -220,7 +221,7 @@ impl Serve for Service {
     }
 
     fn told_by_untrusted(&self, from: NodeId, body: Bytes) {
-        // The core decides what counts of it.
+        // The core filters messages from untrusted peers.
         self.told(from, body);
     }
 
@@ -318,7 +319,7 @@ impl ControlActor {
                     let _ = self.askers.remove(&request).map(|asker| asker.send(result));
                 }
                 Effect::Send { to, envelope } => {
-                    // What is not sent is found by the next exchange.
+                    // The next exchange makes up for a message that is not sent.
                     let send = |peers: &Peers| peers.tell(to, Subsystem::Control, envelope.encode());
                     let _ = self.peers.as_ref().map(send);
                 }
@@ -361,7 +362,7 @@ impl ControlActor {
         self.shared.status.store(Arc::new(status));
     }
 
-    /// Link events may get lost in a full mailbox; the links themselves do not.
+    /// Compares the transport's links with the known ones, because link events can be lost in a full mailbox.
     fn look_at_links(&mut self, context: &mut Context<Self>) {
         let Some(peers) = &self.peers else { return };
         let links = peers.links();

@@ -1,4 +1,4 @@
-//! What people ask of the control plane. The caller draws ids and secrets: the core has no randomness.
+//! Operators' commands to the control plane. The caller generates ids and secrets, as the core has no randomness.
 
 use super::cors::{CorsError, CorsRule};
 use super::entities::Quotas;
@@ -11,126 +11,127 @@ use crate::limits::{ADMIN_SCOPE_MAX, CONTROL_CONFIRM_S, CONTROL_QUEUE_MAX, REPLI
 use crate::store::CommitError;
 use crate::store::lane::PersistError;
 
-/// One change. It is made as a whole or not at all.
+/// One atomic change.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Command {
-    /// Makes a bucket with up to two names.
+    /// Creates a bucket with up to two aliases.
     CreateBucket {
-        /// Freshly drawn.
+        /// A new random id.
         id: BucketId,
         /// A global alias.
         global_alias: Option<Alias>,
-        /// A name for one key, and what that key may do.
+        /// An alias for one key, and that key's permissions.
         local_alias: Option<(KeyId, Alias, Permissions)>,
     },
-    /// Deletes a bucket, its names and what keys may do with it. The caller has made sure that it is empty.
+    /// Deletes a bucket with its aliases and permissions. The caller has checked that it is empty.
     DeleteBucket {
-        /// Which one.
+        /// The bucket.
         id: BucketId,
-        /// When it was closed before the caller looked. If it was reopened since, the bucket stays.
+        /// The stamp of the close that preceded the caller's check. If the bucket was reopened since, it is not
+        /// deleted.
         closed: Option<Stamp>,
     },
-    /// Has a bucket take no writes any more, so that it stays empty if it is. Answered once every node that can be reached
-    /// knows.
+    /// Closes a bucket to writes, so that an empty bucket stays empty. Answered once every reachable node holds the
+    /// change.
     CloseBucket {
-        /// Which one.
+        /// The bucket.
         id: BucketId,
     },
-    /// Has a closed bucket take writes again.
+    /// Reopens a closed bucket for writes.
     ReopenBucket {
-        /// Which one.
+        /// The bucket.
         id: BucketId,
-        /// When it was closed. If it was closed again since, it stays closed.
+        /// The stamp of the close to undo. If the bucket was closed again since, it stays closed.
         closed: Stamp,
     },
-    /// Makes a bucket and a key, and lets the key do everything with the bucket: each of these once in the life of the cluster.
-    /// What operators changed or deleted afterwards stays as they left it.
+    /// Creates a bucket and a key, and grants the key all permissions on the bucket. Each of the three happens once per
+    /// cluster, so later changes and deletions by operators are kept.
     Provision {
         /// The bucket's name, and the id that it gets if there is no bucket of this name.
         bucket: Option<(Alias, BucketId)>,
-        /// The key's halves, and what people call it.
+        /// The key's id, secret and display name.
         key: Option<(KeyId, SecretKey, FreeText)>,
     },
     /// Replaces a bucket's CORS rules.
     SetCorsRules {
-        /// Which bucket.
+        /// The bucket.
         id: BucketId,
         /// The new rules.
         rules: Vec<CorsRule>,
     },
-    /// Replaces what a bucket may hold at most.
+    /// Replaces a bucket's quotas.
     SetQuotas {
-        /// Which bucket.
+        /// The bucket.
         id: BucketId,
-        /// The new bounds, both of them.
+        /// Both new quotas.
         quotas: Quotas,
     },
-    /// Gives a bucket one more global alias.
+    /// Adds a global alias to a bucket.
     AddGlobalAlias {
-        /// Which bucket.
+        /// The bucket.
         id: BucketId,
         /// The name.
         alias: Alias,
     },
     /// Removes a global alias.
     RemoveGlobalAlias {
-        /// Which bucket.
+        /// The bucket.
         id: BucketId,
         /// The name.
         alias: Alias,
     },
-    /// Gives a bucket one more name for one key.
+    /// Adds an alias that is valid for one key.
     AddLocalAlias {
-        /// Which bucket.
+        /// The bucket.
         id: BucketId,
-        /// For which key.
+        /// The access key.
         key: KeyId,
         /// The name.
         alias: Alias,
     },
-    /// Takes a name for one key away.
+    /// Removes an alias that is valid for one key.
     RemoveLocalAlias {
-        /// Which bucket.
+        /// The bucket.
         id: BucketId,
-        /// For which key.
+        /// The access key.
         key: KeyId,
         /// The name.
         alias: Alias,
     },
-    /// Allows a key what is set in `permissions`.
+    /// Grants a key the permissions that are set in `permissions`.
     Allow {
-        /// Which key.
+        /// The access key.
         key: KeyId,
-        /// With which bucket.
+        /// The bucket.
         id: BucketId,
-        /// What to allow; what is not set stays as it is.
+        /// The permissions to grant. The others are unchanged.
         permissions: Permissions,
     },
-    /// Denies a key what is set in `permissions`.
+    /// Revokes the permissions of a key that are set in `permissions`.
     Deny {
-        /// Which key.
+        /// The access key.
         key: KeyId,
-        /// With which bucket.
+        /// The bucket.
         id: BucketId,
-        /// What to deny; what is not set stays as it is.
+        /// The permissions to revoke. The others are unchanged.
         permissions: Permissions,
     },
-    /// Makes an access key, drawn here or brought along from elsewhere.
+    /// Creates or imports an access key.
     CreateKey {
-        /// Its public half.
+        /// The key's public id.
         id: KeyId,
-        /// Its secret half.
+        /// The key's secret.
         secret: SecretKey,
-        /// What people call it.
+        /// The display name.
         name: FreeText,
-        /// Milliseconds since 1970 from which on it is refused.
+        /// The expiration time, in milliseconds since 1970.
         expires_ms: Option<u64>,
         /// Whether it may create buckets.
         may_create_buckets: bool,
     },
-    /// Changes what is `Some`.
+    /// Updates the fields that are `Some`.
     UpdateKey {
-        /// Which key.
+        /// The access key.
         id: KeyId,
         /// A new name.
         name: Option<FreeText>,
@@ -141,25 +142,25 @@ pub enum Command {
     },
     /// Deletes an access key; its id cannot be used again.
     DeleteKey {
-        /// Which key.
+        /// The access key.
         id: KeyId,
     },
-    /// Makes a token of the admin API.
+    /// Creates an admin API token.
     CreateAdminToken {
-        /// The part before the dot, freshly drawn.
+        /// The part before the dot: a new random id.
         id: AdminTokenId,
         /// SHA-256 of the whole token.
         secret_sha256: [u8; 32],
-        /// What people call it.
+        /// The display name.
         name: FreeText,
-        /// Milliseconds since 1970 from which on it is refused.
+        /// The expiration time, in milliseconds since 1970.
         expires_ms: Option<u64>,
         /// Endpoints that it may call.
         scope: Vec<String>,
     },
-    /// Changes what is `Some`.
+    /// Updates the fields that are `Some`.
     UpdateAdminToken {
-        /// Which token.
+        /// The token.
         id: AdminTokenId,
         /// A new name.
         name: Option<FreeText>,
@@ -170,22 +171,23 @@ pub enum Command {
     },
     /// Deletes a token of the admin API; its id cannot be used again.
     DeleteAdminToken {
-        /// Which token.
+        /// The token.
         id: AdminTokenId,
     },
-    /// Adds to what the next layout version will change. What is not named stays staged as it is.
+    /// Stages changes for the next layout version. Other staged changes are kept.
     StageLayout {
         /// Role changes, by node.
         roles: Vec<(NodeId, StagedRole)>,
-        /// Changes of the parameters; what is not named stays staged as it is.
+        /// Parameter changes. Other staged parameters are kept.
         parameters: Option<ParameterChanges>,
     },
-    /// Makes the staged changes the layout.
+    /// Applies the staged changes as the next layout version.
     ApplyLayout {
         /// The number of the new version: the current one plus one, so that an operator applies only what they have seen.
         version: u64,
     },
-    /// Takes back the versions that are not read yet: the next version repeats the one that is read. Staged changes stay.
+    /// Withdraws the versions that are not read yet: the next version repeats the one that is read. Staged changes are
+    /// kept.
     WithdrawLayout {
         /// The newest version, so that an operator withdraws only what they have seen.
         version: u64,
@@ -194,21 +196,21 @@ pub enum Command {
         /// Nodes that are dead. The change does not wait for those of them that lose their role.
         dead: Vec<NodeId>,
     },
-    /// Forgets the staged changes.
+    /// Discards the staged changes.
     RevertLayout,
-    /// Has changes of the layout wait no longer for nodes that are dead.
+    /// Stops layout changes from waiting for dead nodes.
     SkipDeadNodes {
         /// The dead nodes.
         nodes: Vec<NodeId>,
-        /// Up to which version nobody waits for them.
+        /// The newest version that does not wait for them.
         version: u64,
-        /// Whether to go on where only they may hold something: it is lost then.
+        /// Whether to continue even if only these nodes may hold some data, which is then lost.
         may_miss_data: bool,
     },
-    /// Has the storage nodes of this layout version vote from now on. Nodes ask for it themselves once every older version has
-    /// retired.
+    /// Makes the storage nodes of this layout version the voters. Nodes issue it themselves once every older version
+    /// has retired.
     MoveElectorate {
-        /// Its number.
+        /// The version's number.
         version: u64,
     },
     /// A command of an admin token. The token is checked against the state that the command changes, so no change is decided
@@ -230,7 +232,7 @@ impl Command {
     }
 }
 
-/// Why a change was not made. Unless it says otherwise, nothing happened.
+/// Why a command failed. Nothing was changed unless the variant states otherwise.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ControlError {
     /// No bucket has this id.
@@ -245,52 +247,52 @@ pub enum ControlError {
     /// The caller's admin token was revoked while the command waited.
     #[error("the admin token was deleted, has expired, or no longer covers this call: nothing was changed")]
     TokenRevoked,
-    /// The command makes, changes or deletes an admin token that is stronger than the caller's.
+    /// The command creates, changes or deletes an admin token that is stronger than the caller's.
     #[error("an admin token manages only tokens within its own scope and expiration: use a stronger one")]
     StrongerToken,
     /// The name is not one of the bucket's.
     #[error("`{0}` is not a name of this bucket")]
     NoSuchAlias(Alias),
-    /// The name means another bucket.
+    /// The alias belongs to another bucket.
     #[error("the name `{0}` is already taken by another bucket")]
     AliasTaken(Alias),
-    /// Without this name, only the id would be left.
+    /// Removing the alias would leave the bucket with only its id.
     #[error("`{0}` is the bucket's last name: give it another one first, or delete the bucket")]
     LastAlias(Alias),
-    /// An id that exists, or existed.
+    /// The bucket id is or was in use.
     #[error("a bucket with id {0} exists, or existed and was deleted: ids are never used again")]
     BucketIdTaken(BucketId),
-    /// An id that exists, or existed.
+    /// The key id is or was in use.
     #[error(
         "an access key with id {0} exists, or existed and was deleted: ids are never used again, so make a new key with `troupe key create`"
     )]
     KeyIdTaken(KeyId),
-    /// An id that exists, or existed.
+    /// The token id is or was in use.
     #[error("an admin token with id {0} exists, or existed and was deleted: ids are never used again")]
     AdminTokenIdTaken(AdminTokenId),
-    /// CORS rules that no bucket can have.
+    /// The CORS rules are invalid.
     #[error(transparent)]
     Cors(#[from] CorsError),
-    /// A scope out of bounds.
+    /// The scope is out of bounds.
     #[error("the scope of an admin token is a list of 1 to {ADMIN_SCOPE_MAX} endpoint names, or `*`")]
     Scope,
-    /// A role that no node can have.
+    /// The role is invalid.
     #[error("node {node}: {reason}")]
     Role {
-        /// Which node.
+        /// The node.
         node: NodeId,
-        /// Which bound the role breaks.
+        /// The violated bound.
         reason: RoleError,
     },
-    /// A number of copies that no layout can have.
+    /// The replication factor is out of bounds.
     #[error("the replication factor is a number from 1 to {REPLICATION_FACTOR_MAX}")]
     ReplicationFactor,
-    /// The number is not the next one.
+    /// The version number is not the next one.
     #[error("version {given} cannot be applied: the layout is at version {current}, so the next one is {}", .current.saturating_add(1))]
     WrongLayoutVersion {
-        /// As given.
+        /// The requested version.
         given: u64,
-        /// As it is.
+        /// The current version.
         current: u64,
     },
     /// The version cannot be withdrawn.
@@ -301,12 +303,12 @@ pub enum ControlError {
     /// There is no such version.
     #[error("there is no layout version {given}: the layout is at version {current}")]
     NoSuchLayoutVersion {
-        /// As given.
+        /// The requested version.
         given: u64,
-        /// As it is.
+        /// The current version.
         current: u64,
     },
-    /// A bucket was reopened, or closed again, while the caller looked into it.
+    /// The bucket was reopened, or closed again, while the caller checked that it was empty.
     #[error(
         "bucket {0} was reopened meanwhile, or is being deleted by another command: it was left as it is"
     )]
@@ -314,7 +316,7 @@ pub enum ControlError {
     /// The key exists with another secret.
     #[error("access key {0} exists with another secret: keys keep their secrets; give another id")]
     OtherSecret(KeyId),
-    /// Nothing can be kept before there is a layout.
+    /// Nothing can be stored before the first layout.
     #[error(
         "there is no layout yet, and nothing can be stored before there is one: give nodes a role with `troupe layout assign`, \
          then `troupe layout apply`"
@@ -325,34 +327,34 @@ pub enum ControlError {
         "this node has no role in the current layout, and only nodes with a role make changes: run the command on one of them"
     )]
     NoRole,
-    /// The node has been told of others and has not reached any.
+    /// The node has configured peers and has not reached any of them.
     #[error(
         "this node knows of other nodes and has not reached any of them: they may have a layout already. Start them, or remove \
          them from `bootstrap_peers`"
     )]
     Unacquainted,
-    /// Too few nodes could be asked, and nothing was proposed.
+    /// Too few nodes answered, and nothing was proposed.
     #[error(
         "nothing was changed: it takes {needed}, and these did not answer within {CONTROL_CONFIRM_S} s: {}",
         list(.missing)
     )]
     NoMajority {
-        /// Whose word it takes.
+        /// A description of the required quorum.
         needed: &'static str,
-        /// Who did not answer.
+        /// The nodes that did not answer.
         missing: Vec<NodeId>,
     },
-    /// It was proposed, and too few answered.
+    /// The change was proposed and too few nodes answered, so its outcome is unknown.
     #[error(
         "it is not known whether the change is made: these did not answer within {CONTROL_CONFIRM_S} s: {}. The nodes decide it \
          as soon as a majority is connected. Look before you repeat it",
         list(.missing)
     )]
     Undecided {
-        /// Who did not answer.
+        /// The nodes that did not answer.
         missing: Vec<NodeId>,
     },
-    /// The change is made, and too few nodes said that they hold it.
+    /// The change is made, but too few nodes confirmed that they hold it.
     #[error(
         "the change is made, but only {held} of the {needed} nodes that make a majority confirmed within {CONTROL_CONFIRM_S} s \
          that they go by it. The others follow when they are connected"
@@ -360,22 +362,22 @@ pub enum ControlError {
     Unconfirmed {
         /// Voters that hold it.
         held: usize,
-        /// How many make a majority.
+        /// The size of a majority.
         needed: usize,
     },
     /// Applying would change nothing.
     #[error("there are no staged changes to apply")]
     NothingStaged,
-    /// The roles make no assignment.
+    /// The roles allow no assignment.
     #[error(transparent)]
     Assignment(#[from] AssignmentError),
     /// Too many changes are waiting.
     #[error("{CONTROL_QUEUE_MAX} changes are already waiting: try again")]
     Busy,
-    /// There is no room for the change. Nothing was changed.
+    /// The store is full. Nothing was changed.
     #[error("the change was not made: {0}")]
     NotStored(#[source] CommitError),
-    /// The store failed under the change. The node stops serving, and whether the change was made shows after its next
+    /// The store failed while it wrote the change. The node stops serving, and the outcome is known after its next
     /// start.
     #[error("the change may or may not have been made: {0}")]
     Unknown(#[source] PersistError),

@@ -34,62 +34,62 @@ use own::Own;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// What waits for the disk.
+/// Work that waits for the disk.
 #[derive(Debug)]
 enum Job {
-    /// Rows of a peer.
+    /// Merge rows from a peer.
     Take {
-        /// Who waits for an answer.
+        /// The peer that expects a summary afterwards.
         sender: Option<NodeId>,
         state: Box<ControlState>,
         /// The cluster that the sender belonged to.
         cluster: Option<ClusterId>,
     },
-    /// A decree that was chosen. A peer that has a change of its own confirmed waits for an answer.
+    /// Persist a chosen decree. `sender` is a peer that waits for a confirmation, with its change number.
     Hold { decree: Box<Decree>, sender: Option<(NodeId, u64)> },
-    /// This node has everything that decrees up to a number wrote, though it did not get them one by one.
+    /// Record that this node has the rows of all decrees up to `decided`, which it received by gossip.
     Complete { decided: u64 },
-    /// This node belongs to a cluster from now on.
+    /// Join a cluster.
     Join { cluster: ClusterId, peer: NodeId },
-    /// A question of a proposer to this node's acceptor.
+    /// Pass a proposer's request to this node's acceptor.
     Ask { from: NodeId, question: DecreeMessage },
-    /// The acceptor knows again what it may have promised.
+    /// Restore the acceptor from a finished recovery.
     Recalled,
-    /// A change that the node makes by itself.
+    /// Persist an update that the node makes on its own.
     Own(Own),
 }
 
-/// A change on its way to disk.
+/// The change that is being persisted.
 #[derive(Debug, Default)]
 struct InFlight {
     delta: ControlState,
-    /// The keys of rows that go.
+    /// The keys of the rows to delete.
     dropped: BTreeSet<Vec<u8>>,
     acceptor: Option<Acceptor>,
     place: Option<Place>,
     then: Then,
 }
 
-/// What follows once a change is durable.
+/// The action to take once a change is durable.
 #[derive(Debug, Default)]
 enum Then {
-    /// Look whether this node proposes something for a number that is decided by now.
+    /// End this node's proposal if its number is decided by now.
     #[default]
     Settle,
-    /// Tell the others, and the caller that the change is made.
+    /// Broadcast the rows and answer the caller.
     Answer { request: RequestId },
-    /// Tell the others.
+    /// Broadcast the rows.
     Spread,
-    /// Compare with those that sent it.
+    /// Compare digests with the peers that sent the rows.
     Compare(Vec<NodeId>),
-    /// Go on with the next decree.
+    /// Confirm the decree to its sender and continue with the next one.
     Held { decree: Box<Decree>, sender: Option<(NodeId, u64)> },
-    /// Answer a proposer.
+    /// Reply to a proposer.
     Say { to: NodeId, answer: DecreeMessage },
 }
 
-/// The control plane of one node: takes part in deciding what operators change, one decree after the other, shows only what is
-/// durable, and keeps the same state as its peers.
+/// The control plane of one node. It votes on operators' changes one decree at a time, publishes only durable state,
+/// and keeps its rows equal to those of its peers.
 #[derive(Debug)]
 pub struct ControlCore {
     node: NodeId,
@@ -98,7 +98,7 @@ pub struct ControlCore {
     layout: Layout,
     place: Place,
     digests: Digests,
-    /// How long the durable rows are, by key.
+    /// The length of each durable row, by key.
     row_bytes: BTreeMap<Vec<u8>, usize>,
     acceptor: Acceptor,
     clock_ms: u64,
@@ -115,14 +115,14 @@ pub struct ControlCore {
     uptime_ms: u64,
     token_key: [u8; 32],
     incarnation: Incarnation,
-    /// Whether the state may be believed to be the cluster's: a node that joins has to ask first.
+    /// Whether the local state counts as the cluster's. A joining node must first agree with a peer.
     has_joined: bool,
-    /// Whether it still has every row that it confirmed. What others hold is not proven by one that does not.
+    /// Whether this node still has every row that it confirmed. Agreeing with a node that lost data proves nothing.
     remembers: bool,
     held: Held,
     in_flight: Option<InFlight>,
     waiting: VecDeque<Job>,
-    /// What operators wait for and is not proposed yet.
+    /// Commands that are not proposed yet.
     commands: VecDeque<Asked>,
     deciding: Option<Deciding>,
     recent: Recent,
@@ -136,10 +136,10 @@ pub struct ControlCore {
 }
 
 impl ControlCore {
-    /// Takes up what was persisted.
+    /// Restores the core from its persisted rows.
     ///
     /// # Errors
-    /// [`RowError`] if a row cannot be understood; the node must not start then.
+    /// [`RowError`] if a row cannot be decoded. The node must not start then.
     pub fn load(
         node: NodeId,
         first_parameters: LayoutParameters,
@@ -184,14 +184,14 @@ impl ControlCore {
         Ok(core)
     }
 
-    /// Signs the layout versions that are applied here with the node's secret key. Peers take unsigned versions only from nodes
-    /// that they trust already.
+    /// Signs the layout versions that are applied here with the node's secret key. Peers accept unsigned versions only
+    /// from nodes that they already trust.
     #[must_use]
     pub fn signing_with(self, node_key: &[u8; 32]) -> ControlCore {
         ControlCore { signing_key: Some(SigningKey::from_bytes(node_key)), ..self }
     }
 
-    /// Takes one event in.
+    /// Handles one event and returns the effects to run, in order.
     pub fn step(&mut self, now: WallMs, event: Event) -> Vec<Effect> {
         let mut effects = match event {
             Event::Start { token_key, incarnation, has_peers } => {
@@ -246,7 +246,7 @@ impl ControlCore {
         Vec::new()
     }
 
-    /// Has what a peer sent wait for the disk, unless too much does.
+    /// Queues work for a peer's message, or drops it if the queue is full.
     fn wait_for_peer(&mut self, job: Job) {
         if self.waiting.len() < CONTROL_INBOX_MAX {
             self.waiting.push_back(job);
@@ -289,7 +289,7 @@ impl ControlCore {
         effects
     }
 
-    /// Goes by the layout that a change makes.
+    /// Recomputes the layout after a change.
     fn follow_layout(&mut self, delta: &ControlState, dropped: &BTreeSet<Vec<u8>>) -> Vec<Effect> {
         let says_nothing = delta.layouts.is_empty()
             && delta.trackers.is_empty()
@@ -302,7 +302,7 @@ impl ControlCore {
         }
         let after = self.state.layout_after(&self.layout);
         let before = std::mem::replace(&mut self.layout, after).watch();
-        // Requests may be planned by it: which of them are over is learnt later.
+        // Requests may still use the previous layout. The shell reports later when they have ended.
         self.held = self.held.with(before.newest, before.reads_by);
         self.heard.outdate();
         self.wait_for_own(Own::Progress)
@@ -339,12 +339,12 @@ impl ControlCore {
                 vec![Effect::Answer { request, result: Err(ControlError::from(error)) }]
             }
             Then::Held { decree, .. } => self.cannot_hold(&decree, error),
-            // These come again.
+            // A later tick or message retries these.
             Then::Settle | Then::Spread | Then::Compare(_) | Then::Say { .. } => Vec::new(),
         }
     }
 
-    /// Works off what waits until something needs the disk.
+    /// Runs queued jobs and commands until one needs the disk.
     fn advance(&mut self, now: WallMs) -> Vec<Effect> {
         let mut effects = Vec::new();
         loop {
@@ -385,8 +385,8 @@ impl ControlCore {
         }
     }
 
-    /// Joins what a peer sent with what others did right after it: a word that everybody has to say costs one transaction and one new
-    /// snapshot, and not one for each node.
+    /// Merges a peer's rows with those queued right behind them. An update that every node broadcasts then costs one
+    /// transaction and one snapshot, not one per node.
     fn take_together(
         &mut self,
         mut state: ControlState,
@@ -405,7 +405,7 @@ impl ControlCore {
         (state, senders)
     }
 
-    /// Persists what `delta` changes. Without a change, what follows follows at once.
+    /// Persists what `delta` changes. If it changes nothing, runs `then` at once.
     fn persist(&mut self, now: WallMs, delta: &ControlState, then: Then) -> Vec<Effect> {
         let delta = self.state.gain(delta);
         let mut rows = delta.to_rows();
@@ -418,7 +418,7 @@ impl ControlCore {
         vec![self.persist_effect(rows)]
     }
 
-    /// What this node promises and where it stands takes little room, and has some kept for it.
+    /// Local rows never count as growth: they are small, and the store reserves space for them.
     fn persist_effect(&self, rows: Vec<Row>) -> Effect {
         let grows = |(key, value): &Row| {
             !is_local(key) && self.row_bytes.get(key).is_none_or(|bytes| value.len() > *bytes)

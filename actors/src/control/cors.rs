@@ -1,10 +1,10 @@
 use crate::limits::{CONTROL_TEXT_BYTES_MAX, CORS_LIST_MAX, CORS_RULES_MAX};
 use serde::{Deserialize, Serialize};
 
-/// What browsers that show pages of other origins may do with a bucket, in the words of S3's CORS rules.
+/// A CORS rule of a bucket, with the fields of S3's rules.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct CorsRule {
-    /// A name for people.
+    /// An optional label.
     pub id: Option<String>,
     /// Origins such as `https://app.example`, each with at most one `*`.
     pub allowed_origins: Vec<String>,
@@ -14,55 +14,55 @@ pub struct CorsRule {
     pub allowed_headers: Vec<String>,
     /// Response headers that scripts may see.
     pub expose_headers: Vec<String>,
-    /// For how long a browser may remember the answer to its preflight.
+    /// How long a browser may cache the preflight response.
     pub max_age_seconds: Option<u32>,
 }
 
-/// CORS rules that no bucket can have.
+/// Why CORS rules are invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CorsError {
-    /// Too many.
+    /// There are too many rules.
     #[error("a bucket has at most {CORS_RULES_MAX} CORS rules")]
     TooMany,
     /// A rule that never matches.
     #[error("CORS rule {rule}: it names no origin or no method")]
     Empty {
-        /// Counted from 1.
+        /// The number of the rule, counted from 1.
         rule: usize,
     },
-    /// A list out of bounds, or a text that could not stand in a header.
+    /// A list is out of bounds, or a text is not valid in a header.
     #[error(
         "CORS rule {rule}: each list has at most {CORS_LIST_MAX} entries of 1 to {CONTROL_TEXT_BYTES_MAX} visible ASCII \
          characters"
     )]
     Text {
-        /// Counted from 1.
+        /// The number of the rule, counted from 1.
         rule: usize,
     },
     /// A pattern with several wildcards.
     #[error("CORS rule {rule}: `{pattern}` has more than one `*`")]
     Wildcards {
-        /// Counted from 1.
+        /// The number of the rule, counted from 1.
         rule: usize,
-        /// As given.
+        /// The rejected text.
         pattern: String,
     },
-    /// A method that browsers do not ask for, or in small letters.
+    /// A method is unknown or in lower case.
     #[error("CORS rule {rule}: `{method}` is not one of GET, HEAD, PUT, POST, DELETE, SEARCH, OPTIONS, *")]
     Method {
-        /// Counted from 1.
+        /// The number of the rule, counted from 1.
         rule: usize,
-        /// As given.
+        /// The rejected text.
         method: String,
     },
 }
 
 const METHODS: [&str; 8] = ["GET", "HEAD", "PUT", "POST", "DELETE", "SEARCH", "OPTIONS", "*"];
 
-/// Whether a bucket can have these rules.
+/// Validates a bucket's CORS rules.
 ///
 /// # Errors
-/// [`CorsError`] says which rule breaks which bound.
+/// [`CorsError`] names the rule and the violated bound.
 pub fn check_cors_rules(rules: &[CorsRule]) -> Result<(), CorsError> {
     if rules.len() > CORS_RULES_MAX {
         return Err(CorsError::TooMany);

@@ -2,10 +2,10 @@ use super::rows::{Row, is_decreed};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 
-/// Into how many buckets rows fall, by their keys.
+/// The number of hash buckets that rows are divided into by key.
 pub(super) const BUCKETS: usize = 256;
 
-/// Hashes of all rows, so that two nodes find out cheaply which ones differ.
+/// Hashes of all rows, with which two nodes cheaply find the rows that differ.
 #[derive(Clone, Debug)]
 pub(super) struct Digests {
     /// The hash of each row, by its bucket and its key.
@@ -23,7 +23,7 @@ impl Digests {
         digests
     }
 
-    /// Counts rows in, each in the place of the one under its key.
+    /// Adds rows, each replacing the row with the same key.
     pub(super) fn put(&mut self, rows: &[Row]) {
         for (key, value) in rows {
             let hash = row_hash(key, value);

@@ -1,6 +1,6 @@
-//! What the control plane keeps: one struct per entity, each of them mergeable and persisted as one row.
+//! The entities of the control plane. Each is mergeable and persisted as one row.
 //!
-//! Persisted as postcard, fields in the order in which they stand here.
+//! They are encoded with postcard, fields in declaration order.
 
 use super::cors::CorsRule;
 use super::merge::{Latest, Merge, Stamp};
@@ -9,13 +9,13 @@ use crate::limits::TOKEN_KEYS_MAX;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// A secret of the cluster, drawn at a node's first start. Where nodes drew some before they met, the oldest seals, and what
-/// the others sealed stays valid.
+/// A cluster secret, generated at a node's first start. If several nodes generated one before they met, the oldest
+/// seals new tokens, and tokens sealed with the others stay valid.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ClusterSecret {
-    /// When and where it was drawn.
+    /// When and where it was generated.
     pub drawn: Stamp,
-    /// What seals causality tokens and seen markers.
+    /// The key that seals causality tokens and seen markers.
     pub token_key: [u8; 32],
 }
 
@@ -30,17 +30,17 @@ impl std::fmt::Debug for ClusterSecret {
 pub struct Secrets(BTreeSet<ClusterSecret>);
 
 impl Secrets {
-    /// The one that seals.
+    /// The secret that seals new tokens.
     pub fn oldest(&self) -> Option<&ClusterSecret> {
         self.0.first()
     }
 
-    /// All of them, the oldest first.
+    /// All secrets, the oldest first.
     pub fn iter(&self) -> impl Iterator<Item = &ClusterSecret> {
         self.0.iter()
     }
 
-    /// Those that `other` does not hold.
+    /// The secrets that `other` does not hold.
     pub fn without(&self, other: &Secrets) -> Secrets {
         Secrets(self.0.difference(&other.0).copied().collect())
     }
@@ -61,12 +61,12 @@ impl Merge for Secrets {
     }
 }
 
-/// A bucket. Its names are rows of their own.
+/// A bucket. Its aliases are separate rows.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct BucketState {
-    /// Milliseconds since 1970.
+    /// The creation time, in milliseconds since 1970.
     pub created_ms: u64,
-    /// What browsers of other origins may do.
+    /// Its CORS rules.
     pub cors_rules: Latest<Vec<CorsRule>>,
 }
 
@@ -77,25 +77,25 @@ impl Merge for BucketState {
     }
 }
 
-/// What a bucket may hold at most.
+/// The quotas of a bucket.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct Quotas {
     /// Bytes of keys, values and overhead.
     pub bytes_max: Option<u64>,
-    /// Items, deleted ones included until their tombstones are forgotten.
+    /// Items, including deleted ones until their tombstones are collected.
     pub items_max: Option<u64>,
 }
 
-/// An access key. What it may do with which bucket are rows of their own.
+/// An access key. Its bucket permissions are separate rows.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct KeyState {
-    /// What its requests are signed with.
+    /// The secret that signs its requests.
     pub secret: Latest<SecretKey>,
-    /// Milliseconds since 1970.
+    /// The creation time, in milliseconds since 1970.
     pub created_ms: u64,
-    /// What people call it.
+    /// The display name.
     pub name: Latest<FreeText>,
-    /// Milliseconds since 1970 from which on it is refused.
+    /// The expiration time, in milliseconds since 1970.
     pub expires_ms: Latest<Option<u64>>,
     /// Whether it may create buckets. Only S3 lets a key do so; kept for the admin API.
     pub may_create_buckets: Latest<bool>,
@@ -111,7 +111,8 @@ impl Merge for KeyState {
     }
 }
 
-/// What one key may do with one bucket. Three registers: allowing one thing here and another there loses neither.
+/// The permissions of one key on one bucket. Each is a register, so concurrent grants of different permissions all
+/// survive.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PermissionState {
     /// Read items, list partitions, poll.
@@ -135,11 +136,11 @@ impl Merge for PermissionState {
 pub struct AdminTokenState {
     /// SHA-256 of the whole token. The token holds 256 random bits, so a fast hash is as good as a slow one.
     pub secret_sha256: [u8; 32],
-    /// Milliseconds since 1970.
+    /// The creation time, in milliseconds since 1970.
     pub created_ms: u64,
-    /// What people call it.
+    /// The display name.
     pub name: Latest<FreeText>,
-    /// Milliseconds since 1970 from which on it is refused.
+    /// The expiration time, in milliseconds since 1970.
     pub expires_ms: Latest<Option<u64>>,
     /// Names of endpoints that it may call; `*` for all of them.
     pub scope: Latest<Vec<String>>,

@@ -12,41 +12,41 @@ use std::sync::Arc;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct RequestId(pub u64);
 
-/// What happens to the control plane.
+/// An input of the control plane.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
-    /// The node starts. The key is freshly drawn, and used if the cluster has none yet.
+    /// The node starts.
     Start {
-        /// 32 random bytes.
+        /// 32 random bytes, used as the token key if the cluster has none yet.
         token_key: [u8; 32],
-        /// What the node's disks are: another one after a loss.
+        /// The node's incarnation, which changes after a data loss.
         incarnation: Incarnation,
-        /// Whether there are others to ask before this node believes that there is no cluster yet.
+        /// Whether the node must ask peers before it may assume that there is no cluster yet.
         has_peers: bool,
     },
-    /// Somebody asks for a change.
+    /// A caller submits a command.
     Command {
-        /// Whom to answer.
+        /// The request to answer.
         request: RequestId,
-        /// What they want.
+        /// The command.
         command: Command,
     },
     /// The rows of the last [`Effect::Persist`] are durable.
     Persisted,
     /// The rows of the last [`Effect::Persist`] are not known to be stored.
     PersistFailed(PersistError),
-    /// A peer sent something.
+    /// A message from a peer arrived.
     Received {
-        /// Who.
+        /// The sender.
         from: NodeId,
-        /// What.
+        /// The message.
         envelope: Envelope,
     },
     /// A link came up or went down.
     Link {
-        /// To whom.
+        /// The peer at the other end.
         peer: NodeId,
-        /// Which of the two.
+        /// The link's new state.
         is_up: bool,
     },
     /// Time passes.
@@ -54,48 +54,48 @@ pub enum Event {
         /// Milliseconds since the node started, by a clock that never goes back.
         uptime_ms: u64,
     },
-    /// Which older layouts requests of this node still hold.
+    /// The older layouts that this node's requests still use.
     Held(Held),
-    /// Whether this node still has everything that it ever stored. Until this says otherwise it is believed to.
+    /// Whether this node still has everything that it ever stored. The default is `true`.
     Remembers(bool),
-    /// An operator says that this node need not wait any more to be told what it had promised before it lost its disk.
+    /// An operator ends the recovery of promises that this node lost with its disk.
     PromisesLost,
-    /// This node holds everything of these shards that replicas of older layout versions hold.
+    /// This node holds all data of these shards that the replicas of older layout versions hold.
     Synced {
         /// The [`crate::layout::Layout::sync_version`] for which they were compared.
         version: u64,
-        /// Which ones.
+        /// The shards.
         shards: ShardSet,
     },
 }
 
-/// What the shell has to do, in order.
+/// An action for the shell. Effects run in order.
 #[derive(Clone, Debug)]
 pub enum Effect {
     /// Make these rows durable in one transaction, then report [`Event::Persisted`] or [`Event::PersistFailed`].
     /// Until then there is no other `Persist`.
     Persist {
-        /// The new rows, each in the place of the one under its key.
+        /// The new rows, each replacing the row with the same key.
         rows: Vec<Row>,
-        /// Whether a row is new, or longer than the one in its place: a full store refuses such a change, and no other.
+        /// Whether a row is new or longer than the one it replaces. A full store refuses only such changes.
         grows: bool,
     },
-    /// Let every request from now on see this. Everything in it is durable.
+    /// Use this snapshot for all later requests. Everything in it is durable.
     Publish(Arc<ControlSnapshot>),
-    /// Answer the caller. What an `Ok` answers is durable and published, here and at a majority of the nodes with a role.
+    /// Answer the caller. `Ok` means that the change is durable and published here and on a majority of the voters.
     Answer {
-        /// Whom to answer.
+        /// The request to answer.
         request: RequestId,
-        /// How it went.
+        /// The outcome.
         result: Result<(), ControlError>,
     },
-    /// Tell a peer. What it says of this node's rows is durable. It may get lost.
+    /// Send a message, which may be lost. Any local rows that it describes are durable.
     Send {
-        /// Whom.
+        /// The receiver.
         to: NodeId,
-        /// What.
+        /// The message.
         envelope: Envelope,
     },
-    /// Let requests know how this node stands.
+    /// Publish this node's status.
     Report(ControlStatus),
 }

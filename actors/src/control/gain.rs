@@ -3,8 +3,7 @@ use super::state::ControlState;
 use std::collections::BTreeMap;
 
 impl ControlState {
-    /// What merging `other` in would change: the entities that would differ, as they would be. Their rows are what to
-    /// persist.
+    /// The entities that merging `other` would change, with their merged values. Their rows are the ones to persist.
     pub fn gain(&self, other: &ControlState) -> ControlState {
         let mut secrets = self.secrets.clone();
         secrets.merge_with(&other.secrets);

@@ -1,4 +1,4 @@
-//! How a node that is behind verifies newer layout versions, whichever peer sends them.
+//! Signature chains, with which a lagging node verifies newer layout versions from any peer.
 //!
 //! The first version's hash is the cluster id. Each later one names the hash of its parent and is signed by a node that has a
 //! role in that parent. So a node that was restored from an old snapshot can trust peers that joined since.

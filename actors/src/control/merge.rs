@@ -2,16 +2,16 @@ use crate::ids::NodeId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// State that replicas may change apart and bring together again.
+/// State that replicas can change independently and then merge.
 ///
 /// `merge_with` is commutative, associative and idempotent, so the order and number of exchanges do not matter
 /// (Shapiro, Preguiça, Baquero, Zawirski: "Conflict-free replicated data types", 2011).
 pub trait Merge {
-    /// Takes in what `other` knows.
+    /// Merges `other` into `self`.
     fn merge_with(&mut self, other: &Self);
 }
 
-/// When and where something was last set: newer wins, and two nodes never draw.
+/// When and where a register was last set. The newer stamp wins, and the node id breaks ties.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct Stamp {
     /// Wall clock of the node that set it, moved past every stamp that it had seen.
@@ -21,10 +21,10 @@ pub struct Stamp {
 }
 
 impl Stamp {
-    /// Before every other one. No node has this id and no clock this time.
+    /// A stamp below all others. No node has this id and no clock this time.
     pub const ZERO: Stamp = Stamp { time_ms: 0, node: NodeId([0; 32]) };
 
-    /// Bytes that no other stamp has.
+    /// A unique encoding of the stamp.
     pub fn encode(&self) -> [u8; 40] {
         let mut bytes = [0; 40];
         bytes[..8].copy_from_slice(&self.time_ms.to_be_bytes());
@@ -33,7 +33,7 @@ impl Stamp {
     }
 }
 
-/// A register: the newest value wins.
+/// A last-writer-wins register.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Latest<T> {
     stamp: Stamp,
@@ -46,12 +46,12 @@ impl<T: Clone + Ord> Latest<T> {
         Latest { stamp, value }
     }
 
-    /// What holds until somebody sets something: older than everything that is set.
+    /// A default value that is older than every value that is set.
     pub fn unset(value: T) -> Latest<T> {
         Latest { stamp: Stamp::ZERO, value }
     }
 
-    /// What was set last.
+    /// The current value.
     pub fn get(&self) -> &T {
         &self.value
     }
@@ -61,10 +61,10 @@ impl<T: Clone + Ord> Latest<T> {
         self.stamp
     }
 
-    /// `value`, set at `stamp` in the place of `before`: newer than that, whatever the clock of who set it says. It is
-    /// stamped even where it was so already, as somebody elsewhere may have set something else meanwhile.
+    /// A register that overwrites `before` with `value`. Its stamp is above that of `before`, even if `stamp` is not.
+    /// An unchanged value is stamped again, because another node may have set a different one meanwhile.
     pub fn after(before: Option<&Latest<T>>, stamp: Stamp, value: T) -> Latest<T> {
-        // This never saturates: no stamp near the end of 64 bits is made or taken (`core/stamps.rs`).
+        // This never saturates: no stamp near the end of 64 bits is created or accepted (`stamps.rs`).
         let above_ms = before.map_or(0, |before| before.stamp.time_ms.saturating_add(1));
         Latest { stamp: Stamp { time_ms: stamp.time_ms.max(above_ms), ..stamp }, value }
     }
@@ -77,25 +77,24 @@ impl<T: Clone + Ord> Latest<T> {
 
 impl<T: Clone + Ord> Merge for Latest<T> {
     fn merge_with(&mut self, other: &Latest<T>) {
-        // A stamp is minted once; comparing values as well keeps the law even where somebody restored a backup.
+        // A stamp is minted once. Comparing the values too keeps merging commutative after a backup was restored.
         if (other.stamp, &other.value) > (self.stamp, &self.value) {
             *self = other.clone();
         }
     }
 }
 
-/// Something with an identity that is never used again: once deleted, it stays deleted, whatever a node that was away
-/// has done to it meanwhile.
+/// An entity whose id is never reused. Deletion wins over every concurrent change.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Lifetime<T> {
-    /// It exists.
+    /// The entity exists.
     Live(T),
-    /// It existed. Nothing of it is kept but this.
+    /// The entity was deleted. Only this marker is kept.
     Deleted,
 }
 
 impl<T> Lifetime<T> {
-    /// The thing itself, if it exists.
+    /// The entity, if it exists.
     pub fn live(&self) -> Option<&T> {
         match self {
             Lifetime::Live(thing) => Some(thing),

@@ -1,4 +1,4 @@
-//! What control planes send each other. One way and lossy: whatever is lost is made good by the next exchange.
+//! Messages between control planes. They are one-way and may be lost: the next exchange repairs any loss.
 //!
 //! ```text
 //! cluster (option of 32 bytes) ‖ decided ‖ digest of decreed rows ‖ wall clock ‖ ControlMessage      all as postcard
@@ -10,12 +10,12 @@ use crate::ids::ClusterId;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// A message with what every receiver looks at first.
+/// A message with the header that every receiver checks first.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Envelope {
-    /// The sender's cluster, once it has one. Nodes of another one do not listen.
+    /// The sender's cluster, once it has one. Nodes of other clusters ignore the message.
     pub cluster: Option<ClusterId>,
-    /// The sender holds everything that decrees up to this number wrote.
+    /// The sender holds the rows of all decrees up to this number.
     pub decided: u64,
     /// XOR over the hashes of all its rows that decrees write.
     pub decreed: u64,
@@ -25,46 +25,50 @@ pub struct Envelope {
     pub message: ControlMessage,
 }
 
-/// What control planes tell each other.
+/// A message between control planes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ControlMessage {
     /// Rows to merge, durable at the sender.
     Rows {
-        /// They have just become durable, and everybody is told. Otherwise they answer an exchange, and the receiver compares again once
-        /// it holds them. If each node did that to each word of every other one, most of it would be outdated on its arrival.
+        /// `true` for a broadcast of rows that just became durable. `false` for a reply in an exchange, after which the
+        /// receiver compares digests again. Comparing after every broadcast would mostly send digests that are outdated
+        /// on arrival.
         is_news: bool,
-        /// As they are persisted.
+        /// The rows in their persisted form.
         rows: Vec<Row>,
     },
     /// A decree that was chosen.
     Decided {
-        /// To be answered by [`ControlMessage::Held`] once the receiver goes by it, if somebody waits for that.
+        /// If a caller waits for the change: the number to return in [`ControlMessage::Held`] once the decree is
+        /// durable.
         change: Option<u64>,
         /// The decree.
         decree: Decree,
     },
-    /// The decree of this change is durable here.
+    /// Confirms that the decree of a change is durable at the sender.
     Held {
-        /// As the sender counts its changes.
+        /// The number from [`ControlMessage::Decided`].
         change: u64,
     },
     /// A digest over all rows of the sender: begins an exchange.
     Summary {
         /// XOR over the rows' hashes.
         digest: u64,
-        /// The sender's uptime, which comes back with the answer: a node that hung reads answers that are older than the hang.
+        /// The sender's uptime, echoed in the reply. A node that was paused can thus recognise replies from before the
+        /// pause.
         asked_ms: u64,
-        /// `false`: the sender may have lost rows that it once confirmed. Who has the same rows is no nearer to a majority by that.
+        /// `false` if the sender may have lost rows that it once confirmed. Agreeing with it then does not count
+        /// towards a majority.
         remembers: bool,
     },
     /// The receiver of a summary has the same rows.
     Same {
-        /// What the summary said.
+        /// Echoed from the summary.
         asked_ms: u64,
         /// As in the summary.
         remembers: bool,
     },
-    /// The receiver of a summary has other rows: their digests by bucket.
+    /// The receiver of a summary has different rows, and returns its digest of each bucket.
     Buckets {
         /// One per bucket; a list of another length is ignored.
         digests: Vec<u64>,
@@ -74,9 +78,9 @@ pub enum ControlMessage {
         /// Bucket numbers.
         buckets: Vec<u8>,
     },
-    /// About the next decree.
+    /// A Paxos message about the next decree.
     Decree(DecreeMessage),
-    /// Asks for the layout, which is public. Takes the place of a summary if either node has no role.
+    /// Asks for the layout, which is public. Replaces a summary if either node has no role.
     LayoutWanted {
         /// The newest version that the sender holds.
         after: u64,
@@ -98,12 +102,12 @@ impl ControlMessage {
 }
 
 impl Envelope {
-    /// The bytes that are sent.
+    /// Encodes the envelope for the wire.
     pub fn encode(&self) -> Bytes {
         postcard::to_allocvec(self).expect("sequences know their lengths, and a vector grows").into()
     }
 
-    /// Reads [`Envelope::encode`]. `None` for anything else.
+    /// Decodes the output of [`Envelope::encode`]. Returns `None` for other bytes.
     pub fn decode(bytes: &[u8]) -> Option<Envelope> {
         match postcard::take_from_bytes(bytes) {
             Ok((envelope, [])) => Some(envelope),

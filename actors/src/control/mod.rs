@@ -1,17 +1,18 @@
-//! Buckets, access keys, permissions, the layout: what a cluster agrees on, as a full copy on every node.
+//! The control plane: buckets, access keys, permissions and the layout. Every node with a role holds a full copy.
 //!
-//! Everything is a CRDT, so that nodes may change it apart and gossip it together; each entity is persisted as one row.
+//! Operators' changes are ordered by Paxos ([`decree`]). The state is a CRDT, so gossip can spread it in any order.
+//! Each entity is persisted as one row.
 //!
 //! ```text
 //! command ──▶ ControlCore ── Persist(rows) ──▶ lane
 //!                  ▲                             │
 //!                  └───────── Persisted ◀────────┘
-//!                  └──▶ Publish(snapshot) ──▶ gateway        only what is durable is seen or acknowledged
-//!                  └──▶ Rows ──▶ peers ── Held ──▶ Answer    once a majority of the nodes with a role hold it
+//!                  └──▶ Publish(snapshot) ──▶ gateway        only durable state is visible or acknowledged
+//!                  └──▶ Rows ──▶ peers ── Held ──▶ Answer    once a majority of the voters hold it
 //! ```
 //!
-//! Laws: merging is commutative, associative and idempotent; what is deleted never comes back; a snapshot shows only
-//! what is durable; a command is carried out as a whole or not at all.
+//! Invariants: merging is commutative, associative and idempotent; a deleted entity never comes back; a snapshot
+//! contains only durable state; a command is applied atomically.
 
 mod actor;
 mod change;

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
 
-/// Text that is not the name it should be.
+/// Why a text is not a valid name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
     /// Not a bucket alias.
@@ -62,14 +62,14 @@ impl fmt::Display for Alias {
     }
 }
 
-/// The public half of an access key: `GK` and 24 hex digits.
+/// The public id of an access key: `GK` and 24 hex digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct KeyId(pub [u8; 12]);
 
 impl FromStr for KeyId {
     type Err = NameError;
 
-    /// Only lower-case digits: a request names a key in one way, and signs that spelling.
+    /// Accepts only lower-case digits, so that a key has one spelling for requests to sign.
     fn from_str(text: &str) -> Result<KeyId, NameError> {
         text.strip_prefix("GK").and_then(lower_hex).map(KeyId).ok_or(NameError::KeyId)
     }
@@ -105,7 +105,7 @@ fn lower_hex(text: &str) -> Option<[u8; 12]> {
     (is_lower && hex::decode_to_slice(text, &mut bytes).is_ok()).then_some(bytes)
 }
 
-/// The secret half of an access key. The text is what signatures are derived from, so its spelling is kept.
+/// The secret of an access key. Signatures are derived from the text, so its spelling is preserved.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct SecretKey(String);
 
@@ -115,7 +115,7 @@ impl SecretKey {
         SecretKey(hex::encode(bytes))
     }
 
-    /// The text, for deriving signing keys and for the one answer that shows it.
+    /// The text, for deriving signing keys and for the one response that contains it.
     pub fn reveal(&self) -> &str {
         &self.0
     }
@@ -136,7 +136,7 @@ impl fmt::Debug for SecretKey {
     }
 }
 
-/// A name that people give to an access key or an admin token. Need not be unique.
+/// The display name of an access key or an admin token. Need not be unique.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct FreeText(String);
 

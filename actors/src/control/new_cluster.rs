@@ -1,4 +1,4 @@
-//! One node's copy becomes a cluster of its own: when the majority of the old one is gone for good, or to try something on a copy.
+//! Turns one node's data into a cluster of its own, after the permanent loss of a majority or to experiment on a copy.
 
 use super::actor::write_rows;
 use super::decree::Acceptor;
@@ -16,35 +16,36 @@ use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// A cluster that is about to be made of what one node holds. Buckets, names, keys, grants and tokens stay; the layout names that node alone.
+/// A planned single-node cluster. Buckets, aliases, keys, grants and tokens are kept, and the layout names only this
+/// node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NewCluster {
-    /// The layout version that the node goes by so far; 0 if it has none.
+    /// The node's current layout version, or 0 if it has none.
     pub version: u64,
-    /// The other nodes that this version gives shards.
+    /// The other storage nodes of that version.
     pub others: BTreeSet<NodeId>,
-    /// How many shards it gives this node. Of the rest the new cluster holds nothing.
+    /// The number of shards that the version gives this node. The new cluster has no data of the other shards.
     pub shards_held: usize,
-    /// What to write, in one transaction.
+    /// The rows to write in one transaction.
     rows: Vec<Row>,
 }
 
-/// No cluster can be made of what is there.
+/// Why no new cluster can be made.
 #[derive(Debug, thiserror::Error)]
 pub enum NewClusterError {
-    /// It cannot be read, or not be written.
+    /// The control rows cannot be read or written.
     #[error(transparent)]
     Store(#[from] StartError),
-    /// The node has no shards to give.
+    /// The node holds no shards.
     #[error("this node holds nothing of a cluster: there is no layout that gives it shards")]
     NothingHeld,
-    /// The role that the node has makes no layout.
+    /// The node's role allows no layout.
     #[error(transparent)]
     Assignment(#[from] AssignmentError),
 }
 
 impl NewCluster {
-    /// Looks at what the node `old` holds, to make a cluster of a node with the id `node`.
+    /// Plans a cluster from the rows of node `old`, which continues under the id `node`.
     ///
     /// # Errors
     /// [`NewClusterError`].
@@ -79,7 +80,7 @@ impl NewCluster {
         Ok(NewCluster { version: current.number, others, shards_held, rows: written })
     }
 
-    /// Makes it durable. The node that starts next belongs to the new cluster.
+    /// Persists the plan. At its next start the node belongs to the new cluster.
     ///
     /// # Errors
     /// [`StartError::Persist`] if it was not stored.
@@ -88,7 +89,7 @@ impl NewCluster {
     }
 }
 
-/// A layout in which one node holds everything, once. No other cluster has the same.
+/// A layout with one node and one replica. Its id is unique to the new cluster.
 fn alone(node: NodeId, role: NodeRole, number: u64, stamp: Stamp) -> Result<LayoutVersion, AssignmentError> {
     let mut version =
         LayoutVersion::empty().next([(&node, &StagedRole::Assign(role))], LayoutParameters::replicated(1))?;

@@ -1,4 +1,4 @@
-//! What a control plane is started with.
+//! Start-up options of the control plane.
 
 use super::rows::RowError;
 use crate::ids::NodeId;
@@ -12,20 +12,20 @@ pub struct ControlOptions {
     pub node: NodeId,
     /// The secret key to its id, which signs the layout versions that are applied here.
     pub node_key: [u8; 32],
-    /// As configured: the first layout version is made under them. Each later one keeps those of the version before.
+    /// The configured parameters of the first layout version. Each later version inherits those of its parent.
     pub first_parameters: LayoutParameters,
-    /// Freshly drawn; becomes the cluster's token key if there is none yet.
+    /// A new random key, which becomes the cluster's token key if there is none yet.
     pub token_key: [u8; 32],
-    /// What the node's disks are.
+    /// The node's incarnation.
     pub incarnation: Incarnation,
-    /// Whether there are others to ask before a new node believes that there is no cluster yet.
+    /// Whether a new node must ask peers before it may assume that there is no cluster yet.
     pub has_peers: bool,
 }
 
 /// The control plane cannot start. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// A row cannot be understood.
+    /// A row cannot be decoded.
     #[error(transparent)]
     Row(#[from] RowError),
     /// The cluster's secret could not be made durable.

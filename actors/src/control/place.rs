@@ -1,17 +1,17 @@
-//! Which decrees a node holds, and of which cluster.
+//! A node's position in its cluster's sequence of decrees.
 
 use crate::ids::ClusterId;
 
-/// How far a node is in its cluster's history. It is persisted in the transaction of the rows that it speaks of.
+/// A node's cluster and last decree. Persisted in the same transaction as the decree's rows.
 ///
 /// ```text
-/// cluster id[32], zeros for none ‖ decided u64 BE        always 40 bytes: a full store takes it
+/// cluster id[32], zeros for none ‖ decided u64 BE        always 40 bytes: fits in a full store
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Place {
     /// The cluster that the node belongs to.
     pub(super) cluster: Option<ClusterId>,
-    /// The node holds everything that decrees up to this number wrote.
+    /// The node holds the rows of all decrees up to this number.
     pub(super) decided: u64,
 }
 

@@ -18,11 +18,11 @@
 //! 0e ‖ SHA-256 of the secret[8]      ClusterSecret
 //! 0f ‖ bucket id[32]                 Latest<bool>: closing
 //! 10 ‖ bucket id[32]                 Latest<Quotas>
-//! 11 ‖ text                          nothing: this was provisioned once
+//! 11 ‖ text                          empty: marks the text as provisioned
 //! 12                                 the number u64 of the layout version whose storage nodes vote
 //! 13 ‖ number u64 BE                 LayoutSignature
-//! 80                                 Acceptor: of this node alone, never sent
-//! 81                                 cluster id[32] or zeros ‖ u64 BE: whose decrees this node holds, and up to which number
+//! 80                                 Acceptor: local, never sent
+//! 81                                 cluster id[32] or zeros ‖ u64 BE: the cluster, and the last decree that this node holds
 //! ```
 //!
 //! A row whose value is empty was dropped: it counts as missing.
@@ -43,7 +43,7 @@ use std::sync::Arc;
 /// A row's key and value.
 pub type Row = (Vec<u8>, Vec<u8>);
 
-/// A persisted row cannot be understood. The node must not start: it would answer as if the entity had never been.
+/// A persisted row cannot be decoded. The node must not start, as it would answer as if the entity had never existed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RowError {
     /// A newer version wrote it.
@@ -52,7 +52,7 @@ pub enum RowError {
         /// The row's key.
         key_hex: String,
     },
-    /// It does not hold what the layout above says.
+    /// The row does not match the format above.
     #[error(
         "row {key_hex} of the control plane is corrupt: restore a snapshot of `metadata_dir`; in a cluster, empty it but for \
          `node_key`, and the node gets everything from the others"
@@ -89,7 +89,7 @@ const LAYOUT_SIGNATURE: u8 = 19;
 /// The last kind that this version knows.
 const KIND_MAX: u8 = LAYOUT_SIGNATURE;
 
-/// Rows from here on are of this node alone.
+/// Row kinds from here on are local to this node.
 const LOCAL: u8 = 0x80;
 const ACCEPTOR: u8 = LOCAL;
 const PLACE: u8 = 0x81;
@@ -99,22 +99,22 @@ pub(super) fn acceptor_row(acceptor: &Acceptor) -> Row {
     (key(ACCEPTOR, &[]), value(acceptor))
 }
 
-/// The row that says which decrees this node holds.
+/// The row that records which decrees this node holds.
 pub(super) fn place_row(place: Place) -> Row {
     (key(PLACE, &[]), [&[FORMAT][..], &place.encode()].concat())
 }
 
-/// Whether a row is of this node alone.
+/// Whether a row is local to this node.
 pub(super) fn is_local(key: &[u8]) -> bool {
     key.first().is_some_and(|kind| *kind >= LOCAL)
 }
 
-/// Whether a row is written by decrees alone. All others are what nodes say of themselves, and spread by gossip.
+/// Whether only decrees write a row. Nodes write the other rows themselves and spread them by gossip.
 pub(super) fn is_decreed(key: &[u8]) -> bool {
     !matches!(key.first(), None | Some(&(FIRST_SECRET | CLUSTER_SECRET | INCARNATION | TRACKER | LOCAL..)))
 }
 
-/// Whether nodes without a role may see a row: the layout, and how far its changes are.
+/// Whether nodes without a role may see a row: the layout and the progress of its changes.
 pub(super) fn is_public(key: &[u8]) -> bool {
     const PUBLIC: [u8; 8] =
         [LAYOUT, LAYOUT_SIGNATURE, STAGED_ROLE, STAGED_PARAMETERS, INCARNATION, TRACKER, SKIPPED, ELECTORATE];
@@ -200,7 +200,7 @@ impl ControlState {
 
     /// Reads what [`ControlState::to_rows`] wrote.
     ///
-    /// Rows of this node alone are passed over.
+    /// Local rows are skipped.
     ///
     /// # Errors
     /// [`RowError`] names the row.
@@ -212,11 +212,11 @@ impl ControlState {
         Ok(state)
     }
 
-    /// Reads what a peer sent. Rows that this version does not understand are left to those that do.
+    /// Decodes a peer's rows, and skips those that this version cannot decode.
     pub fn from_peer(rows: &[Row]) -> ControlState {
         let mut state = ControlState::default();
         for (key, value) in rows.iter().filter(|(key, _)| !is_local(key)) {
-            // A row that cannot be read changes nothing, as it is inserted last.
+            // A row that cannot be decoded changes nothing, because it is inserted only after decoding.
             let _ = state.read_row(key, value);
         }
         state
@@ -293,7 +293,7 @@ impl ControlState {
     }
 }
 
-/// Bytes that tell secrets apart.
+/// Length of the hash prefix that identifies a secret.
 const SECRET_NAME_BYTES: usize = 8;
 
 fn secret_name(secret: &ClusterSecret) -> [u8; SECRET_NAME_BYTES] {
@@ -305,18 +305,18 @@ fn secret_name(secret: &ClusterSecret) -> [u8; SECRET_NAME_BYTES] {
     name
 }
 
-/// What this node promised and accepted, out of all its rows.
+/// Finds and decodes the acceptor's row.
 ///
 /// # Errors
-/// [`RowError`] if it cannot be understood.
+/// [`RowError`] if it cannot be decoded.
 pub(super) fn read_acceptor(rows: &[Row]) -> Result<Acceptor, RowError> {
     local_row(rows, ACCEPTOR, read).map(Option::unwrap_or_default)
 }
 
-/// Which decrees this node holds, out of all its rows.
+/// Finds and decodes the row that records which decrees this node holds.
 ///
 /// # Errors
-/// [`RowError`] if it cannot be understood.
+/// [`RowError`] if it cannot be decoded.
 pub(super) fn read_place(rows: &[Row]) -> Result<Place, RowError> {
     local_row(rows, PLACE, Place::decode).map(Option::unwrap_or_default)
 }

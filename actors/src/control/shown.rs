@@ -1,18 +1,18 @@
-//! The layouts that this node has shown, as long as somebody may still plan requests by them.
+//! Tracks published layouts for as long as requests may use them.
 
 use crate::layout::{Held, Layout, LayoutUse};
 
-/// The layout that is shown, and earlier ones that requests hold.
+/// The published layout, and the earlier ones that requests still hold.
 #[derive(Debug, Default)]
 pub struct ShownLayouts {
     /// The newest last.
     layouts: Vec<LayoutUse>,
-    /// What the core was told of the earlier ones; nothing since the last change.
+    /// The last report to the core. `None` after a new layout was published.
     told: Option<Held>,
 }
 
 impl ShownLayouts {
-    /// A snapshot with this layout is shown from now on. `false`: it is the one that was shown before.
+    /// Records that a snapshot with this layout is published. Returns `false` if the layout is unchanged.
     pub fn show(&mut self, layout: &Layout) -> bool {
         let layout = layout.watch();
         let is_new = self.newest().is_none_or(|newest| !newest.is_same(&layout));
@@ -23,12 +23,13 @@ impl ShownLayouts {
         is_new
     }
 
-    /// The one that is shown.
+    /// The published layout.
     pub fn newest(&self) -> Option<&LayoutUse> {
         self.layouts.last()
     }
 
-    /// What requests hold of earlier ones, if the core does not know that yet. It takes the one before for held until it is told.
+    /// The earlier layouts that requests hold, if that changed since the last call. Until then the core assumes that
+    /// the previous layout is in use.
     pub fn held(&mut self) -> Option<Held> {
         let newest = self.layouts.pop();
         self.layouts.retain(LayoutUse::is_held);

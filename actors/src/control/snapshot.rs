@@ -1,4 +1,4 @@
-//! What the gateway reads on every request: immutable, complete, looked up without allocating.
+//! The immutable view of the control plane that every request reads. Lookups do not allocate.
 
 use super::cors::CorsRule;
 use super::entities::Quotas;
@@ -25,7 +25,7 @@ pub struct Permissions {
 }
 
 impl Permissions {
-    /// Everything.
+    /// All permissions.
     pub const ALL: Permissions = Permissions { read: true, write: true, owner: true };
 
     /// Whether anything is allowed at all.
@@ -39,19 +39,19 @@ impl Permissions {
 pub struct Bucket {
     /// Its identity.
     pub id: BucketId,
-    /// Milliseconds since 1970.
+    /// The creation time, in milliseconds since 1970.
     pub created_ms: u64,
     /// Global aliases of this bucket.
     pub global_aliases: Vec<Alias>,
-    /// Names that mean this bucket for one key.
+    /// Aliases of this bucket that are valid for one key.
     pub local_aliases: Vec<(KeyId, Alias)>,
-    /// The keys that may do something with it.
+    /// The keys that have a permission on it.
     pub keys: Vec<KeyId>,
-    /// What browsers of other origins may do.
+    /// Its CORS rules.
     pub cors_rules: Vec<CorsRule>,
-    /// What it may hold at most.
+    /// Its quotas.
     pub quotas: Quotas,
-    /// When it was closed to writes, if it is, as it is about to be deleted.
+    /// When it was closed to writes in preparation for deletion, if it is closed.
     pub closed: Option<Stamp>,
 }
 
@@ -65,15 +65,15 @@ impl Bucket {
 /// An access key that exists. It may have expired.
 #[derive(Clone, Debug)]
 pub struct AccessKey {
-    /// Its public half.
+    /// Its public id.
     pub id: KeyId,
-    /// What its requests are signed with.
+    /// The secret that signs its requests.
     pub secret: SecretKey,
-    /// What people call it.
+    /// The display name.
     pub name: FreeText,
-    /// Milliseconds since 1970.
+    /// The creation time, in milliseconds since 1970.
     pub created_ms: u64,
-    /// Milliseconds since 1970 from which on it is refused.
+    /// The expiration time, in milliseconds since 1970.
     pub expires_ms: Option<u64>,
     /// Whether it may create buckets.
     pub may_create_buckets: bool,
@@ -87,17 +87,17 @@ impl AccessKey {
         self.expires_ms.is_some_and(|expires| expires <= now_ms)
     }
 
-    /// What it may do with `bucket`.
+    /// Its permissions on `bucket`.
     pub fn permissions(&self, bucket: BucketId) -> Permissions {
         self.permissions.get(&bucket).copied().unwrap_or_default()
     }
 
-    /// The buckets with which it may do something, in no particular order.
+    /// The buckets on which it has a permission, in no particular order.
     pub fn buckets(&self) -> impl Iterator<Item = BucketId> {
         self.permissions.keys().copied()
     }
 
-    /// Names that mean a bucket for this key only, in no particular order.
+    /// The aliases that are valid for this key only, in no particular order.
     pub fn local_aliases(&self) -> impl Iterator<Item = (&str, BucketId)> {
         self.local_aliases.iter().map(|(alias, bucket)| (alias.as_str(), *bucket))
     }
@@ -110,11 +110,11 @@ pub struct AdminToken {
     pub id: AdminTokenId,
     /// SHA-256 of the whole token.
     pub secret_sha256: [u8; 32],
-    /// What people call it.
+    /// The display name.
     pub name: FreeText,
-    /// Milliseconds since 1970.
+    /// The creation time, in milliseconds since 1970.
     pub created_ms: u64,
-    /// Milliseconds since 1970 from which on it is refused.
+    /// The expiration time, in milliseconds since 1970.
     pub expires_ms: Option<u64>,
     /// Endpoints that it may call; `*` for all of them.
     pub scope: Vec<String>,
@@ -144,7 +144,7 @@ pub struct ControlSnapshot {
     pub layout_history: Vec<Arc<LayoutVersion>>,
     /// The storage nodes that vote on changes of the control plane.
     pub voters: BTreeSet<NodeId>,
-    /// The layout version that they are the storage nodes of: versions from this one on are still needed.
+    /// The layout version whose storage nodes are the voters. Versions from this one on are still needed.
     pub electorate: u64,
     /// The nodes that may read and write items and make operators' calls.
     pub trusted: Trusted,
@@ -170,13 +170,13 @@ impl ControlSnapshot {
         self.keys.get(&id)
     }
 
-    /// The bucket that `name` means to `key`: its own alias, or else a global alias, or else an id in hex.
+    /// Resolves `name` for `key`: as a local alias, then as a global alias, then as an id in hex.
     pub fn resolve_bucket(&self, name: &str, key: &AccessKey) -> Option<&Bucket> {
         let id = key.local_aliases.get(name).or_else(|| self.global_aliases.get(name)).copied();
         self.buckets.get(&id.or_else(|| name.parse().ok())?)
     }
 
-    /// The bucket that `name` means to somebody without a key: a global alias or an id in hex.
+    /// Resolves `name` without a key: as a global alias, then as an id in hex.
     pub fn resolve_global(&self, name: &str) -> Option<&Bucket> {
         let id = self.global_aliases.get(name).copied();
         self.buckets.get(&id.or_else(|| name.parse().ok())?)
@@ -211,22 +211,22 @@ impl ControlSnapshot {
         self.admin_tokens.values()
     }
 
-    /// The version that the staged changes would make. `first` are the parameters of a first version for which nothing is staged.
+    /// The version that the staged changes would produce. `first` are the default parameters of the first version.
     ///
     /// # Errors
-    /// [`AssignmentError`] if the roles make no assignment.
+    /// [`AssignmentError`] if the roles allow no assignment.
     pub fn next_layout(&self, first: LayoutParameters) -> Result<LayoutVersion, AssignmentError> {
         let current = self.layout.version();
         current.next(&self.staged_roles, current.next_parameters(self.staged_parameters, first))
     }
 
-    /// What a node shows before it has read anything.
+    /// The snapshot of a node that has not loaded its rows yet.
     pub(super) fn empty(spare: &[u8; 32]) -> ControlSnapshot {
         let state = ControlState::default();
         ControlSnapshot::of(&state, None, spare, &state.layout(), Trusted::Anyone)
     }
 
-    /// Unfolds a state. `spare` seals as long as there is no secret.
+    /// Builds the snapshot of a state. `spare` is the token key until there is a secret.
     pub(super) fn of(
         state: &ControlState,
         cluster: Option<ClusterId>,

@@ -9,27 +9,27 @@ use crate::layout::{
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Everything the control plane knows, or a part of it: a *delta* is a state that holds only the entities that changed.
+/// The whole state of the control plane, or a *delta*: a state that holds only the changed entities.
 ///
-/// Merging a delta makes the change, whether it was made here or came from another node
-/// (Almeida, Shoker, Baquero: "Delta state replicated data types", 2018).
+/// Merging a delta applies the change, whether it is local or came from a peer (Almeida, Shoker, Baquero: "Delta state
+/// replicated data types", 2018).
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ControlState {
-    /// Drawn at first starts.
+    /// Secrets that nodes generated at their first start.
     pub secrets: Secrets,
     /// Buckets, by id.
     pub buckets: BTreeMap<BucketId, Lifetime<BucketState>>,
-    /// Buckets that take no writes, as they are about to be deleted.
+    /// Buckets that are closed to writes in preparation for deletion.
     pub closing: BTreeMap<BucketId, Latest<bool>>,
-    /// What buckets may hold at most.
+    /// Quotas, by bucket.
     pub quotas: BTreeMap<BucketId, Latest<Quotas>>,
     /// Global aliases.
     pub global_aliases: BTreeMap<Alias, Latest<Option<BucketId>>>,
     /// Access keys, by id.
     pub keys: BTreeMap<KeyId, Lifetime<KeyState>>,
-    /// Names that mean something for one key only.
+    /// Aliases that are valid for one key only.
     pub local_aliases: BTreeMap<(KeyId, Alias), Latest<Option<BucketId>>>,
-    /// What a key may do with a bucket.
+    /// Permissions, by key and bucket.
     pub permissions: BTreeMap<(KeyId, BucketId), PermissionState>,
     /// Tokens of the admin API, by id.
     pub admin_tokens: BTreeMap<AdminTokenId, Lifetime<AdminTokenState>>,
@@ -41,20 +41,20 @@ pub struct ControlState {
     pub staged_roles: BTreeMap<NodeId, Latest<StagedRole>>,
     /// What the next version will change about its parameters.
     pub staged_parameters: Option<Latest<ParameterChanges>>,
-    /// The present incarnation of each node, as it says itself.
+    /// The current incarnation of each node, as reported by that node.
     pub incarnations: BTreeMap<NodeId, Latest<Incarnation>>,
-    /// How far each incarnation of each node is with changes of the layout.
+    /// The progress of each incarnation of each node through layout changes.
     pub trackers: BTreeMap<(NodeId, Incarnation), Tracker>,
     /// Dead nodes for which a change of the layout does not wait.
     pub skipped: BTreeMap<NodeId, Skipped>,
-    /// What was provisioned once, and never will be again: see [`Command::Provision`](super::Command::Provision).
+    /// What has been provisioned and is never provisioned again: see [`Command::Provision`](super::Command::Provision).
     pub provisioned: BTreeSet<String>,
     /// The number of the layout version whose storage nodes vote on decrees; 0 before the first one.
     pub electorate: u64,
 }
 
 impl Merge for Arc<LayoutVersion> {
-    /// Where two versions have the same number, one of the two is chosen, everywhere the same.
+    /// Of two versions with the same number, every node chooses the same one.
     fn merge_with(&mut self, other: &Arc<LayoutVersion>) {
         if self != other && (other.id(), other) > (self.id(), &*self) {
             *self = Arc::clone(other);
@@ -106,17 +106,17 @@ impl Merge for ControlState {
 }
 
 impl ControlState {
-    /// The layout that requests are routed by: the live versions, by what every node says of itself.
+    /// The layout that requests are routed by: the live versions, according to the nodes' trackers.
     pub fn layout(&self) -> Layout {
         Layout::of(self.layouts.values().cloned(), self.progress_of_all(), self.retired_below())
     }
 
-    /// The same, made of the one before a change.
+    /// Like [`ControlState::layout`], but reuses the unchanged parts of `before`.
     pub(super) fn layout_after(&self, before: &Layout) -> Layout {
         before.followed_by(self.layouts.values().cloned(), self.progress_of_all(), self.retired_below())
     }
 
-    /// Somebody knows that all versions below this one have retired.
+    /// The number below which some node knows all versions to be retired.
     fn retired_below(&self) -> u64 {
         self.trackers.values().map(|tracker| tracker.retired).max().unwrap_or(0)
     }
@@ -126,8 +126,9 @@ impl ControlState {
         with_a_word.map(|node| (*node, self.progress(*node))).collect()
     }
 
-    /// The nodes that vote on decrees: those that hold shards by the layout version that is the electorate. None before the
-    /// first one. Nodes that a newer version adds vote once they hold everything, and those that it removes until then.
+    /// The nodes that vote on decrees: the storage nodes of the electorate's layout version, or none before the first
+    /// version. Nodes that a newer version adds start voting once the older version has retired, and nodes that it
+    /// removes vote until then.
     pub fn voters(&self) -> BTreeSet<NodeId> {
         self.layouts.get(&self.electorate).map(|version| version.storage_nodes()).unwrap_or_default()
     }

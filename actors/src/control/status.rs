@@ -1,4 +1,4 @@
-//! What a node says of itself and of its peers' clocks.
+//! Whether a node may serve requests, and the problems that it sees with its peers.
 
 use crate::ids::NodeId;
 use crate::limits::CUT_OFF_AFTER_MS;
@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Whether a node serves requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Standing {
-    /// It has never heard what the cluster knows, or it has no role.
+    /// The node has not caught up with the cluster yet, or has no role.
     Joining,
-    /// It agreed with a majority of the nodes with a role at this time, in milliseconds of its uptime, and serves until it
-    /// is [`CUT_OFF_AFTER_MS`] ago.
+    /// The node agreed with enough voters at this uptime in milliseconds, and serves for [`CUT_OFF_AFTER_MS`] from
+    /// then.
     AgreedAt(u64),
-    /// It needs no other node's word: nothing can be decided without it.
+    /// The node needs no agreement, because nothing can be decided without it.
     Alone,
 }
 
@@ -27,15 +27,15 @@ impl Standing {
     }
 }
 
-/// What a node says of itself and its peers' clocks.
+/// A node's readiness, and the problems that it sees with its peers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ControlStatus {
     /// Whether it serves.
     pub standing: Standing,
     /// Peers whose wall clock is more than [`CLOCK_OFF_MS`](crate::limits::CLOCK_OFF_MS) off, and by how many milliseconds it is ahead.
     pub clocks_off: BTreeMap<NodeId, i64>,
-    /// Peers of another cluster, to which nobody listens.
+    /// Peers of another cluster, whose messages are ignored.
     pub foreign: BTreeSet<NodeId>,
-    /// It lost what it had promised about changes, and votes on none until the other voters have told it what they know.
+    /// Whether the node lost its promises, and votes on no decree until it has recovered them from the other voters.
     pub is_recalling: bool,
 }

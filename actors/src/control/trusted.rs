@@ -23,7 +23,7 @@ impl Trusted {
         }
     }
 
-    /// Those with a role in version `oldest` or a later one.
+    /// The nodes with a role in version `oldest` or a later one.
     pub(super) fn of(state: &ControlState, cluster: Option<ClusterId>, oldest: u64) -> Trusted {
         if cluster.is_none() && state.layouts.is_empty() {
             return Trusted::Anyone;

@@ -56,7 +56,7 @@ pub(super) fn update(
     Ok(delta)
 }
 
-/// The key's own names are taken back with it, so that they do not count as names of a bucket.
+/// Deletes a key and its local aliases, so that they no longer count as names of a bucket.
 pub(super) fn delete(state: &ControlState, stamp: Stamp, id: KeyId) -> Result<ControlState, ControlError> {
     state.live_key(id)?;
     let mut delta = ControlState::default();
@@ -81,7 +81,7 @@ pub(super) fn change_permissions(
     Ok(set_permissions(state, stamp, who, change, allowed))
 }
 
-/// The same for a bucket that is just being made.
+/// Like [`change_permissions`], without checking that the key and the bucket exist.
 pub(super) fn set_permissions(
     state: &ControlState,
     stamp: Stamp,
@@ -108,7 +108,7 @@ pub(super) fn set_permissions(
 }
 
 impl PermissionState {
-    /// What is allowed.
+    /// The current permissions.
     pub fn get(&self) -> Permissions {
         Permissions { read: *self.read.get(), write: *self.write.get(), owner: *self.owner.get() }
     }

@@ -76,7 +76,8 @@ pub(super) fn authorise<'s>(
     if is_in_time && allows(token, endpoint) { Ok(token) } else { Err(ControlError::TokenRevoked) }
 }
 
-/// Refuses a command about a token that has, before or after it, a wider scope or a later end than `caller`.
+/// Refuses a command about a token that has, before or after the command, a wider scope or a later expiration than
+/// `caller`.
 pub(super) fn check_within(
     state: &ControlState,
     caller: &AdminTokenState,

@@ -14,7 +14,7 @@ pub(super) fn add_global(
     link_global(state, stamp, id, alias)
 }
 
-/// The same for a bucket that is just being made.
+/// Adds a global alias without checking that the bucket exists, as it may be new.
 pub(super) fn link_global(
     state: &ControlState,
     stamp: Stamp,
@@ -64,7 +64,7 @@ pub(super) fn add_local(
     link_local(state, stamp, id, key, alias)
 }
 
-/// The same for a bucket that is just being made.
+/// Adds a local alias without checking that the bucket exists, as it may be new.
 pub(super) fn link_local(
     state: &ControlState,
     stamp: Stamp,
@@ -115,13 +115,13 @@ impl ControlState {
         target.filter(|id| self.live_bucket(*id).is_ok())
     }
 
-    /// The existing bucket that `alias` means to `key`.
+    /// The existing bucket that has this local alias of `key`.
     fn local_target(&self, key: KeyId, alias: &Alias) -> Option<BucketId> {
         let target = self.local_aliases.get(&(key, alias.clone())).and_then(|target| *target.get());
         target.filter(|id| self.live_bucket(*id).is_ok())
     }
 
-    /// How many names lead to a bucket. A deleted key's names lead nowhere.
+    /// The number of aliases of a bucket. Aliases of deleted keys do not count.
     fn name_count(&self, id: BucketId) -> usize {
         let global = self.global_aliases.values().filter(|target| *target.get() == Some(id)).count();
         let has_owner = |key: &KeyId| self.keys.get(key).and_then(Lifetime::live).is_some();

@@ -31,7 +31,7 @@ pub(super) fn create(
     Ok(delta)
 }
 
-/// The bucket's names become free at once; its permissions lead nowhere from now on.
+/// Deletes a bucket. Its aliases become free at once, and its permissions are ignored from now on.
 pub(super) fn delete(
     state: &ControlState,
     stamp: Stamp,
@@ -57,7 +57,7 @@ pub(super) fn delete(
     Ok(delta)
 }
 
-/// A bucket that is closed is closed once more: whoever looked into it before may not end the deletion any more.
+/// Closes a bucket. A closed bucket gets a new stamp, so that a deletion that began earlier can no longer finish.
 pub(super) fn close(state: &ControlState, stamp: Stamp, id: BucketId) -> Result<ControlState, ControlError> {
     state.live_bucket(id)?;
     Ok(set_closing(state, stamp, id, true))

@@ -27,7 +27,7 @@ pub(super) fn stage(
             return Err(ControlError::ReplicationFactor);
         }
         let staged = state.staged_parameters().then(parameters);
-        // What a first version would be without the change depends on the node where it is applied.
+        // The first version's defaults depend on the node that applies it, so nothing can be dropped as unchanged.
         let change = if current.number == 0 { staged } else { staged.beyond(current.parameters) };
         stage_parameters(state, &mut delta, stamp, change);
     }
@@ -38,7 +38,7 @@ fn is_factor(factor: u8) -> bool {
     (1..=REPLICATION_FACTOR_MAX).contains(&usize::from(factor))
 }
 
-/// Checks a change, and drops it where it only says what already is.
+/// Validates a change, and drops it if it matches the current role.
 fn simplify(
     roles: &BTreeMap<NodeId, NodeRole>,
     node: NodeId,
@@ -55,8 +55,8 @@ fn simplify(
     }
 }
 
-/// Makes the staged changes the next version. They are staged no longer. It keeps the parameters of the version before unless changes of
-/// them are staged; `first` are those of the first version.
+/// Applies the staged changes as the next version and clears them. Parameters without a staged change are inherited
+/// from the previous version, or from `first` for the first version.
 pub(super) fn apply(
     state: &ControlState,
     stamp: Stamp,
@@ -73,7 +73,7 @@ pub(super) fn apply(
     }
     let mut next = state.next_layout(first)?;
     if current.number == 0 {
-        // The first version names the cluster. No other node draws this stamp, so no other cluster has the same name.
+        // The first version's id is the cluster id. The stamp is unique, so the id is too.
         next.parent = LayoutId(Sha256::digest(stamp.encode()).into());
         delta.electorate = next.number;
     }
@@ -103,7 +103,7 @@ pub(super) fn move_electorate(state: &ControlState, version: u64) -> ControlStat
     ControlState { electorate, ..ControlState::default() }
 }
 
-/// Has changes of the layout wait no longer for nodes that are dead.
+/// Stops layout changes from waiting for dead nodes.
 pub(super) fn skip_dead_nodes(
     state: &ControlState,
     nodes: &[NodeId],

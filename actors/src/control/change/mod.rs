@@ -1,4 +1,4 @@
-//! What each command makes of the state: a delta, or the reason why not. Pure functions of state, stamp and command.
+//! Turns each command into a delta or an error. These are pure functions of state, stamp and command.
 
 mod access_key;
 mod admin_token;
@@ -12,7 +12,8 @@ use super::merge::Stamp;
 use super::state::ControlState;
 use crate::layout::LayoutParameters;
 
-/// The delta that carries `command` out on `state`. It is empty if nothing changes. `first` are the parameters of a first layout version.
+/// The delta that applies `command` to `state`, empty if nothing changes. `first` are the parameters of a first layout
+/// version.
 pub(super) fn delta_of(
     state: &ControlState,
     stamp: Stamp,

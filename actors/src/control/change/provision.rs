@@ -1,4 +1,4 @@
-//! What a cluster is given at its beginning. Every start of every node asks for it, and it happens once.
+//! The initial bucket and key of a cluster. Every node requests them at every start, and they are created once.
 
 use super::{access_key, bucket};
 use crate::control::command::ControlError;
@@ -59,7 +59,7 @@ fn provision_key(
     Ok(delta)
 }
 
-/// Lets the key do everything with the bucket, if both exist.
+/// Grants the key all permissions on the bucket, if both exist.
 fn grant(state: &ControlState, stamp: Stamp, key: KeyId, name: &Alias) -> ControlState {
     let bucket = state.global_target(name).filter(|_| state.live_key(key).is_ok());
     let (Some(bucket), Some(mut delta)) = (bucket, mark(state, format!("grant {key} {name}"))) else {
@@ -69,7 +69,7 @@ fn grant(state: &ControlState, stamp: Stamp, key: KeyId, name: &Alias) -> Contro
     delta
 }
 
-/// A delta that says that this was provisioned. `None` if it was before.
+/// A delta that records `what` as provisioned. `None` if it already was.
 fn mark(state: &ControlState, what: String) -> Option<ControlState> {
     let is_new = !state.provisioned.contains(&what);
     is_new.then(|| ControlState { provisioned: [what].into(), ..ControlState::default() })

@@ -26,7 +26,8 @@ struct Change {
 }
 
 impl ControlCore {
-    /// Tells all peers of a decree that this node had chosen, and whoever asked for it once a majority of the voters holds it.
+    /// Announces a decree that this node got chosen to all peers. The caller is answered once a majority of the voters
+    /// holds it.
     pub(super) fn confirm(&mut self, now: WallMs, asked: Option<Asked>, decree: Decree) -> Vec<Effect> {
         let number = asked.as_ref().map(|_| self.confirming.next);
         let message = ControlMessage::Decided { change: number, decree: decree.clone() };
@@ -49,7 +50,7 @@ impl ControlCore {
         self.settle(number).into_iter().collect()
     }
 
-    /// Sends again what is not confirmed, and gives up what was not for too long.
+    /// Resends unconfirmed decrees, and fails those that timed out.
     pub(super) fn confirm_again(&mut self, now: WallMs) -> Vec<Effect> {
         let mut effects = Vec::new();
         let numbers: Vec<u64> = self.confirming.changes.keys().copied().collect();
@@ -73,7 +74,8 @@ impl ControlCore {
     fn settle(&mut self, number: u64) -> Vec<Effect> {
         let Some(change) = self.confirming.changes.get(&number) else { return Vec::new() };
         let (held, needed) = self.count(&change.held_by);
-        // No node that can be reached writes to a closed bucket once the caller looks whether it is empty.
+        // Closing a bucket waits for every reachable node, so that none writes to it while the caller checks that it is
+        // empty.
         let by_all = matches!(change.asked.command.change(), Command::CloseBucket { .. });
         let mut missing = self.linked.difference(&change.held_by);
         let is_everywhere = !by_all || !missing.any(|peer| self.trusted.contains(*peer));
@@ -85,7 +87,7 @@ impl ControlCore {
         change.into_iter().flat_map(|change| answer(&change.asked, Ok(()))).collect()
     }
 
-    /// How many voters hold a change, and how many have to.
+    /// The number of voters that hold a change, and the number required.
     fn count(&self, held_by: &BTreeSet<NodeId>) -> (usize, usize) {
         let voters = self.state.voters();
         (voters.intersection(held_by).count(), voters.len() / 2 + 1)

@@ -18,25 +18,25 @@ use crate::mutation::{Mutation, is_on};
 use crate::store::lane::PersistError;
 use std::collections::{BTreeSet, VecDeque};
 
-/// A change that somebody waits for.
+/// A command that waits for its outcome.
 #[derive(Debug)]
 pub(super) struct Asked {
-    /// Whom to answer; nobody for what the node wants by itself.
+    /// The request to answer. `None` for a command that the node issues itself.
     pub(super) request: Option<RequestId>,
     pub(super) command: Command,
-    /// When it was asked for, by this node's uptime.
+    /// The node's uptime when the command arrived.
     pub(super) since_ms: u64,
 }
 
-/// The decree of the next number, as far as this node proposes it.
+/// This node's proposal for the next decree number.
 #[derive(Debug)]
 pub(super) struct Deciding {
     number: u64,
-    /// What it is proposed for. `None`: another node proposed something and is gone, and this one ends it.
+    /// The command behind the proposal. `None` if this node completes another node's abandoned proposal.
     asked: Option<Asked>,
-    /// What the command came to, once it was worked out.
+    /// The decree for the command, once it is computed.
     mine: Option<Decree>,
-    /// `None`: this node decides alone, and the decree is on its way to the disk.
+    /// `None` if this node is the only voter and is persisting the decree.
     proposer: Option<Proposer>,
     since_ms: u64,
 }
@@ -81,11 +81,11 @@ impl Recent {
 }
 
 impl ControlCore {
-    /// Whether the next command's turn has come.
+    /// Whether the next command can start.
     pub(super) fn may_begin(&self) -> bool {
         let is_settled = self.place.cluster.is_none() || self.place.decided > 0 || self.lacks_role();
         let is_next = is_settled && self.deciding.is_none() && !self.commands.is_empty();
-        // A node that decides alone writes at once.
+        // A sole voter writes at once, so it needs an idle disk.
         is_next && (self.in_flight.is_none() || self.state.voters().len() > 1)
     }
 
@@ -100,7 +100,7 @@ impl ControlCore {
         let number = self.place.decided + 1;
         if voters == BTreeSet::from([self.node]) {
             if let Some(open) = self.acceptor.accepted(number) {
-                // Accepted by the only voter: chosen. It was proposed by a node that does not vote.
+                // The only voter accepted this decree, so it is chosen. A node that does not vote proposed it.
                 let decree = open.decree.clone();
                 self.commands.push_front(asked);
                 return self.hold(now, decree, None);
@@ -134,7 +134,7 @@ impl ControlCore {
         (self.attempt_ms & u64::from(u32::MAX)) as u32
     }
 
-    /// Before there is a layout, operators stage roles, which spread by gossip, and have the first layout made.
+    /// Handles a command before the first layout: staged roles spread by gossip, and applying them founds the cluster.
     fn before_the_first(&mut self, now: WallMs, asked: Asked) -> Vec<Effect> {
         let Some(request) = asked.request else { return Vec::new() };
         let refuse = |error| vec![Effect::Answer { request, result: Err(error) }];
@@ -156,7 +156,7 @@ impl ControlCore {
         }
     }
 
-    /// Proposes the first decree. It holds the layout alone: what was staged is gone with it, at every node.
+    /// Proposes the first decree. It contains only the layout, and discards the staged changes on every node.
     fn found(&mut self, now: WallMs, asked: Asked, mut first: Decree) -> Vec<Effect> {
         let ControlState { layouts, electorate, .. } = ControlState::from_peer(&first.rows);
         first.founders = layouts.values().flat_map(|version| version.storage_nodes()).collect();
@@ -170,7 +170,7 @@ impl ControlCore {
         if is_alone { self.hold(now, Box::new(first), None) } else { self.put_questions(now) }
     }
 
-    /// The decree that carries a command out, `None` if nothing changes. The state has to be that of the decree before it.
+    /// Computes the decree for a command, or `None` if nothing changes. The state must include all earlier decrees.
     fn work_out(&mut self, now: WallMs, command: &Command) -> Result<Option<Decree>, ControlError> {
         let stamp = self.next_stamp(now);
         let mut delta = change::delta_of(&self.state, stamp, self.first_parameters, command.clone())?;
@@ -227,13 +227,13 @@ impl ControlCore {
                 self.waiting.extend(chosen.map(|decree| Job::Hold { decree, sender: None }));
                 Vec::new()
             }
-            // Two proposers that answered each other at once would overtake each other for ever.
+            // Retry at the next tick. Two proposers that retried at once would preempt each other forever.
             Stage::Preparing if is_refusal => Vec::new(),
             Stage::Preparing | Stage::Proposed => self.put_questions(now),
         }
     }
 
-    /// A majority holds every decree before this one, and so does this node: the command can be worked out.
+    /// Computes and proposes the decree. At this point a majority, and this node, hold all earlier decrees.
     fn propose(&mut self, now: WallMs) -> Vec<Effect> {
         let Some(mut deciding) = self.deciding.take() else { return Vec::new() };
         if deciding.mine.is_none()
@@ -251,7 +251,7 @@ impl ControlCore {
         self.put_questions(now)
     }
 
-    /// A question to this node's own acceptor, which remembers its answer before it gives it.
+    /// Passes a request to the local acceptor, whose new state is persisted before it replies.
     pub(super) fn ask_acceptor(&mut self, now: WallMs, from: NodeId, question: DecreeMessage) -> Vec<Effect> {
         let number = match &question {
             DecreeMessage::Prepare { number, .. } => *number,
@@ -268,7 +268,7 @@ impl ControlCore {
             return self.catch_up(now, from, number);
         }
         if number > next {
-            // This node missed a decree: it votes once it holds what those before it wrote.
+            // This node missed a decree. It votes once it has caught up.
             return self.summarise_paced(now, from);
         }
         let is_ahead = matches!(&question, DecreeMessage::Accept { decree, .. } if self.is_stamped_ahead(now, from, decree));
@@ -300,7 +300,7 @@ impl ControlCore {
         }
     }
 
-    /// Sends a peer the decrees that it lacks, or begins to compare rows with it if they are not kept any more.
+    /// Sends a peer the decrees that it lacks, or starts a digest exchange if they are no longer kept.
     pub(super) fn catch_up(&mut self, now: WallMs, to: NodeId, from_number: u64) -> Vec<Effect> {
         let missing = self.recent.from(from_number).map(|decrees| decrees.cloned().collect::<Vec<_>>());
         match missing {
@@ -312,7 +312,7 @@ impl ControlCore {
         }
     }
 
-    /// A decree was chosen: its rows are written together with its number.
+    /// Persists a chosen decree: its rows and its number in one transaction.
     pub(super) fn hold(
         &mut self,
         now: WallMs,
@@ -327,7 +327,7 @@ impl ControlCore {
         }
         let state = ControlState::from_peer(&decree.rows);
         if decree.number > self.place.decided + 1 {
-            // What it changes counts at once, though those before it are missing.
+            // The decree's rows take effect at once, although earlier decrees are missing.
             let mut effects = self.persist(now, &state, Then::Compare(Vec::new()));
             effects.extend(sender.into_iter().flat_map(|(from, _)| self.summarise_paced(now, from)));
             return effects;
@@ -355,7 +355,7 @@ impl ControlCore {
         keys.filter(|key| is_decreed(key) && !first.iter().any(|(kept, _)| kept == key)).collect()
     }
 
-    /// This node holds one more decree.
+    /// Continues after a decree became durable.
     pub(super) fn go_on_after(
         &mut self,
         now: WallMs,
@@ -370,7 +370,7 @@ impl ControlCore {
         effects
     }
 
-    /// The number that this node proposed something for is decided, by `decree` or by one that it does not know.
+    /// Ends this node's proposal if its number is decided. `decree` is the chosen decree, if known.
     pub(super) fn settle_deciding(&mut self, now: WallMs, decree: Option<&Decree>) -> Vec<Effect> {
         let Some(deciding) = self.deciding.take_if(|deciding| deciding.number <= self.place.decided) else {
             return Vec::new();
@@ -381,7 +381,7 @@ impl ControlCore {
         });
         match (deciding.asked, deciding.mine.filter(|_| is_mine)) {
             (asked, Some(mine)) => self.confirm(now, asked, mine),
-            // Another one was faster. The command is worked out again, on what that one has changed.
+            // Another proposal won. The command is computed again on the new state.
             (Some(asked), None) => {
                 self.commands.push_front(asked);
                 Vec::new()
@@ -390,7 +390,7 @@ impl ControlCore {
         }
     }
 
-    /// There is no room for a decree that was chosen. It is held once there is some.
+    /// Answers the caller when a chosen decree cannot be stored. The node stores it once there is space.
     pub(super) fn cannot_hold(&mut self, decree: &Decree, error: PersistError) -> Vec<Effect> {
         let is_alone = self.state.voters().iter().all(|voter| *voter == self.node);
         let Some(deciding) = self.deciding.take_if(|deciding| deciding.number <= decree.number) else {
@@ -398,14 +398,14 @@ impl ControlCore {
         };
         let Some(asked) = deciding.asked else { return Vec::new() };
         let missing = vec![self.node];
-        // Whoever decides alone has decided nothing before it is written.
+        // For a sole voter, nothing is decided until it is written.
         answer(
             &asked,
             Err(if is_alone { ControlError::from(error) } else { ControlError::Undecided { missing } }),
         )
     }
 
-    /// Asks the acceptors again, and gives up what took too long.
+    /// Resends requests to the acceptors, and fails commands that timed out.
     pub(super) fn decide_again(&mut self, now: WallMs) -> Vec<Effect> {
         let mut effects = self.refuse_late_commands();
         effects.extend(self.finish_what_is_open(now));
@@ -414,7 +414,7 @@ impl ControlCore {
         };
         let is_late = self.uptime_ms.saturating_sub(*since_ms) >= CONTROL_CONFIRM_S * 1000;
         if proposer.stage() == Stage::Chosen {
-            // It is on its way to the disk, which may have been full.
+            // Queue the chosen decree again, as the disk may have been full.
             let chosen = proposer.chosen().cloned().map(Box::new);
             if self.in_flight.is_none() && self.waiting.is_empty() {
                 self.waiting.extend(chosen.map(|decree| Job::Hold { decree, sender: None }));
@@ -438,7 +438,7 @@ impl ControlCore {
         effects
     }
 
-    /// Commands that never had their turn.
+    /// Fails the commands that timed out in the queue.
     fn refuse_late_commands(&mut self) -> Vec<Effect> {
         let (uptime_ms, missing) = (self.uptime_ms, self.state.voters());
         let missing: Vec<NodeId> =
@@ -454,7 +454,8 @@ impl ControlCore {
         effects
     }
 
-    /// Ends what another node proposed and did not bring to an end. The voters take turns, so that they do not overtake each other.
+    /// Completes a proposal that its proposer abandoned. Voters start at staggered times, so that they do not preempt
+    /// each other.
     fn finish_what_is_open(&mut self, now: WallMs) -> Vec<Effect> {
         let number = self.place.decided + 1;
         let Some(accepted) = self.acceptor.accepted(number) else { return Vec::new() };
@@ -483,7 +484,8 @@ impl ControlCore {
         self.put_questions(now)
     }
 
-    /// Has the storage nodes of the newer layout vote, once every older version has retired. One voter asks for it.
+    /// Makes the storage nodes of the oldest live layout version the voters, once all older versions have retired. The
+    /// first reachable voter proposes the change.
     pub(super) fn move_electorate(&mut self) {
         let (version, voters) = (self.layout.oldest_live(), self.state.voters());
         let is_first = voters.iter().find(|voter| **voter == self.node || self.linked.contains(voter))
@@ -495,7 +497,7 @@ impl ControlCore {
         }
     }
 
-    /// The cluster that this node has helped to found, if it accepted a first decree and has not learnt what became of it.
+    /// The first decree that this node accepted and its cluster id, while the outcome is unknown.
     pub(super) fn founded(&self) -> Option<(ClusterId, Box<Decree>)> {
         let accepted = self.acceptor.accepted(1).filter(|_| self.place.decided == 0)?;
         let cluster = ControlState::from_peer(&accepted.decree.rows).cluster_id()?;

@@ -33,7 +33,7 @@ pub(super) struct Summaries {
 }
 
 impl ControlCore {
-    /// Compares with a peer whose rows are stored, now or with the next tick.
+    /// Starts an exchange with a peer, now or at the next tick.
     pub(super) fn summarise_paced(&mut self, now: WallMs, to: NodeId) -> Vec<Effect> {
         if self.summaries.sent_in_this_tick.insert(to) {
             return vec![self.summarise(now, to)];
@@ -90,7 +90,8 @@ impl ControlCore {
             ControlMessage::Buckets { digests } if digests.len() == BUCKETS => {
                 let buckets = self.digests.differing(&digests);
                 if buckets.is_empty() {
-                    // What differed was on its way. No rows will follow, and with them no other summary.
+                    // The differing rows have arrived meanwhile. No rows will follow to trigger another summary, so
+                    // send one.
                     return self.summarise_paced(now, from);
                 }
                 let mut effects = self.send_buckets(now, from, &buckets);
@@ -104,7 +105,7 @@ impl ControlCore {
         }
     }
 
-    /// `remembers`: the peer's word counts.
+    /// `remembers` is false if the peer may have lost data, so that agreeing with it does not count.
     fn hear_summary(
         &mut self,
         now: WallMs,
@@ -120,24 +121,25 @@ impl ControlCore {
         let same = ControlMessage::Same { asked_ms, remembers: self.remembers };
         let mut effects = vec![self.send(now, from, same)];
         if remembers && !self.heard.has_agreed(from) {
-            // It may be the first one that does, and its summary does not say when it was sent: this node serves once it is answered.
+            // This may be the first peer that agrees, but its summary carries no local time. Ask it back: this node
+            // serves once it replies.
             effects.push(self.summarise(now, from));
         }
         effects.extend(self.join());
         effects
     }
 
-    /// A peer held the rows that this node had when it asked: whatever the peer knew by then was known here, and still is, though
-    /// more may have come since. `asked_ms`: what it says counts.
+    /// Handles a peer's confirmation that it held the same rows when this node asked. This node therefore knows
+    /// everything that the peer knew at `asked_ms`, which is `None` if the agreement does not count.
     fn hear_same(&mut self, from: NodeId, asked_ms: Option<u64>) -> Vec<Effect> {
-        // An earlier life of this node may have asked.
+        // A time in the future belongs to a request from before a restart.
         if let Some(asked_ms) = asked_ms.filter(|asked_ms| *asked_ms <= self.uptime_ms) {
             self.heard.agreed(from, asked_ms);
         }
         self.join()
     }
 
-    /// Peers count this node again, or do not any more: they are told at once.
+    /// Records whether this node's data is intact, and notifies all peers of a change at once.
     pub(super) fn remember(&mut self, now: WallMs, remembers: bool) -> Vec<Effect> {
         if std::mem::replace(&mut self.remembers, remembers) == remembers {
             return Vec::new();
@@ -162,10 +164,10 @@ impl ControlCore {
         self.heard.outdate();
         let mut effects = self.summarise_due(now);
         if self.has_joined && self.state.secrets.oldest().is_none() {
-            // There was no room for it when the node started.
+            // The disk was full when the node started.
             effects.extend(self.wait_for_own(Own::Secret));
         }
-        // Everybody waits for this word. It may have found no room, or the node died before it could say it.
+        // Layout changes wait for this node's tracker. An earlier update may have hit a full disk or a crash.
         effects.extend(self.wait_for_own(Own::Progress));
         effects.extend(self.confirm_again(now));
         self.move_electorate();
@@ -186,7 +188,7 @@ impl ControlCore {
         effects
     }
 
-    /// Begins an exchange.
+    /// Begins a digest exchange.
     pub(super) fn summarise(&self, now: WallMs, to: NodeId) -> Effect {
         if !self.trusted.contains(self.node) {
             return self.send(now, to, self.layout_wanted());
@@ -195,7 +197,7 @@ impl ControlCore {
         self.send(now, to, ControlMessage::Summary { digest, asked_ms, remembers: self.remembers })
     }
 
-    /// Sends rows to every peer that can be reached.
+    /// Sends rows to every linked peer.
     pub(super) fn spread(&self, now: WallMs, rows: &[Row]) -> Vec<Effect> {
         if rows.is_empty() {
             return Vec::new();
@@ -204,7 +206,7 @@ impl ControlCore {
         self.linked.iter().map(|peer| self.send(now, *peer, message.clone())).collect()
     }
 
-    /// This node knows what the cluster knows.
+    /// Records that this node has caught up with the cluster.
     fn join(&mut self) -> Vec<Effect> {
         if self.has_joined {
             return Vec::new();
@@ -218,7 +220,7 @@ impl ControlCore {
     }
 
     fn send_buckets(&self, now: WallMs, to: NodeId, buckets: &[u8]) -> Vec<Effect> {
-        // Whole buckets become equal one after the other, should there be too much for one exchange.
+        // Send whole buckets in order, so that they converge one by one if one exchange cannot carry them all.
         let buckets: BTreeSet<u8> = buckets.iter().copied().collect();
         let keys = buckets.into_iter().flat_map(|bucket| self.digests.keys(bucket));
         let rows = keys.filter_map(|key| Some((key.to_vec(), self.state.to_row(key)?)));
@@ -227,7 +229,7 @@ impl ControlCore {
     }
 }
 
-/// As many rows as one exchange may send.
+/// Packs rows into messages, up to the limit of one exchange.
 fn in_messages(rows: impl Iterator<Item = Row>) -> Vec<Vec<Row>> {
     let mut messages: Vec<Vec<Row>> = Vec::new();
     let mut bytes = 0;

@@ -67,7 +67,7 @@ impl Heard {
 }
 
 impl ControlCore {
-    /// How this node stands, if that changed.
+    /// Reports the node's status if it changed.
     pub(super) fn report(&mut self) -> Option<Effect> {
         if !std::mem::take(&mut self.heard.is_stale) && self.heard.reported.is_some() {
             return None;
@@ -81,18 +81,18 @@ impl ControlCore {
         is_news.then_some(Effect::Report(status))
     }
 
-    /// Whether this node serves. With it, those that it agreed with are one of each majority, and a majority holds every change before
-    /// that is acknowledged: one of two voters needs nobody's word.
+    /// Whether this node may serve. Every acknowledged change is on a majority, so this node and the peers that it
+    /// agreed with must intersect every majority. One of two voters therefore needs no peer.
     pub(super) fn standing(&self) -> Standing {
         self.standing_with(|voters| voters.div_ceil(2) - 1)
     }
 
-    /// Whether this node agreed with a majority since its start, which would have told it that it lost something.
+    /// Whether this node has agreed with a majority since it started, which would have revealed any lost promises.
     pub(super) fn knows_its_losses(&self) -> bool {
         self.standing_with(|voters| voters / 2) != Standing::Joining
     }
 
-    /// `others` says with how many others a voter has to agree, of so many voters.
+    /// `others` maps the number of voters to the number of other voters that a voter must agree with.
     fn standing_with(&self, others: fn(usize) -> usize) -> Standing {
         if !self.has_joined || self.lacks_role() {
             return Standing::Joining;
@@ -101,11 +101,11 @@ impl ControlCore {
         let needed = match voters.contains(&self.node) {
             false => voters.len() / 2 + 1,
             true if self.remembers => others(voters.len()),
-            // So many that each majority, without this node, has one of them.
+            // Enough other voters to intersect every majority without this node.
             true => voters.len().div_ceil(2).min(voters.len() - 1),
         };
         match needed {
-            // It belongs to a cluster and does not hold its state yet.
+            // The node belongs to a cluster and does not hold its state yet.
             _ if voters.is_empty() && self.place.cluster.is_some() => Standing::Joining,
             _ if voters.is_empty() => Standing::Alone,
             0 => Standing::Alone,
@@ -133,7 +133,7 @@ mod tests {
     use crate::layout::{LayoutParameters, LayoutVersion, NodeRole, StagedRole};
     use std::sync::Arc;
 
-    /// How a node stands that is one of so many voters, and agrees with so many others.
+    /// The readiness of one of `voters` voters that agrees with `agreeing` others.
     fn standing(voters: u8, agreeing: u8) -> Standing {
         let role = NodeRole { zone: "here".to_owned(), capacity_bytes: Some(1_000_000), tags: Vec::new() };
         let role = StagedRole::Assign(role);
@@ -148,7 +148,7 @@ mod tests {
         core.standing()
     }
 
-    /// Nothing is decided without either of two voters: the one that is left knows every change that was acknowledged, and goes on serving.
+    /// Every decision needs both of two voters, so the remaining one knows every acknowledged change and keeps serving.
     #[test]
     fn a_voter_serves_while_no_change_can_be_acknowledged_without_its_knowledge() {
         let needed = |voters| (0..voters).find(|agreeing| standing(voters, *agreeing) != Standing::Joining);

@@ -11,7 +11,7 @@ use crate::ids::{ClusterId, NodeId};
 use std::collections::BTreeSet;
 
 impl ControlCore {
-    /// Looks at whom a message is from before anything in it counts. `false`: nothing else of it does.
+    /// Checks the sender's cluster before a message is handled. Returns `false` if the message must be ignored.
     pub(super) fn may_listen(&mut self, from: NodeId, envelope: &Envelope) -> bool {
         match (self.place.cluster, envelope.cluster) {
             (Some(mine), Some(theirs)) if mine != theirs => {
@@ -19,7 +19,7 @@ impl ControlCore {
                 false
             }
             (None, Some(theirs)) => self.meet(theirs, from),
-            // A node that belongs to no cluster has nothing to add. Whatever it is answered tells it of this one.
+            // A node without a cluster contributes no rows. Any reply makes it aware of this cluster.
             (Some(_), None) => !matches!(
                 envelope.message,
                 ControlMessage::Rows { .. } | ControlMessage::Buckets { .. } | ControlMessage::Decided { .. }
@@ -30,7 +30,7 @@ impl ControlCore {
 
     fn meet(&mut self, cluster: ClusterId, peer: NodeId) -> bool {
         match self.founded() {
-            // The version that this node accepted is in force.
+            // The first decree that this node accepted was chosen.
             Some((founded, first)) if founded == cluster => {
                 self.wait_for_peer(Job::Hold { decree: first, sender: None });
                 true
@@ -57,7 +57,7 @@ impl ControlCore {
         let dropped: BTreeSet<Vec<u8>> = self.state.to_rows().into_iter().map(|(key, _)| key).collect();
         let mut rows: Vec<_> = dropped.iter().map(|key| (key.clone(), Vec::new())).collect();
         rows.push(place_row(place));
-        // What was asked for before is worked out on the cluster's state.
+        // A pending command is computed again on the cluster's state.
         self.commands.extend(self.deciding.take().and_then(Deciding::into_asked));
         self.has_joined = false;
         self.heard.outdate();
@@ -66,7 +66,8 @@ impl ControlCore {
         vec![self.persist_effect(rows)]
     }
 
-    /// A peer holds every decree up to a number. If its rows are this node's rows, so does this node.
+    /// Catches up with a peer that holds more decrees. If both have the same decreed rows, this node holds those
+    /// decrees too.
     pub(super) fn learn_from(&mut self, now: WallMs, from: NodeId, envelope: &Envelope) -> Vec<Effect> {
         let Envelope { decided, decreed, .. } = *envelope;
         if decided <= self.place.decided || envelope.cluster.is_none() {

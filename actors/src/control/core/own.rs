@@ -8,7 +8,7 @@ use crate::control::state::ControlState;
 use crate::layout::{ShardSet, Tracker};
 use std::collections::BTreeMap;
 
-/// A change that no operator asks for. What it is to be is decided when its turn has come.
+/// An update that the node makes without an operator. Its content is computed when it reaches the head of the queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Own {
     Secret,
@@ -18,7 +18,7 @@ pub(super) enum Own {
 }
 
 impl ControlCore {
-    /// What the node changes by itself, by what it knows now.
+    /// Computes the delta of an own update from the current state.
     pub(super) fn own_delta(&mut self, now: WallMs, own: Own) -> ControlState {
         let mut delta = ControlState::default();
         match own {
@@ -41,7 +41,7 @@ impl ControlCore {
                     .trackers
                     .insert((self.node, self.incarnation), Tracker { synced, ..Tracker::default() });
             }
-            // The layout went on meanwhile: the comparison is made again for the version of now.
+            // The layout has moved on. The shards are compared again for the current version.
             Own::Synced { .. } => {}
         }
         let current = self.state.incarnations.get(&self.node).cloned();

@@ -14,8 +14,8 @@ use crate::control::state::ControlState;
 use crate::ids::NodeId;
 
 impl ControlCore {
-    /// Whether this node can tell what it promised: not before it has heard, since its start, what a majority knows of it.
-    /// There is nobody to ask before the first version.
+    /// Whether the acceptor may answer for a decree number. It must first agree with a majority, which reveals lost
+    /// promises. The first decree has no voters to ask.
     pub(super) fn may_promise(&self, number: u64) -> bool {
         match number {
             1 => self.has_joined && self.place.cluster.is_none(),
@@ -23,10 +23,10 @@ impl ControlCore {
         }
     }
 
-    /// Makes the acceptor's state durable, together with its trace.
+    /// Persists the acceptor's state together with a new stamp on this node's incarnation row.
     pub(super) fn persist_acceptor(&mut self, now: WallMs, acceptor: Acceptor, then: Then) -> Effect {
         let mut delta = ControlState::default();
-        // A node that is wiped before there is a layout is a new one.
+        // A node that is wiped before the first layout counts as a new node.
         if self.place.decided > 0 {
             let stamp = self.next_stamp(now);
             let trace = Latest::after(self.state.incarnations.get(&self.node), stamp, self.incarnation);
@@ -38,7 +38,7 @@ impl ControlCore {
         self.persist_effect(rows)
     }
 
-    /// The acceptor without its memory, if a peer's rows have a newer trace of this node than its own.
+    /// The acceptor marked as having lost its promises, if a peer's rows have a newer incarnation stamp for this node.
     pub(super) fn forgetful_acceptor(&self, gained: &ControlState, then: &Then) -> Option<Acceptor> {
         let is_lost = matches!(then, Then::Compare(_)) && gained.incarnations.contains_key(&self.node);
         is_lost.then(|| {
@@ -48,7 +48,7 @@ impl ControlCore {
         })
     }
 
-    /// Asks the other voters, as long as this node may not vote on the next version.
+    /// Starts or continues the acceptor's recovery while it may not vote on the next decree.
     pub(super) fn recall_again(&mut self, now: WallMs) -> Vec<Effect> {
         let (next, voters) = (self.place.decided + 1, self.state.voters());
         if next == 1 || self.acceptor.remembers(next) || !voters.contains(&self.node) {
@@ -68,7 +68,7 @@ impl ControlCore {
         questions.map(|(to, question)| self.send(now, to, ControlMessage::Decree(question))).collect()
     }
 
-    /// Goes by what the others have said so far. A change that only nodes had accepted that lost their disks is given up.
+    /// Ends the recovery with the replies so far. A decree that only nodes with lost disks had accepted is abandoned.
     pub(super) fn accept_lost_promises(&mut self) -> Vec<Effect> {
         if let Some(recall) = &mut self.recall {
             recall.accept_losses();
@@ -77,7 +77,7 @@ impl ControlCore {
         Vec::new()
     }
 
-    /// What there is to ask next is asked with the next tick.
+    /// Passes a reply to the recovery. Its next requests are sent at the next tick.
     pub(super) fn hear_recalled(&mut self, from: NodeId, answer: &DecreeMessage) {
         let has_news = self.recall.as_mut().is_some_and(|recall| recall.hear(from, answer));
         if has_news && self.recall.as_ref().is_some_and(|recall| recall.recalled().is_some()) {

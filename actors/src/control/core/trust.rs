@@ -19,10 +19,10 @@ impl ControlCore {
         !self.state.layouts.is_empty() && !self.trusted.contains(self.node)
     }
 
-    /// Works out whom to trust after a change. Returns whom it trusted before, if that differs.
+    /// Recomputes the trusted nodes after a change. Returns the previous set if it differs.
     ///
-    /// Earlier voters stay trusted until this node holds the decree that replaced them (`has_decided`): gossip may bring that row
-    /// first, and they may be the only ones that hold the decrees before it.
+    /// Earlier voters stay trusted until this node holds the decree that replaced them (`has_decided`). Gossip may
+    /// deliver that row first, and the earlier voters may be the only holders of the decrees before it.
     pub(super) fn update_trusted(&mut self, has_decided: bool) -> Option<Trusted> {
         let is_staying = self.layout.has_role(self.node) && self.trusted.contains(self.node);
         if has_decided || !is_staying || self.trusted_electorate == 0 {
@@ -39,20 +39,21 @@ impl ControlCore {
         self.layout.oldest_live().min(self.trusted_electorate)
     }
 
-    /// Begins an exchange with each peer that this node shares all rows with from now on.
+    /// Begins an exchange with each peer that this node newly shares all rows with.
     pub(super) fn greet_newly_trusted(&self, now: WallMs, before: &Trusted) -> Vec<Effect> {
         let shares = |trusted: &Trusted, peer| trusted.contains(self.node) && trusted.contains(peer);
         let new = self.linked.iter().filter(|peer| shares(&self.trusted, **peer) && !shares(before, **peer));
         new.map(|peer| self.summarise(now, *peer)).collect()
     }
 
-    /// Whether a message counts as that of a trusted peer. Removes rows that cannot exist before the first layout.
+    /// Whether a message comes from a trusted peer. Before the first layout, it also removes rows that cannot exist
+    /// yet.
     pub(super) fn admit(&self, from: NodeId, envelope: &mut Envelope) -> bool {
         if self.trusted != Trusted::Anyone {
             return self.trusted.contains(from) || is_on(Mutation::NodeWithoutRoleObeyed);
         }
         if envelope.cluster.is_some() {
-            // The first layout is on its way to the disk.
+            // The first layout is being persisted.
             let first = self.founded().map(|(_, first)| ControlState::from_peer(&first.rows));
             return first.is_some_and(|first| first.current_layout().roles.contains_key(&from));
         }
@@ -83,7 +84,7 @@ impl ControlCore {
                 self.take_proven_layout(now, from, rows);
                 Vec::new()
             }
-            // The peer applied a layout that gives it no role, and its operator waits.
+            // The peer applied a layout that removes its own role, and its operator waits for the confirmation.
             ControlMessage::Decided { change: Some(change), decree }
                 if decree.number <= self.place.decided =>
             {
@@ -93,7 +94,8 @@ impl ControlCore {
         }
     }
 
-    /// Takes the layout versions that can be verified, and the other rows only if these versions give the sender a role.
+    /// Accepts the layout versions that can be verified, and the other rows only if these versions give the sender a
+    /// role.
     fn take_proven_layout(&mut self, now: WallMs, from: NodeId, rows: &[Row]) {
         let offered = ControlState::from_peer(rows);
         let proven = self.state.proven_layouts(self.place.cluster, &offered);
@@ -105,7 +107,7 @@ impl ControlCore {
         self.wait_for_peer(Job::Take { sender: None, state, cluster: self.place.cluster });
     }
 
-    /// Asks for newer layout versions: the only exchange between two nodes of which one has no role.
+    /// The request for newer layout versions: the only exchange between two nodes if one has no role.
     pub(super) fn layout_wanted(&self) -> ControlMessage {
         ControlMessage::LayoutWanted { after: self.layout.version().number }
     }

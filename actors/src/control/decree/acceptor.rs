@@ -11,16 +11,16 @@ pub struct Accepted {
     pub decree: Box<Decree>,
 }
 
-/// What a node has promised and accepted. It is durable before an answer leaves.
+/// A node's promise and accepted decree. The state is durable before a reply is sent.
 ///
-/// Only the newest number is kept: somebody who asks for it knows that all before are decided, and they are refused from then
-/// on. Persisted as postcard, fields in this order.
+/// Only the newest number is kept: a request for it implies that all earlier numbers are decided, and they are refused
+/// from then on. Persisted as postcard, fields in this order.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub struct Acceptor {
     number: u64,
     promised: Ballot,
     accepted: Option<Accepted>,
-    /// What was promised for this number and later ones may be forgotten.
+    /// Promises for this number and later ones may have been lost.
     forgotten_from: Option<u64>,
 }
 
@@ -31,8 +31,8 @@ impl Default for Acceptor {
 }
 
 impl Acceptor {
-    /// The answer to what a proposer asks, `None` to what is no question, or where promises may be forgotten. Send it once
-    /// this state is durable.
+    /// The reply to a proposer's request, to be sent once this state is durable. `None` if the message is not a
+    /// request, or if promises for its number may have been lost.
     pub fn answer(&mut self, message: DecreeMessage) -> Option<DecreeMessage> {
         match message {
             DecreeMessage::Prepare { number, ballot } => {
@@ -47,29 +47,31 @@ impl Acceptor {
         }
     }
 
-    /// What was accepted for a number and may have been chosen.
+    /// The decree that was accepted for a number and may have been chosen.
     pub fn accepted(&self, number: u64) -> Option<&Accepted> {
         self.accepted.as_ref().filter(|_| self.number == number)
     }
 
-    /// This state may be older than what the node has promised: it lost its disk, or has an older copy of it.
+    /// Records that this state may be older than the node's promises, because its disk was lost or restored from a
+    /// copy.
     pub fn forget(&mut self) {
         self.forgotten_from = Some(0);
     }
 
-    /// Whether everything that was promised and accepted for this number is known.
+    /// Whether all promises and accepted decrees for this number are known.
     pub fn remembers(&self, number: u64) -> bool {
         self.forgotten_from.is_none_or(|from| number < from) || is_on(Mutation::AmnesiacAcceptorPromises)
     }
 
-    /// Takes part in the decree of a number again.
+    /// Restores the state for one decree number from a finished recovery.
     pub fn take_back(&mut self, recalled: Recalled) {
         let Recalled { number, ballot, accepted } = recalled;
         self.turn_to(number);
         if number < self.number {
             return;
         }
-        // Without anything accepted nothing was chosen, and no proposer can have asked for a promise about the next number.
+        // If nothing was accepted, nothing was chosen, so no proposer can have asked for a promise about the next
+        // number.
         self.forgotten_from = accepted.is_some().then(|| number + 1);
         self.promised = self.promised.max(ballot);
         self.accepted =

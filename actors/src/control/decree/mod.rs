@@ -1,9 +1,9 @@
-//! One decree per number: what operators change is decided by the storage nodes, one change after the other.
+//! Consensus on operators' changes: the storage nodes choose one decree per number.
 //!
-//! Gossip alone would let two operators give the same name to two buckets, or apply two different layouts, each in one half of a
-//! cluster. Every change of an operator is therefore a *decree*: the rows that it writes, under the next number. The decree of
-//! each number is chosen by single-decree Paxos (Lamport: "Paxos made simple", 2001) among the *voters*, the nodes that hold
-//! shards.
+//! Gossip alone would let two operators, each in one half of a cluster, give the same name to two buckets or apply two
+//! different layouts. Every change by an operator is therefore a *decree*: the rows that it writes, under the next
+//! number. Each decree is chosen by single-decree Paxos (Lamport: "Paxos made simple", 2001) among the *voters*, the
+//! nodes that hold shards.
 //!
 //! ```text
 //! Proposer ── Prepare(ballot) ──▶ Acceptors   promise, durable before it is sent: no smaller ballot any more
@@ -12,30 +12,32 @@
 //!          ◀─ Accepted ──────────────         by a majority: chosen
 //! ```
 //!
-//! **An acceptor answers for one number only**: the one after the last decree that its node holds. A majority that answers for
-//! number `n + 1` therefore holds every decree up to `n`, and a proposer that works out its change once it has these promises
-//! knows every change before it.
+//! **An acceptor answers for one number only**: the one after the last decree that its node holds. A majority that
+//! answers for number `n + 1` therefore holds every decree up to `n`. A proposer computes its change after it has these
+//! promises, so it knows every earlier change.
 //!
-//! **The first decree** is the first layout version, and nothing before it could name voters. Every storage node of that version
-//! has to accept it (its *founders*): two first decrees with a founder in common cannot both be chosen, and two without any make
-//! two clusters, which refuse to speak with each other. As founders differ from proposal to proposal, a proposer asks every founder
-//! of what it is going to propose, and takes over a proposal that it finds only if that may have been chosen: if no founder asked
-//! lacks it.
+//! **The first decree** is the first layout version, so there are no voters yet. Instead, every storage node of that
+//! version (its *founders*) must accept it. Two first decrees with a common founder cannot both be chosen. Two without
+//! one create two clusters, which refuse each other's connections. Founders differ between proposals, so a proposer
+//! asks every founder of the decree that it will propose. It adopts an accepted decree only if that may have been
+//! chosen, that is, if no founder that replied lacks it.
 //!
-//! **An acceptor that lost its memory** answers no proposer: two majorities that only it has in common could choose two decrees.
-//! It takes part again once `⌈n / 2⌉` of the *other* voters have promised it a ballot, which are so many that every majority
-//! has one of them besides this node. It then keeps to that ballot, and to the decree of the greatest ballot that they accepted
-//! (after the recovery of replicas in Liskov, Cowling: "Viewstamped Replication revisited", 2012, section 4.3).
+//! **An acceptor that lost its state** answers no proposer, because two majorities that share only this node could
+//! choose two decrees. It *recovers* by getting a promise from `⌈n / 2⌉` of the *other* voters, which intersect every
+//! majority in a node other than this one. It then adopts that ballot, and the decree with the greatest ballot that
+//! those voters accepted (after the recovery of replicas in Liskov, Cowling: "Viewstamped Replication revisited", 2012,
+//! section 4.3).
 //!
-//! * *What it promised may still be on its way* to a proposer that no other node has heard of. Its ballot is therefore in a new
-//!   *era*, above every ballot that it can have promised: proposers count turns one by one, and only a recall begins an era.
-//!   Where that promise meets those of others, one of them refuses what it was given for.
-//! * If the others have accepted something, it may have been chosen, and the acceptor may have promised something for the number
-//!   after it: it asks again for that one.
-//! * The first decree has no voters to ask. A node that is wiped before there is one is like a new node.
+//! * *A lost promise may still be in flight* to a proposer that no other node knows of. The recovery ballot is
+//!   therefore in a new *era*, above every ballot that the acceptor can have promised: proposers increment the turn by
+//!   one, and only a recovery begins an era. Any majority that includes the old promise also includes a voter that now
+//!   refuses its ballot.
+//! * If the other voters accepted a decree, it may have been chosen, and the acceptor may have made a promise for the
+//!   next number. It then recovers that number too.
+//! * The first decree has no voters to ask. A node that is wiped before the first decree counts as a new node.
 //!
-//! This holds as long as fewer than half of the voters lack their memory at a time, and none loses it while another one recalls;
-//! with up to five voters the latter is harmless, too.
+//! This is safe as long as fewer than half of the voters lack their state at a time, and no voter loses its state while
+//! another one recovers. With up to five voters the second condition is not needed.
 
 mod acceptor;
 mod proposer;
@@ -59,9 +61,9 @@ use std::collections::BTreeSet;
 pub struct Decree {
     /// Counted from 1, without gaps.
     pub number: u64,
-    /// Who has to accept the first decree. Empty in all others, which the voters of the time choose.
+    /// The nodes that must accept the first decree. Empty in all later decrees, which the current voters choose.
     pub founders: BTreeSet<NodeId>,
-    /// The rows that it writes, to be merged with those that are there.
+    /// The rows that it writes, to be merged with the existing ones.
     pub rows: Vec<Row>,
 }
 
@@ -71,8 +73,8 @@ const ERA_TURNS: u32 = 1 << 16;
 /// Orders proposals. No two proposers use the same one, nor one proposer for two proposals.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct Ballot {
-    /// In the upper half a turn above that of every round that the proposer has heard of, in the lower half the attempt of the
-    /// proposer: a node that proposes again, perhaps after a restart, begins with turn 1 once more.
+    /// The upper half is the turn, which is above that of every round that the proposer has seen. The lower half is the
+    /// proposer's attempt, because each new proposal, also after a restart, begins with turn 1.
     pub round: u64,
     /// The proposer.
     pub node: NodeId,
@@ -86,7 +88,7 @@ impl Ballot {
         Ballot { round: u64::from(turn) << 32 | u64::from(attempt), node }
     }
 
-    /// The first ballot of the era after that of `greatest`: above all that proposers come to by taking one turn after the other.
+    /// The first ballot of the era after that of `greatest`. Proposers that increment the turn never reach it.
     fn of_next_era(greatest: Ballot, node: NodeId) -> Ballot {
         let end_of_era = Ballot::turn(greatest.round) | (ERA_TURNS - 1);
         Ballot::of_attempt(end_of_era.saturating_add(1), 0, node)
@@ -98,7 +100,7 @@ impl Ballot {
     }
 }
 
-/// What proposers and acceptors send each other about the decree with one number.
+/// A Paxos message about the decree with one number.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub enum DecreeMessage {
     /// Asks for a promise.
@@ -110,34 +112,34 @@ pub enum DecreeMessage {
     },
     /// No smaller ballot will be accepted. Durable.
     Promise {
-        /// As asked.
+        /// Echoed from the request.
         number: u64,
-        /// As asked.
+        /// Echoed from the request.
         ballot: Ballot,
-        /// What was accepted so far.
+        /// The decree accepted so far.
         accepted: Option<Accepted>,
     },
     /// Asks to accept a decree.
     Accept {
         /// The proposer's ballot.
         ballot: Ballot,
-        /// What is proposed; it has the number.
+        /// The proposed decree, which contains the number.
         decree: Box<Decree>,
     },
     /// Accepted. Durable.
     Accepted {
-        /// As asked.
+        /// Echoed from the request.
         number: u64,
-        /// As asked.
+        /// Echoed from the request.
         ballot: Ballot,
     },
-    /// Not promised or not accepted: a greater ballot was promised, or the number has been decided.
+    /// The request was refused: a greater ballot was promised, or the number is decided.
     Refused {
-        /// As asked.
+        /// Echoed from the request.
         number: u64,
-        /// As asked.
+        /// Echoed from the request.
         ballot: Ballot,
-        /// What was promised instead.
+        /// The ballot that was promised instead.
         promised: Ballot,
     },
 }

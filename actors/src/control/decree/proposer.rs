@@ -3,12 +3,12 @@ use crate::ids::NodeId;
 use crate::mutation::{Mutation, is_on};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How far a proposer is.
+/// The phase of a proposer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Stage {
     /// It asks for promises.
     Preparing,
-    /// Enough have promised, and none of them has accepted anything: call [`Proposer::propose`].
+    /// A quorum has promised, and none of it has accepted a decree: call [`Proposer::propose`].
     Promised,
     /// It asks to accept a decree.
     Proposed,
@@ -16,21 +16,21 @@ pub enum Stage {
     Chosen,
 }
 
-/// Has a decree chosen for a number, or finds the one that was chosen before it.
+/// Gets a decree chosen for a number, or finds the decree that was already chosen.
 #[derive(Clone, Hash, Debug)]
 pub struct Proposer {
     node: NodeId,
     number: u64,
-    /// Who votes; empty for the first decree.
+    /// Empty for the first decree.
     voters: BTreeSet<NodeId>,
-    /// What is proposed if nothing was accepted before.
+    /// The decree to propose if none was accepted before.
     mine: Option<Box<Decree>>,
     attempt: u32,
     ballot: Ballot,
-    /// Whom promises are asked of.
+    /// The nodes that are asked for promises.
     asked: BTreeSet<NodeId>,
     promises: BTreeMap<NodeId, Option<Accepted>>,
-    /// What is proposed under the present ballot.
+    /// The decree proposed under the current ballot.
     proposed: Option<Box<Decree>>,
     accepted_by: BTreeSet<NodeId>,
     /// Under this ballot or an earlier one.
@@ -39,8 +39,8 @@ pub struct Proposer {
 }
 
 impl Proposer {
-    /// Asks the voters for promises about a number. No two proposers of a node have the same `attempt`: an answer to an earlier one
-    /// that comes late would count for this one.
+    /// Starts asking the voters for promises about a number. Each proposer of a node needs a different `attempt`, or a
+    /// late reply to an earlier proposer would count for this one.
     pub fn new(node: NodeId, voters: BTreeSet<NodeId>, number: u64, attempt: u32) -> Proposer {
         let attempt = if is_on(Mutation::BallotUsedAgain) { 0 } else { attempt };
         Proposer {
@@ -59,7 +59,7 @@ impl Proposer {
         }
     }
 
-    /// Asks the founders of a first decree.
+    /// Starts asking the founders of a first decree.
     pub fn founding(node: NodeId, mine: Decree, attempt: u32) -> Proposer {
         let mut proposer = Proposer::new(node, BTreeSet::new(), mine.number, attempt);
         proposer.asked = mine.founders.clone();
@@ -67,7 +67,7 @@ impl Proposer {
         proposer
     }
 
-    /// How far it is.
+    /// The current phase.
     pub fn stage(&self) -> Stage {
         match (&self.chosen, &self.proposed) {
             (Some(_), _) => Stage::Chosen,
@@ -77,7 +77,7 @@ impl Proposer {
         }
     }
 
-    /// Whether anything was proposed so far, under whatever ballot: it may be chosen, even if this proposer goes away.
+    /// Whether a decree was proposed under any ballot. It may then be chosen even if this proposer gives up.
     pub fn has_proposed(&self) -> bool {
         self.has_proposed
     }
@@ -87,7 +87,7 @@ impl Proposer {
         self.chosen.as_deref()
     }
 
-    /// Who has not answered the present question.
+    /// The nodes that have not answered the current request.
     pub fn waits_for(&self) -> BTreeSet<NodeId> {
         match &self.proposed {
             None => self.asked.iter().filter(|node| !self.promises.contains_key(node)).copied().collect(),
@@ -95,7 +95,7 @@ impl Proposer {
         }
     }
 
-    /// What to send now, and again to those that have not answered for a while.
+    /// The requests to send now, and to resend periodically.
     pub fn questions(&self) -> Vec<(NodeId, DecreeMessage)> {
         let question = match (&self.proposed, self.stage()) {
             (_, Stage::Chosen | Stage::Promised) => return Vec::new(),
@@ -113,7 +113,8 @@ impl Proposer {
         }
     }
 
-    /// Takes in an acceptor's answer. `true` if it is at another [`Proposer::stage`], or there are new [`Proposer::questions`].
+    /// Handles an acceptor's reply. Returns `true` if the [`Proposer::stage`] changed or there are new
+    /// [`Proposer::questions`].
     pub fn hear(&mut self, from: NodeId, answer: DecreeMessage) -> bool {
         match answer {
             DecreeMessage::Promise { number, ballot, accepted } if self.is_present(number, ballot) => {
@@ -145,7 +146,7 @@ impl Proposer {
     }
 
     fn try_above(&mut self, round: u64) -> bool {
-        // A round near the end of numbers was not counted one by one: it cannot be a proposer's.
+        // No proposer reaches the highest turn by incrementing, so such a round is ignored.
         let Some(turn) = Ballot::turn(round.max(self.ballot.round)).checked_add(1) else { return false };
         self.ballot = Ballot::of_attempt(turn, self.attempt, self.node);
         self.promises.clear();

@@ -3,36 +3,37 @@ use crate::ids::NodeId;
 use crate::mutation::{Mutation, is_on};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How an acceptor that lost its memory comes to know enough to take part in the decree of one number.
+/// Recovers an acceptor that lost its state, for the decree of one number.
 ///
-/// It first asks how far ballots have come, then for promises under one in an era of its own. The law is in the module's text.
+/// It first asks for the greatest promised ballot, then for promises under a ballot of a new era. The parent module
+/// explains why that is safe.
 #[derive(Clone, Hash, Debug)]
 pub struct Recall {
     node: NodeId,
     number: u64,
     others: BTreeSet<NodeId>,
-    /// How many of the others have to answer: so many that every majority, without this node, has one of them.
+    /// The number of other voters that must reply: enough to intersect every majority without this node.
     needed: usize,
-    /// The greatest ballot that somebody has promised.
+    /// The greatest ballot that another voter has promised.
     greatest: Ballot,
-    /// [`Ballot::ZERO`] while it asks how far ballots have come.
+    /// [`Ballot::ZERO`] while it asks for the greatest promised ballot.
     ballot: Ballot,
     answers: BTreeMap<NodeId, Option<Accepted>>,
 }
 
-/// What an acceptor knows again.
+/// The result of an acceptor's recovery.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Recalled {
-    /// Of which decree.
+    /// The number of the decree.
     pub number: u64,
-    /// Above every ballot that it can have promised.
+    /// A ballot above every ballot that the acceptor can have promised.
     pub ballot: Ballot,
-    /// What it may have accepted, or something that follows from it.
+    /// The decree that the acceptor may have accepted, or a later one that supersedes it.
     pub accepted: Option<Accepted>,
 }
 
 impl Recall {
-    /// Begins to ask the other voters on the decree with this number.
+    /// Starts asking the other voters about the decree with this number.
     pub fn new(node: NodeId, voters: &BTreeSet<NodeId>, number: u64) -> Recall {
         let others: BTreeSet<NodeId> = voters.iter().copied().filter(|other| *other != node).collect();
         let mut recall = Recall {
@@ -53,14 +54,15 @@ impl Recall {
         self.number
     }
 
-    /// What to send now, and again to whom has not answered for a while.
+    /// The requests to send now, and to resend periodically.
     pub fn questions(&self) -> Vec<(NodeId, DecreeMessage)> {
         let question = DecreeMessage::Prepare { number: self.number, ballot: self.ballot };
         let silent = self.others.iter().filter(|other| !self.answers.contains_key(other));
         silent.map(|other| (*other, question.clone())).collect()
     }
 
-    /// Takes in another acceptor's answer. `true` if there are new [`Recall::questions`], or it is [`Recall::recalled`].
+    /// Handles another acceptor's reply. Returns `true` if there are new [`Recall::questions`], or [`Recall::recalled`]
+    /// has a result.
     pub fn hear(&mut self, from: NodeId, answer: &DecreeMessage) -> bool {
         match answer {
             DecreeMessage::Promise { number, ballot, accepted }
@@ -68,7 +70,8 @@ impl Recall {
             {
                 self.answers.insert(from, accepted.clone());
             }
-            // One that knows the number to be decided refuses without a greater promise: that is no answer.
+            // An acceptor that knows the number to be decided refuses without a greater promise. That reply does not
+            // count.
             DecreeMessage::Refused { number, ballot, promised }
                 if self.is_present(from, *number, *ballot) && promised > ballot =>
             {
@@ -89,7 +92,7 @@ impl Recall {
         self.go_on()
     }
 
-    /// Waits for nobody else, by an operator's word: whoever has not answered lost what it knew, too.
+    /// Stops waiting, because an operator declared that the voters which have not replied lost their state too.
     pub fn accept_losses(&mut self) {
         if self.ballot == Ballot::ZERO {
             self.ballot = Ballot::of_next_era(self.greatest, self.node);
@@ -97,7 +100,7 @@ impl Recall {
         self.needed = 0;
     }
 
-    /// What it came to know, once enough have answered.
+    /// The result, once enough voters have replied.
     pub fn recalled(&self) -> Option<Recalled> {
         let is_known = self.ballot != Ballot::ZERO && self.answers.len() >= self.needed;
         is_known.then(|| {

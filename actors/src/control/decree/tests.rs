@@ -1,5 +1,5 @@
-//! Two and three operators at once, messages that get lost, doubled and late, nodes that crash between their disk and
-//! their answer: no number ever has two versions.
+//! Concurrent proposers, lost, duplicated and late messages, and crashes between persisting and replying: no number
+//! ever has two decrees.
 
 use super::*;
 use crate::mutation::{Mutation, turn_on};
@@ -26,7 +26,7 @@ struct Cluster {
     /// What is durable at each node.
     acceptors: BTreeMap<NodeId, Acceptor>,
     proposers: BTreeMap<NodeId, Proposer>,
-    /// On their way: from, to, message.
+    /// Messages in flight: sender, receiver, message.
     messages: Vec<(NodeId, NodeId, DecreeMessage)>,
     chosen: Vec<Decree>,
     /// What each proposer proposes if nothing was accepted before.
@@ -59,9 +59,9 @@ impl Cluster {
         let mut after = acceptor.clone();
         if let Some(answer) = after.answer(message.clone()) {
             match self.random.random_range(0..20) {
-                // A crash before the disk has it: nothing happened.
+                // A crash before the state is durable: nothing happened.
                 0 => {}
-                // A crash after the disk has it: nobody hears of it.
+                // A crash after the state is durable: the reply is lost.
                 1 => *acceptor = after,
                 _ => {
                     let is_stored = !crate::mutation::is_on(Mutation::AcceptorAnswersBeforePersist)

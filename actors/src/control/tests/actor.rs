@@ -88,7 +88,7 @@ async fn changes_asked_for_at_once_are_all_made() {
     assert_eq!(control.snapshot().buckets().len(), 20);
 }
 
-/// A change used to be committed past the lane: the environment had failed, and the node went on to serve from it.
+/// Regression: a change was committed outside the lane, so the node kept serving from a failed environment.
 #[actix::test]
 async fn a_store_that_breaks_under_a_change_is_reported_as_under_an_item() {
     let disk = disk();

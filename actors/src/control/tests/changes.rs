@@ -186,8 +186,8 @@ fn stage_parameters(changes: ParameterChanges) -> Command {
     Command::StageLayout { roles: Vec::new(), parameters: Some(changes) }
 }
 
-/// A change of zone once took the factor from the file of the node where it was typed, which said 1: two of three copies of everything
-/// were dropped.
+/// Regression: a zone change took the replication factor 1 from the local configuration file, which dropped two of
+/// three replicas.
 #[test]
 fn a_new_version_keeps_the_copies_and_the_mode_of_the_one_before_whatever_is_configured() {
     let mut plane = Plane::load(NODE, 3, Plane::new().rows);
@@ -226,7 +226,7 @@ fn a_layout_that_cannot_be_assigned_is_refused_and_stays_staged() {
     );
 }
 
-/// Whoever looked into it meanwhile may have seen an empty bucket.
+/// The caller may have seen an empty bucket before it was reopened.
 #[test]
 fn a_bucket_that_was_reopened_is_not_deleted() {
     let mut plane = plane_with_bucket_and_key();

@@ -1,5 +1,5 @@
-//! Control planes of several nodes under a seed: messages that get lost, doubled and late, disks that are cut off before
-//! or after they stored something, clocks that jump, operators at every node, and peers that forge messages.
+//! A seeded simulation of several control planes: lost, duplicated and late messages, crashes before and after a write,
+//! clock jumps, operators at every node, and peers that forge messages.
 
 use super::*;
 use crate::control::decree::{Ballot, Decree, DecreeMessage};
@@ -13,34 +13,34 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What an operator was told is done, as it is seen in the rows.
+/// An acknowledged change, as it must appear in the rows.
 #[derive(Clone, Debug)]
 pub(super) enum Promise {
     Bucket(BucketId),
     KeyGone(KeyId),
-    /// A bucket that was made under this name. No other one gets it: nobody takes names away.
+    /// A bucket was created under this name. No other bucket gets the name, as the test never removes aliases.
     Name(Alias, BucketId),
-    /// The first key may write to this bucket no more: nobody allows it again.
+    /// The first key lost write access to this bucket. The test never grants it again.
     Denied(BucketId),
 }
 
 pub(super) struct Member {
     core: ControlCore,
     disk: StoredRows,
-    /// What is on the disk, once somebody looked at it.
+    /// The decoded disk content, computed on demand.
     stored: std::cell::OnceCell<ControlState>,
-    /// On its way to the disk.
+    /// The rows that are being persisted.
     writing: Option<Vec<Row>>,
     clock_ms: i64,
     uptime_ms: u64,
     asked: BTreeMap<RequestId, Promise>,
     standing: Standing,
-    /// Its disk was lost, and it has not made up for that yet.
+    /// Whether the node lost its disk and has not recovered yet.
     has_forgotten: bool,
 }
 
 impl Member {
-    /// Whether another node may lose its disk: two that lack promises at once wait for an operator.
+    /// Whether another node may lose its disk. Two nodes that lack their promises at once would wait for an operator.
     fn remembers_everything(&self) -> bool {
         let rows = listed(&self.disk);
         !self.has_forgotten && read_acceptor(&rows).unwrap().remembers(u64::MAX)
@@ -51,7 +51,7 @@ pub(super) struct Cluster {
     random: StdRng,
     members: BTreeMap<NodeId, Member>,
     messages: Vec<(NodeId, NodeId, Envelope)>,
-    /// Chances in a hundred.
+    /// The message loss in percent.
     loss: u32,
     /// No message reaches or leaves it.
     cut_off: Option<NodeId>,
@@ -66,7 +66,7 @@ pub(super) struct Cluster {
     broken: Option<String>,
 }
 
-/// What every node is started with, as a deployment has it.
+/// The default bucket that every node is configured with.
 const DEFAULT_BUCKET: &str = "default";
 const DEFAULT_KEY: KeyId = KeyId([9; 12]);
 
@@ -126,7 +126,7 @@ impl Cluster {
         self.provision(node);
     }
 
-    /// Starts a node that signs layout versions, with a clock that is so far ahead.
+    /// Starts a node that signs layout versions, with its clock `clock_ms` ahead.
     pub(super) fn add(&mut self, key: [u8; 32], clock_ms: i64) -> NodeId {
         let node = NodeId(ed25519_dalek::SigningKey::from_bytes(&key).verifying_key().to_bytes());
         self.node_keys.insert(node, key);
@@ -134,7 +134,7 @@ impl Cluster {
         node
     }
 
-    /// Gives a node a command, and the cluster time to carry it out.
+    /// Submits a command to a node and runs the cluster long enough to apply it.
     pub(super) fn command(&mut self, node: NodeId, command: Command) {
         self.next += 1;
         self.step(node, Event::Command { request: RequestId(self.next), command });
@@ -159,7 +159,8 @@ impl Cluster {
         ]
     }
 
-    /// A node without a role forges an admin token, and one with a role takes a name by the last stamp that there is.
+    /// A node without a role forges an admin token, and a node with a role sets an alias with the highest possible
+    /// stamp.
     fn attack(&mut self, from: NodeId) {
         let (to, mut change) = (self.any_member(), ControlState::default());
         if self.strangers.contains(&from) {
@@ -203,7 +204,7 @@ impl Cluster {
         self.cut_off.is_some_and(|node| node == one || node == other)
     }
 
-    /// Cuts a node off, in the place of the one that was.
+    /// Partitions one node from the others, and reconnects the previous one.
     pub(super) fn cut_off(&mut self, node: Option<NodeId>) {
         let before = std::mem::replace(&mut self.cut_off, node);
         before.into_iter().for_each(|node| self.link(node, true));
@@ -322,7 +323,7 @@ impl Cluster {
         }
     }
 
-    /// A machine with the same environment, and an empty disk, is started beside the others.
+    /// Starts an additional node with the same configuration and an empty disk.
     fn meet_a_stranger(&mut self) {
         if let Some(node) = [101, 102]
             .map(|number| NodeId([number; 32]))
@@ -348,7 +349,7 @@ impl Cluster {
         self.start(node, StoredRows::default(), member.clock_ms, !self.strangers.contains(&node));
     }
 
-    /// Ends a process, and with it whatever is on its way from or to it.
+    /// Kills a process and drops its messages in flight.
     pub(super) fn end(&mut self, node: NodeId) -> Option<Member> {
         let member = self.members.remove(&node)?;
         let others: Vec<NodeId> = self.members.keys().copied().collect();
@@ -439,7 +440,7 @@ impl Cluster {
         self.step(node, Event::Command { request, command });
     }
 
-    /// Has the nodes make a cluster while everything works.
+    /// Founds the cluster without faults.
     pub(super) fn found(&mut self) {
         let loss = self.loss;
         while self.members.keys().any(|node| self.state(*node).layouts.is_empty()) {
@@ -449,12 +450,12 @@ impl Cluster {
         self.loss = loss;
     }
 
-    /// For so long nobody does anything, as if all nodes slept.
+    /// Advances the time without running any node.
     pub(super) fn sleep(&mut self, time_ms: u64) {
         self.members.values_mut().for_each(|member| member.uptime_ms += time_ms);
     }
 
-    /// Everything works for so many seconds.
+    /// Runs for `seconds` without faults.
     pub(super) fn rest(&mut self, seconds: u64) {
         self.loss = 0;
         for _ in 0..seconds * 1000 / (2 * CONTROL_TICK_MS) {
@@ -474,14 +475,14 @@ impl Cluster {
         }
     }
 
-    /// The nodes that serve clients, each with what it shows them.
+    /// The nodes that serve clients, each with its published state.
     pub(super) fn serving(&self) -> BTreeMap<NodeId, ControlState> {
         let serves = |member: &Member| member.standing.serves(member.uptime_ms);
         let serving = self.members.iter().filter(|(_, member)| serves(member));
         serving.map(|(node, _)| (*node, self.state(*node).clone())).collect()
     }
 
-    /// Everything works again: after a while all nodes hold the same, and everything that was promised.
+    /// Ends all faults. After a while all nodes hold the same state, including every acknowledged change.
     fn calm(&mut self) {
         self.rest(15);
         let asked = self.promises.len() + self.members.len() - self.strangers.len();
@@ -542,7 +543,7 @@ struct Told {
 fn run(seed: u64, steps: usize, is_calmed: bool) -> Told {
     let nodes = 3 + u8::try_from(seed % 3).unwrap() * 2;
     let mut cluster = Cluster::new(seed, nodes);
-    // Most of what can go wrong needs a cluster, and a few runs show how one comes about.
+    // Most faults need an existing cluster. A quarter of the runs cover its founding.
     if !seed.is_multiple_of(4) {
         cluster.found();
     }

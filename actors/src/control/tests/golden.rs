@@ -1,4 +1,4 @@
-//! What is on disk is read by every later version: these bytes never change.
+//! Golden bytes of the persisted rows, which every later version must read.
 
 use super::*;
 use crate::control::place::Place;

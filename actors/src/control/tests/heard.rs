@@ -1,4 +1,4 @@
-//! When a node knows what its peers know.
+//! When a node counts as agreeing with its peers.
 
 use super::*;
 use crate::control::message::ControlMessage;
@@ -10,7 +10,7 @@ const PEER: NodeId = NodeId([9; 32]);
 /// When the node is linked with its only peer.
 const ASKED_MS: u64 = 10_000_000;
 
-/// A node that holds nothing of its cluster, and needs the word of the peer which has everything.
+/// A node without its cluster's rows, which must agree with a peer that has them all.
 struct Asking {
     core: ControlCore,
     standing: Standing,
@@ -31,7 +31,7 @@ impl Asking {
         (asking, question)
     }
 
-    /// What the node says then, if it speaks.
+    /// The message that the node sends in response, if any.
     fn step(&mut self, event: Event) -> Option<ControlMessage> {
         let mut said = None;
         for effect in self.core.step(NOW, event) {
@@ -51,7 +51,7 @@ impl Asking {
     }
 }
 
-/// What a node that hung finds in its sockets may be older than a key's end.
+/// A reply that a paused node finds in its socket may predate the deletion of a key.
 #[test]
 fn a_peers_word_counts_from_the_moment_at_which_it_was_asked() {
     let (mut asking, question) = Asking::new();
@@ -63,7 +63,7 @@ fn a_peers_word_counts_from_the_moment_at_which_it_was_asked() {
     assert!(!asking.standing.serves(uptime_ms));
 }
 
-/// Otherwise a node would not serve as long as buckets and keys are made.
+/// Otherwise a node would not serve while buckets and keys are being created.
 #[test]
 fn a_peers_word_counts_although_more_is_known_since() {
     let (mut asking, question) = Asking::new();
@@ -79,7 +79,8 @@ fn a_peers_word_counts_although_more_is_known_since() {
     assert_eq!(asking.standing, Standing::AgreedAt(ASKED_MS));
 }
 
-/// The peer had rows that were on their way when the node asked. No others follow, after which the node would ask again.
+/// The peer had rows that were in flight when the node asked. No further rows follow that would trigger another
+/// summary.
 #[test]
 fn a_peer_with_whom_nothing_differs_any_more_is_asked_again() {
     let (mut asking, question) = Asking::new();
@@ -88,7 +89,7 @@ fn a_peer_with_whom_nothing_differs_any_more_is_asked_again() {
     assert_eq!(asking.hear(same), Some(question));
 }
 
-/// It may have said before that it does not know what it lost, which left nobody who could be believed.
+/// The peer may have been unsure about data loss before, which left no peer whose agreement counted.
 #[test]
 fn a_peer_that_can_be_believed_from_now_on_is_asked_at_once() {
     let (mut asking, question) = Asking::new();

@@ -1,5 +1,5 @@
-//! Random histories of commands: what is published is what a restart would read, and nodes that changed things apart
-//! agree once they have exchanged them.
+//! Random command histories: the published state equals what a restart would load, and nodes that changed independently
+//! converge after an exchange.
 
 use super::*;
 use crate::layout::{LayoutParameters, NodeRole, StagedRole};
@@ -74,7 +74,7 @@ fn view(snapshot: &ControlSnapshot) -> Vec<String> {
     lines
 }
 
-/// Nothing leads to what does not exist, and no name leads to two buckets.
+/// Checks that no reference dangles and no alias names two buckets.
 fn check_links(snapshot: &ControlSnapshot) {
     let mut names = BTreeSet::new();
     for bucket in snapshot.buckets() {

@@ -13,7 +13,7 @@ use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-// Few values each, so that two states often speak of the same thing.
+// Few values each, so that two states often contain the same entity.
 
 fn stamp() -> impl Strategy<Value = Stamp> {
     (0..4_u64, 0..3_u8).prop_map(|(time_ms, node)| Stamp { time_ms, node: NodeId([node; 32]) })

@@ -1,5 +1,5 @@
-//! A change was confirmed while one node did not hear of it. Then a node that holds it is cut off, and another one loses its disk:
-//! whoever goes on serving without them would go by the state of before, and take a deleted key for a good one.
+//! One node misses a confirmed change. Then one holder of the change is partitioned, and another loses its disk. A node
+//! that kept serving without them would use the old state and accept a deleted key.
 
 use super::cluster::{Cluster, is_kept};
 use super::*;
@@ -8,7 +8,7 @@ use crate::mutation::{Mutation, turn_on};
 
 const CHANGES: usize = 8;
 
-/// How many nodes of the cluster serve in the end, and how many of them lack something that an operator was told is done.
+/// The number of nodes that serve in the end, and how many of them lack an acknowledged change.
 fn serving_and_wrong(seed: u64, nodes: u8) -> (usize, usize) {
     let mut cluster = Cluster::new(seed, nodes);
     let node = |at: u64| NodeId([1 + u8::try_from((seed + at) % u64::from(nodes)).unwrap(); 32]);

@@ -1,4 +1,4 @@
-//! Bytes between control planes: they are the same on every node, and whatever else comes is not read.
+//! Golden bytes of the messages between control planes. Other bytes are rejected.
 
 use super::*;
 use crate::control::decree::{Accepted, Ballot, Decree, DecreeMessage};
@@ -55,7 +55,6 @@ fn the_bytes_of_messages_about_decrees_never_change() {
     );
 }
 
-/// A node that has no cluster yet says so.
 #[test]
 fn a_node_without_a_cluster_names_none() {
     let message = ControlMessage::Summary { digest: 0, asked_ms: 0, remembers: true };

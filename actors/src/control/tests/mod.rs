@@ -145,7 +145,7 @@ impl Plane {
         }
     }
 
-    /// What is left to do once a caller is answered.
+    /// Runs the effects that remain after the caller was answered.
     fn go_on(&mut self, mut effects: Vec<Effect>) {
         while !effects.is_empty() {
             match effects.remove(0) {

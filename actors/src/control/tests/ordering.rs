@@ -16,7 +16,7 @@ fn ask(core: &mut ControlCore, request: u64, command: Command) -> Vec<String> {
     shown(core.step(NOW, Event::Command { request: RequestId(request), command }))
 }
 
-/// Effects in one word each, so that a test reads as a list. Reports of how the node stands are left out.
+/// One word per effect, so that a test reads as a list. Status reports are omitted.
 fn shown(effects: Vec<Effect>) -> Vec<String> {
     let one = |effect| match effect {
         Effect::Send { .. } => "send".to_owned(),
@@ -75,7 +75,7 @@ fn a_secret_that_found_no_room_is_stored_once_there_is_some() {
     assert_eq!(shown(core.step(NOW, Event::Tick { uptime_ms: 1_000 })), ["persist 1"]);
 }
 
-/// Writes may be planned by the layout that was shown until a moment ago.
+/// Writes may still use the previously published layout.
 #[test]
 fn a_node_acknowledges_a_layout_once_it_knows_that_no_request_holds_the_one_before() {
     let mut plane = in_second_layout();
@@ -88,7 +88,7 @@ fn a_node_acknowledges_a_layout_once_it_knows_that_no_request_holds_the_one_befo
     assert_eq!(acked_after(Held::NOTHING), 2);
 }
 
-/// Nobody else has news for it then: the change of the layout would wait for this node for ever.
+/// No peer message would trigger the update, so the layout change would wait for this node forever.
 #[test]
 fn a_node_that_died_before_it_said_how_far_it_is_says_so_after_the_next_start() {
     let mut plane = in_second_layout();
@@ -135,7 +135,7 @@ fn the_queue_is_bounded() {
     );
 }
 
-/// What is taken away must not need room: a full store is no reason to leave a key its permission.
+/// Revocations must not need free space: a full store is no reason to leave a key its permission.
 #[test]
 fn what_is_taken_away_does_not_grow_and_what_is_given_does() {
     let mut core = started();
@@ -153,7 +153,7 @@ fn what_is_taken_away_does_not_grow_and_what_is_given_does() {
     assert!(!grows(Command::DeleteKey { id: KEY }));
 }
 
-/// Each of them used to begin an exchange, whose rows began more: two nodes that differed for a while drowned in messages.
+/// Regression: each message began an exchange whose rows began more, and two nodes that differed flooded each other.
 #[test]
 fn rows_of_a_peer_begin_one_exchange_a_tick_however_many_messages_they_fill() {
     let peer = NodeId([0xbb; 32]);

@@ -1,4 +1,4 @@
-//! What nodes get and may do as their roles come and go, and what wrong clocks can do.
+//! What nodes receive and may do as they gain and lose roles, and the effects of wrong clocks.
 
 use super::cluster::Cluster;
 use super::*;
@@ -11,7 +11,7 @@ use std::sync::Arc;
 /// When the simulated clusters begin.
 const BEGIN_MS: u64 = 1_700_000_000_000;
 
-/// Nodes with the keys `[1; 32]`, `[2; 32]`, … and clocks that are so far ahead. The first three have a role.
+/// Nodes with the keys `[1; 32]`, `[2; 32]`, … and the given clock offsets. The first three have a role.
 fn founded<const N: usize>(clocks_ms: [i64; N]) -> (Cluster, [NodeId; N]) {
     let (mut cluster, mut numbers) = (Cluster::new(0, 0), 1..);
     let nodes = clocks_ms.map(|clock_ms| cluster.add([numbers.next().unwrap(); 32], clock_ms));
