@@ -1,4 +1,5 @@
-//! Every shard's replicas: on different nodes, in enough zones, as the nodes' capacities allow, with the least movement.
+//! Places every shard's replicas on different nodes, in enough zones, within the nodes' capacities, and with the least
+//! movement.
 //!
 //! ```text
 //!                 ┌─▶ plus (zones) ──1──▶ zone A ──1──▶ node ─┐ fair quota: cost 0
@@ -7,10 +8,10 @@
 //!                                              new here: MOVE
 //! ```
 //!
-//! Two steps, each optimal: `quota` finds how many shards a node may hold so that the cluster stores as much as possible;
-//! `flow` finds, among all assignments that keep to it, one that moves as few replicas as possible, and among those one
-//! that fills nodes evenly. The shape of the network is that of Auvolat, Quelen et al., "An algorithm for the geo-distributed
-//! and redundant storage in Garage" (2022), which asks the same two questions in the same order.
+//! There are two steps, each optimal. `quota` finds how many shards a node may hold so that the cluster stores as much
+//! as possible. `flow` finds an assignment within these quotas that moves the fewest replicas, and among those one that
+//! fills nodes evenly. The network is that of Auvolat, Quelen et al., "An algorithm for the geo-distributed and
+//! redundant storage in Garage" (2022), which solves the same two problems in the same order.
 
 mod flow;
 mod quota;
@@ -36,7 +37,7 @@ pub struct Assignment {
     table: Vec<u16>,
 }
 
-/// Why these roles make no assignment. Nothing is applied.
+/// Why the roles allow no assignment. Nothing is applied.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AssignmentError {
     /// Every shard needs that many different nodes.
@@ -55,7 +56,7 @@ pub enum AssignmentError {
         "replicas are to lie in at least {zones_wanted} zones, but {zones} are possible: change the zone redundancy"
     )]
     TooFewZones {
-        /// As the parameters say.
+        /// The zone redundancy of the parameters.
         zones_wanted: usize,
         /// The smaller of the number of zones and the replication factor.
         zones: usize,
@@ -72,15 +73,15 @@ pub enum AssignmentError {
     },
 }
 
-/// The cost of a replica on a node that did not hold it: more than all that evenness could cost together.
+/// The cost of moving a replica to a new node: more than the total cost of any unevenness.
 const MOVE_COST: i64 = 1 << 32;
 
 impl Assignment {
-    /// Assigns every shard to as many of the nodes that have a capacity as the parameters say, and leaves as many replicas as
-    /// possible where `before` has them. The same arguments give the same assignment on every node.
+    /// Assigns every shard to as many storage nodes as the parameters require, and leaves as many replicas as possible
+    /// where `before` has them. The same arguments give the same assignment on every node.
     ///
     /// # Errors
-    /// [`AssignmentError`] says what the roles lack.
+    /// [`AssignmentError`] names what the roles lack.
     pub fn compute(
         roles: &BTreeMap<NodeId, NodeRole>,
         parameters: LayoutParameters,
@@ -143,7 +144,7 @@ impl Assignment {
         replicas.iter().any(|index| self.nodes[usize::from(*index)] == node)
     }
 
-    /// How many replicas lie on a node here that `before` had not put there: what has to be copied.
+    /// The number of replicas that lie on a different node than in `before`, and so have to be copied.
     pub fn moved_since(&self, before: &Assignment) -> usize {
         let per_shard = self.table.len() / SHARD_COUNT;
         let shards = ShardIndex::all().flat_map(|shard| std::iter::repeat_n(shard, per_shard));
@@ -157,19 +158,19 @@ impl Assignment {
         index.map_or(0, |index| self.table.iter().filter(|entry| **entry == index).count())
     }
 
-    /// Whether it could have been computed: indices name nodes, every shard has the same number of replicas.
+    /// Whether it is well-formed: every index names a node, and every shard has the same number of replicas.
     pub(crate) fn is_sound(&self) -> bool {
         self.table.len().is_multiple_of(SHARD_COUNT)
             && self.table.iter().all(|index| usize::from(*index) < self.nodes.len())
     }
 
-    /// `table` with the nodes themselves.
+    /// `table` with node ids in place of indices.
     pub(super) fn unfold(&self) -> Arc<[NodeId]> {
         self.table.iter().map(|index| self.nodes[usize::from(*index)]).collect()
     }
 }
 
-/// The network of all shards, and where in it each replica shows.
+/// The flow network of all shards, and the arc of each possible replica.
 struct Placements {
     network: Network,
     source: Vertex,

@@ -28,7 +28,7 @@ impl Unfolded {
     }
 }
 
-/// The live versions and how far they are.
+/// The live versions and the progress of the change between them.
 #[derive(Clone, Debug)]
 pub(super) struct Live {
     /// The oldest first; at least one.
@@ -37,19 +37,20 @@ pub(super) struct Live {
     pub(super) acked: u64,
     /// For each of `versions`: the shards whose replicas in it hold every acknowledged write.
     pub(super) complete: Vec<ShardSet>,
-    /// The index into `versions` of the newest complete one. All shards move together: until then no read depends on a new replica,
-    /// and the change can be withdrawn.
+    /// The index into `versions` of the newest complete version. All shards move together: until then no read depends
+    /// on a new replica, and the change can be withdrawn.
     pub(super) read_by: usize,
 }
 
-/// Whether those replicas that `older` gave a shard already have to be compared before anybody reads by `newer`.
+/// Whether replicas that already hold a shard in `older` must be compared before reads may use `newer`.
 pub(super) fn compares_all(older: &LayoutVersion, newer: &LayoutVersion) -> bool {
     let is_told = !is_on(Mutation::FewerReplicasReadWithoutComparing);
     is_told && newer.parameters.needs_more_of_each_replica(older.parameters)
 }
 
 impl Live {
-    /// What is live of `versions` (ascending, at least one) if all below `retired_below` are known to have retired.
+    /// Selects the live ones of `versions` (ascending, at least one), given that all below `retired_below` have
+    /// retired.
     pub(super) fn of(versions: &[Unfolded], progress: &Progress, retired_below: u64) -> Live {
         let newest = versions.len() - 1;
         let oldest = versions.iter().position(|live| live.version.number >= retired_below).unwrap_or(newest);
@@ -89,7 +90,7 @@ impl Live {
         self.complete[index].len() == SHARD_COUNT
     }
 
-    /// How many of the oldest versions nobody needs any more: no read asks by them, at no node.
+    /// The number of oldest versions that no node reads by any more.
     fn retired(&self, progress: &Progress) -> usize {
         let readers = nodes_with_roles(&self.versions);
         let is_released = |index: &usize| {
@@ -114,11 +115,11 @@ pub(super) fn nodes_with_roles(versions: &[Unfolded]) -> BTreeSet<NodeId> {
     versions.iter().flat_map(|live| live.version.roles.keys().copied()).collect()
 }
 
-/// The complete shards of each version. A shard is complete if all its replicas have synced. It also is if it was complete in the version
-/// before, has the same replicas, and reads ask no fewer of them.
+/// The complete shards of each version. A shard is complete if all its replicas have synced. It is also complete if it
+/// was complete in the previous version, has the same replicas, and reads ask no fewer of them.
 ///
-/// The same replicas as in any older version would not do: a node that has not heard of the newest version yet may let the older
-/// one retire, and write by the versions between them alone.
+/// Having the same replicas as an older version is not enough: a node that has not received the newest version may
+/// retire the older one and write only by the versions in between.
 fn complete_shards(versions: &[Unfolded], progress: &Progress) -> Vec<ShardSet> {
     let mut complete: Vec<ShardSet> = vec![ShardIndex::all().collect()];
     for (index, pair) in versions.windows(2).enumerate() {

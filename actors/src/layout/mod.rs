@@ -1,8 +1,8 @@
 //! Which node holds which shard.
 //!
-//! Operators stage role changes; *applying* them makes the next version: roles, parameters and an assignment of every
+//! Operators stage role changes. *Applying* them creates the next version: roles, parameters and an assignment of every
 //! shard to its replicas. A version is identified by the hash of its content, so two nodes that apply the same changes
-//! to the same version make the same one, and two that do not are seen to differ.
+//! to the same version get the same id, and different versions are detected.
 //!
 //! ```text
 //! staged roles ──apply──▶ LayoutVersion (number, parent, roles, assignment)
@@ -10,21 +10,23 @@
 //! Tracker of every node ───────┴──▶ Layout: write_sets(shard), read_set(shard)
 //! ```
 //!
-//! A new version takes over in steps, and no step is taken before everybody is known to have taken the one before:
+//! A new version takes over in steps. Each step begins only when every node is known to have finished the previous one:
 //!
-//! 1. **Live.** Writes need a write quorum of the shard's replicas in *each* live version; reads still ask the oldest one.
-//! 2. **Acked.** A node says so once none of its writes uses older versions only. When every node with a role has, what
-//!    the new replicas miss is what they missed so far: from here on a comparison can be complete.
+//! 1. **Live.** Writes need a write quorum of the shard's replicas in *each* live version. Reads still use the oldest
+//!    one.
+//! 2. **Acked.** A node acks the version once none of its writes uses only older versions. When every node with a role
+//!    has acked, new writes reach the new replicas, so a comparison can bring them fully up to date.
 //! 3. **Synced**, shard by shard: a new replica compared equal with all replicas of the older live versions. When all
-//!    replicas of all shards have, the version is *complete*, and reads move up. A shard whose replicas did not change has nothing to compare, unless a read will ask
-//!    fewer of them than before ([`LayoutParameters::needs_more_of_each_replica`]): then those that stay compare themselves, too.
-//! 4. **Released.** A node says so once none of its reads asks by older versions.
-//! 5. **Retired**, when every node with a role has released it: writes stop to use the older version, and nodes that lost a
-//!    shard by it may drop it. Stopping any earlier would leave a slow reader behind that misses what is written since.
+//!    replicas of all shards have synced, the version is *complete*, and reads move to it. A shard with unchanged
+//!    replicas needs no comparison, unless reads will ask fewer replicas than before
+//!    ([`LayoutParameters::needs_more_of_each_replica`]). Then the replicas that stay are compared too.
+//! 4. **Released.** A node releases the older versions once none of its reads uses them.
+//! 5. **Retired**, when every node with a role has released the older version. Writes stop using it, and nodes may drop
+//!    the shards that they held only in it. If writes stopped earlier, a slow reader would miss them.
 //!
 //! A version that is not complete can be *withdrawn*: the next version repeats the one that is read, and takes over by the same steps.
 //!
-//! Only nodes with a role plan reads and writes, as only their word is waited for.
+//! Only nodes with a role plan reads and writes, because a layout change waits only for them.
 
 mod assignment;
 mod live;

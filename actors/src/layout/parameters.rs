@@ -1,16 +1,15 @@
-//! What a layout version says of all shards alike: how many copies there are, where they lie, and how many of them reads
-//! and writes need.
+//! The parameters that apply to all shards of a layout version: replication factor, zone redundancy and quorum sizes.
 //!
 //! Of `N` replicas reads need `R = ⌈N / 2⌉` and writes `W = N + 1 − R`:
 //!
 //! ```text
 //! N   1  2  3  4  5  6  7
-//! R   1  1  2  2  3  3  4      R + W > N: every read meets every write that was acknowledged
-//! W   1  2  2  3  3  4  4      W + W > N: every two writes meet
+//! R   1  1  2  2  3  3  4      R + W > N: every read quorum intersects every write quorum
+//! W   1  2  2  3  3  4  4      W + W > N: any two write quorums intersect
 //! ```
 //!
-//! Two reads need not meet where `N` is even. Whatever a read has to leave behind for later reads must therefore be on a
-//! write quorum, not only on as many replicas as the read needed.
+//! Two read quorums need not intersect if `N` is even. Read repair must therefore reach a write quorum, not only as
+//! many replicas as the read needed.
 
 use crate::mutation::{Mutation, is_on};
 use serde::{Deserialize, Serialize};
@@ -28,12 +27,12 @@ pub enum ZoneRedundancy {
 /// How many replicas reads and writes need, the strictest first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
 pub enum Consistency {
-    /// So many that every read shows every write that was acknowledged.
+    /// Quorums intersect, so every read returns every acknowledged write.
     #[default]
     Consistent,
-    /// One for a read: it may miss writes that were acknowledged.
+    /// A read needs one replica, and may miss acknowledged writes.
     Degraded,
-    /// One for both: a write that was acknowledged may be lost with one disk.
+    /// Reads and writes need one replica. An acknowledged write may be lost with one disk.
     Dangerous,
 }
 
@@ -48,7 +47,7 @@ impl fmt::Display for Consistency {
 }
 
 impl Consistency {
-    /// How many of so many replicas a read needs. At least one.
+    /// How many of `replicas` a read needs. At least one.
     pub fn read_quorum(self, replicas: usize) -> usize {
         match self {
             Consistency::Consistent => replicas.div_ceil(2).max(1),
@@ -56,7 +55,7 @@ impl Consistency {
         }
     }
 
-    /// How many of so many replicas have to hold a write before it is acknowledged. At least one.
+    /// How many of `replicas` must hold a write before it is acknowledged. At least one.
     pub fn write_quorum(self, replicas: usize) -> usize {
         match self {
             Consistency::Consistent | Consistency::Degraded => replicas / 2 + 1,
@@ -64,8 +63,8 @@ impl Consistency {
         }
     }
 
-    /// How many of so many replicas are to hold what a read shows, as far as they can be reached. A write quorum, so that
-    /// every later read shows it as well; where reads may miss even what was acknowledged, one.
+    /// How many of `replicas` should hold the result of a read, if they are reachable. This is a write quorum, so that
+    /// every later read returns it too. It is one in modes where reads may miss acknowledged writes.
     pub fn shown_quorum(self, replicas: usize) -> usize {
         match self {
             Consistency::Consistent if is_on(Mutation::ShownOnAReadQuorum) => self.read_quorum(replicas),
@@ -75,7 +74,7 @@ impl Consistency {
     }
 }
 
-/// What a layout version says of all shards.
+/// The parameters that apply to all shards of a layout version.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct LayoutParameters {
     /// Over how many zones the replicas of a shard are spread.
@@ -87,7 +86,7 @@ pub struct LayoutParameters {
 }
 
 impl LayoutParameters {
-    /// So many replicas of each shard, over as many zones as possible, in the consistent mode.
+    /// Parameters with this replication factor, the maximum zone redundancy and the consistent mode.
     pub fn replicated(replication_factor: u8) -> LayoutParameters {
         LayoutParameters {
             zone_redundancy: ZoneRedundancy::Maximum,
@@ -106,24 +105,23 @@ impl LayoutParameters {
         }
     }
 
-    /// How many replicas have to be asked so that one of them holds a write that was acknowledged under these parameters.
-    /// One fewer may all lack it.
+    /// The least number of replicas that is certain to include a holder of an acknowledged write.
     fn readers_of_a_write(self) -> usize {
         let replicas = usize::from(self.replication_factor);
         replicas + 1 - self.consistency.write_quorum(replicas).min(replicas)
     }
 
-    /// Whether replicas that a shard had before, under `before`, may be too few to show everything that was acknowledged
-    /// then. They have to be compared with all the others before anybody reads by these parameters.
+    /// Whether the replicas that stay may be too few to return every write acknowledged under `before`. They must then
+    /// be compared with all the others before reads use these parameters.
     ///
-    /// Of three replicas two hold a write. Of the two that are left when the factor becomes 2, one may lack it, and a
-    /// read of two replicas asks one.
+    /// Example: two of three replicas hold a write. When the factor becomes 2, one of the two remaining replicas may
+    /// lack the write, and a read asks only one.
     pub fn needs_more_of_each_replica(self, before: LayoutParameters) -> bool {
         self.readers_of_a_write() < before.readers_of_a_write()
     }
 }
 
-/// What the next version changes about its parameters; `None` keeps what is in force.
+/// Parameter changes for the next version. `None` keeps the current value.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
 pub struct ParameterChanges {
     /// See [`LayoutParameters::zone_redundancy`].
@@ -150,7 +148,7 @@ impl ParameterChanges {
         }
     }
 
-    /// These changes without those that say what `current` says already.
+    /// These changes without those that equal `current`.
     #[must_use]
     pub fn beyond(self, current: LayoutParameters) -> ParameterChanges {
         ParameterChanges {

@@ -1,31 +1,31 @@
-//! How far nodes are with a change of layout.
+//! The progress of nodes through a layout change.
 
 use super::shard_set::ShardSet;
 use crate::ids::{NodeId, ShardIndex};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Names what a node's disks hold between two losses. A node whose disk was lost, or replaced by an older image, goes on
-/// under another one: what it said of itself before says nothing about what it holds now.
+/// Identifies the content of a node's disks between two data losses. A node whose disk was lost or replaced by an older
+/// image continues under a new incarnation, because its earlier reports no longer describe its data.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct Incarnation(pub u64);
 
-/// What one incarnation of a node says of itself. Everything in it only grows.
+/// The progress that one incarnation of a node reports. Every field only grows.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct Tracker {
     /// None of its writes uses only versions below this one any more.
     pub acked: u64,
-    /// None of its reads asks by versions below this one any more.
+    /// None of its reads uses versions below this one any more.
     pub released: u64,
     /// It knows that all versions below this one have retired.
     pub retired: u64,
-    /// By version: the shards of which it holds everything that the replicas of older live versions hold. Versions up to
-    /// `retired` are left out, as nobody asks any more.
+    /// By version: the shards for which the node holds all data of the replicas in older live versions. Versions up to
+    /// `retired` are no longer needed and are omitted.
     pub synced: BTreeMap<u64, ShardSet>,
 }
 
 impl Tracker {
-    /// Takes in what `other` says.
+    /// Merges `other` into this tracker.
     pub fn join(&mut self, other: &Tracker) {
         self.acked = self.acked.max(other.acked);
         self.released = self.released.max(other.released);
@@ -38,57 +38,56 @@ impl Tracker {
     }
 }
 
-/// What operators decided about a node that is dead: up to which version nobody waits for it.
+/// An operator's decision not to wait for a dead node, up to a version.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct Skipped {
-    /// It counts as having acked and released this version.
+    /// The node counts as having acked and released this version.
     pub acked: u64,
-    /// It counts as holding everything of this version: what only it held may be lost.
+    /// The node counts as synced for this version. Data that only it held may be lost.
     pub synced: u64,
 }
 
 impl Skipped {
-    /// Takes in what `other` says.
+    /// Merges `other` into this decision.
     pub fn join(&mut self, other: &Skipped) {
         self.acked = self.acked.max(other.acked);
         self.synced = self.synced.max(other.synced);
     }
 }
 
-/// How far a node is, by its present incarnation's tracker and by what operators decided about it.
+/// A node's progress: the tracker of its current incarnation, and any decision to skip it.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct NodeProgress {
-    /// Of the present incarnation.
+    /// The tracker of the current incarnation.
     pub tracker: Tracker,
-    /// By an operator's word.
+    /// Set by an operator.
     pub skipped: Skipped,
 }
 
 impl NodeProgress {
-    /// Whether nobody waits for its ack of `version` any more.
+    /// Whether the node has acked `version` or is skipped.
     pub fn has_acked(&self, version: u64) -> bool {
         self.tracker.acked.max(self.skipped.acked) >= version
     }
 
-    /// Whether nobody waits any more for its reads to leave the versions below `version`.
+    /// Whether the node has released the versions below `version` or is skipped.
     pub fn has_released(&self, version: u64) -> bool {
         self.tracker.released.max(self.skipped.acked) >= version
     }
 
-    /// Whether it holds everything of `shard` as of `version`: an equal comparison for a later version is one for
-    /// this version, too.
+    /// Whether the node holds all data of `shard` for `version`. A comparison for a later version also counts.
     pub fn has_synced(&self, shard: ShardIndex, version: u64) -> bool {
         self.skipped.synced >= version
             || self.tracker.synced.range(version..).any(|(_, shards)| shards.contains(shard))
     }
 }
 
-/// The older layouts that a node's requests hold: the least of each number.
+/// The older layouts that a node's requests still use, as the minimum of each version number.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Held {
-    /// Their newest versions.
+    /// The lowest newest version among those layouts.
     pub newest: u64,
-    /// The oldest versions that they read by.
+    /// The lowest version that one of them reads by.
     pub reads_by: u64,
 }
 
@@ -96,7 +95,7 @@ impl Held {
     /// No request holds an older layout.
     pub const NOTHING: Held = Held { newest: u64::MAX, reads_by: u64::MAX };
 
-    /// Counts one more layout in.
+    /// Adds a layout.
     pub fn with(self, newest: u64, reads_by: u64) -> Held {
         Held { newest: self.newest.min(newest), reads_by: self.reads_by.min(reads_by) }
     }

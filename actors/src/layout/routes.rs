@@ -1,4 +1,4 @@
-//! The layout as requests see it.
+//! The layout in the form that routes requests.
 
 use super::live::{Live, Unfolded, compares_all, nodes_with_roles};
 use super::parameters::Consistency;
@@ -14,13 +14,14 @@ use std::sync::{Arc, Weak};
 /// The replicas of a shard in one layout version, and how many of them reads and writes need.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReplicaSet {
-    /// All of them, in the order of their ids.
+    /// The replicas, ordered by id.
     pub nodes: Arc<[NodeId]>,
-    /// So many show every write that was acknowledged. Two reads need not share a node.
+    /// This many replicas together hold every acknowledged write. Two read quorums need not intersect.
     pub read_quorum: usize,
-    /// So many have to hold a write before it is acknowledged: one of them is in every read.
+    /// This many replicas must hold a write before it is acknowledged. They intersect every read quorum.
     pub write_quorum: usize,
-    /// So many are to hold what a read shows, as far as they can be reached: then it is in every later read as well.
+    /// This many replicas should hold the result of a read, if they are reachable. Every later read then returns it
+    /// too.
     pub shown_quorum: usize,
 }
 
@@ -45,8 +46,8 @@ impl ReplicaSet {
 
 /// The layout that requests are routed by. Cheap to clone.
 ///
-/// Hold it (or the snapshot that it came with) for as long as a write or a read that was planned by it is under way: a
-/// node acks a newer version, and says that its reads have moved up, only once nobody holds an older layout.
+/// Hold it (or its snapshot) while a write or read that was planned by it is in flight. A node acks a newer version,
+/// and releases older ones, only once no request holds an older layout.
 #[derive(Clone, Debug)]
 pub struct Layout {
     shared: Arc<Routes>,
@@ -59,7 +60,7 @@ struct Routes {
     sets: Arc<Sets>,
 }
 
-/// The replicas of every shard, by what of the versions is live and read.
+/// The replica sets of every shard, derived from the live versions and the version that is read.
 #[derive(Debug)]
 struct Sets {
     writes: Vec<Box<[ReplicaSet]>>,
@@ -67,7 +68,7 @@ struct Sets {
     reads: Vec<ReplicaSet>,
 }
 
-/// Tells whether somebody still holds a layout.
+/// A weak reference that detects whether a layout is still held.
 #[derive(Clone, Debug)]
 pub struct LayoutUse {
     shared: Weak<Routes>,
@@ -78,7 +79,7 @@ pub struct LayoutUse {
 }
 
 impl LayoutUse {
-    /// Whether it is this layout's.
+    /// Whether it refers to `layout`.
     pub fn is_of(&self, layout: &Layout) -> bool {
         std::ptr::eq(self.shared.as_ptr(), Arc::as_ptr(&layout.shared))
     }
@@ -88,7 +89,7 @@ impl LayoutUse {
         self.shared.strong_count() > 0
     }
 
-    /// Whether both watch the same layout.
+    /// Whether both refer to the same layout.
     pub fn is_same(&self, other: &LayoutUse) -> bool {
         Weak::ptr_eq(&self.shared, &other.shared)
     }
@@ -100,8 +101,8 @@ impl Layout {
         Layout::of([version], BTreeMap::new(), 0)
     }
 
-    /// What is live of `versions` (ascending) by the nodes' progress. All versions below `retired_below` are known
-    /// to have retired. Without any version: the empty layout.
+    /// The layout of the live ones among `versions` (ascending), given the nodes' progress. All versions below
+    /// `retired_below` are known to have retired. Without any version the layout is empty.
     pub fn of(
         versions: impl IntoIterator<Item = Arc<LayoutVersion>>,
         progress: BTreeMap<NodeId, NodeProgress>,
@@ -110,8 +111,8 @@ impl Layout {
         Layout::made(None, versions, progress, retired_below)
     }
 
-    /// As [`Layout::of`], for a node that had this layout so far: what stays as it was is shared. Nodes go through a change in many
-    /// small steps, and everybody hears of each.
+    /// Like [`Layout::of`], but shares unchanged parts with `self`. A layout change takes many small steps, and every
+    /// node recomputes its layout at each.
     pub fn followed_by(
         &self,
         versions: impl IntoIterator<Item = Arc<LayoutVersion>>,
@@ -149,20 +150,20 @@ impl Layout {
         self.newest().replicas(shard)
     }
 
-    /// The sets of which each needs a write quorum before a write of `shard` is acknowledged: one per live version, the oldest
-    /// first, and equal ones that follow each other once. None as long as nothing has been applied.
+    /// The replica sets that each need a write quorum before a write to `shard` is acknowledged: one per live version,
+    /// the oldest first, without consecutive duplicates. Empty before the first version.
     pub fn write_sets(&self, shard: ShardIndex) -> &[ReplicaSet] {
         &self.shared.sets.writes[shard.index()]
     }
 
-    /// The set of which a read quorum shows every write of `shard` that was acknowledged. Its quorum cannot be reached as long
-    /// as nothing has been applied.
+    /// The replica set whose read quorum holds every acknowledged write to `shard`. Its quorum is unreachable before
+    /// the first version.
     pub fn read_set(&self, shard: ShardIndex) -> &ReplicaSet {
         &self.shared.sets.reads[shard.index()]
     }
 
-    /// The sets of `shard` beside [`Layout::read_set`]: a read stores what it shows in these as well. The read quorum of a version that
-    /// is not complete is 0, so that a read goes on when its replicas cannot be reached.
+    /// The sets of `shard` other than [`Layout::read_set`]. Read repair also writes to these. An incomplete version has
+    /// the read quorum 0, so that a read succeeds when its replicas are unreachable.
     pub fn other_sets(&self, shard: ShardIndex) -> Vec<ReplicaSet> {
         if self.write_sets(shard).len() <= 1 {
             return Vec::new();
@@ -182,15 +183,15 @@ impl Layout {
         self.shared.live.reads_by()
     }
 
-    /// The live versions that no node has moved its reads to. Every write that they acknowledged is in an older version as well.
+    /// The live versions that no node reads by yet. Every write that they acknowledged is also in an older version.
     pub fn never_read(&self) -> BTreeSet<u64> {
         let released = self.shared.progress.values().map(|node| node.tracker.released);
         let read = released.fold(self.reads_by(), u64::max);
         self.live_versions().map(|version| version.number).filter(|number| *number > read).collect()
     }
 
-    /// What takes `version` back: the number of the version that is read, and a copy of it as the next version. `None` unless `version` is
-    /// the newest one and was never read.
+    /// Plans the withdrawal of `version`: returns the number of the version that is read, and a copy of it as the next
+    /// version. `None` unless `version` is the newest one and was never read.
     pub fn withdrawal(&self, version: u64) -> Option<(u64, LayoutVersion)> {
         let live = &self.shared.live;
         let (read, newest) = (&live.versions[live.read_by].version, self.version());
@@ -217,14 +218,14 @@ impl Layout {
         self.shared.live.versions.iter().map(|live| &live.version)
     }
 
-    /// The replicas of `shard` in every live version that gives it to somebody, by the version's number, the oldest first.
+    /// The replicas of `shard` in every live version that assigns it, with the version's number, the oldest first.
     pub fn live_replicas(&self, shard: ShardIndex) -> Vec<(u64, &[NodeId])> {
         let versions = self.shared.live.versions.iter();
         let replicas = versions.map(|live| (live.version.number, live.replicas(shard)));
         replicas.filter(|(_, nodes)| !nodes.is_empty()).collect()
     }
 
-    /// The live versions for which replicas are compared that had the shard before as well: a read will ask fewer of them.
+    /// The live versions for which the replicas that stay are compared too, because reads will ask fewer replicas.
     pub fn comparing_all(&self) -> BTreeSet<u64> {
         let versions = self.shared.live.versions.windows(2);
         let versions = versions.filter(|pair| compares_all(&pair[0].version, &pair[1].version));
@@ -246,19 +247,19 @@ impl Layout {
         nodes_with_roles(&self.shared.live.versions)
     }
 
-    /// How far a node is with the live versions.
+    /// A node's progress through the live versions.
     pub fn progress(&self, node: NodeId) -> Option<&NodeProgress> {
         self.shared.progress.get(&node)
     }
 
-    /// The dead nodes for which operators said that nobody waits.
+    /// The dead nodes that operators have skipped.
     pub fn skipped(&self) -> BTreeMap<NodeId, Skipped> {
         let progress = self.shared.progress.iter().map(|(node, progress)| (*node, progress.skipped));
         progress.filter(|(_, skipped)| *skipped != Skipped::default()).collect()
     }
 
-    /// The version that replicas may compare for now: the newest one that every node with a role has acked. `None` while
-    /// only one version is live, or nobody knows yet that older writes have ended.
+    /// The version that replicas may now be compared for: the newest one that every node with a role has acked. `None`
+    /// while only one version is live, or while writes by older versions may be in flight.
     pub fn sync_version(&self) -> Option<u64> {
         let Live { acked, .. } = self.shared.live;
         (acked > self.oldest_live()).then_some(acked)
@@ -279,7 +280,7 @@ impl Layout {
             .collect()
     }
 
-    /// The replicas of `shard` in the live versions below `version`: whoever takes `shard` over compares with all of them.
+    /// The replicas of `shard` in the live versions below `version`. A new replica compares with all of them.
     pub fn sources(&self, shard: ShardIndex, version: u64) -> BTreeSet<NodeId> {
         let older = self.shared.live.versions.iter().take_while(|live| live.version.number < version);
         older.flat_map(|live| live.replicas(shard).iter().copied()).collect()
@@ -290,13 +291,14 @@ impl Layout {
         self.write_sets(shard).iter().any(|set| set.nodes.binary_search(&node).is_ok())
     }
 
-    /// Whether every live version gives `shard` to `node` and to nobody else. Not before a layout is known: others may hold it.
+    /// Whether every live version gives `shard` to `node` alone. `false` before a layout is known, as other nodes may
+    /// hold it.
     pub fn is_sole_holder(&self, node: NodeId, shard: ShardIndex) -> bool {
         self.is_assigned() && self.write_sets(shard).iter().all(|set| *set.nodes == [node])
     }
 
-    /// Whether `node` may drop what it holds of `shard`: no live version gives it the shard, so no read asks for it. Writes
-    /// of nodes that have not heard so far may still come for a moment; refusing them is safe.
+    /// Whether `node` may drop its rows of `shard`: no live version gives it the shard, so no read asks for it. Nodes
+    /// with an outdated layout may still send writes for a moment, and refusing them is safe.
     pub fn may_drop(&self, node: NodeId, shard: ShardIndex) -> bool {
         if is_on(Mutation::ShardDroppedBeforeTheVersionRetired) {
             return self.is_assigned() && !self.replicas(shard).contains(&node);
@@ -309,8 +311,8 @@ impl Layout {
         self.shared.live.versions.iter().any(|live| live.version.roles.contains_key(&node))
     }
 
-    /// What `node` may say of itself while its requests hold older layouts as `held` says. Nothing before there is a
-    /// second version: nobody waits for it.
+    /// The tracker that `node` may report while its requests use the older layouts in `held`. Empty before the second
+    /// version, as no change waits for it.
     pub fn to_say(&self, node: NodeId, held: Held) -> Tracker {
         let newest = self.version().number;
         if newest <= 1 || !self.has_role(node) {
@@ -322,12 +324,12 @@ impl Layout {
         Tracker { acked, released, retired: self.oldest_live(), synced: BTreeMap::new() }
     }
 
-    /// Holds this layout, for who does not know what one is.
+    /// Holds this layout behind an opaque type.
     pub fn hold(&self) -> Arc<dyn Any + Send + Sync> {
         Arc::clone(&self.shared) as Arc<dyn Any + Send + Sync>
     }
 
-    /// Watches who holds this layout.
+    /// Returns a weak reference that detects whether this layout is still held.
     pub fn watch(&self) -> LayoutUse {
         let shared = Arc::downgrade(&self.shared);
         LayoutUse { shared, newest: self.version().number, reads_by: self.shared.live.reads_by() }

@@ -14,7 +14,7 @@ impl ShardSet {
         self.0[shard.index() / WORD_BITS] |= 1 << (shard.index() % WORD_BITS);
     }
 
-    /// Whether a shard is in it.
+    /// Whether the set contains `shard`.
     pub fn contains(&self, shard: ShardIndex) -> bool {
         self.0[shard.index() / WORD_BITS] & (1 << (shard.index() % WORD_BITS)) != 0
     }
@@ -24,17 +24,17 @@ impl ShardSet {
         self.0.iter_mut().zip(other.0).for_each(|(word, more)| *word |= more);
     }
 
-    /// Whether no shard of `other` is missing.
+    /// Whether the set contains every shard of `other`.
     pub fn includes(&self, other: &ShardSet) -> bool {
         self.0.iter().zip(other.0).all(|(word, wanted)| wanted & !word == 0)
     }
 
-    /// How many there are.
+    /// The number of shards in the set.
     pub fn len(&self) -> usize {
         self.0.iter().map(|word| word.count_ones() as usize).sum()
     }
 
-    /// Whether there is none.
+    /// Whether the set is empty.
     pub fn is_empty(&self) -> bool {
         self.0.iter().all(|word| *word == 0)
     }

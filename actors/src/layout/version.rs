@@ -17,7 +17,7 @@ impl fmt::Debug for LayoutId {
     }
 }
 
-/// One version of the layout. Never changed once made.
+/// One immutable version of the layout.
 ///
 /// Persisted and hashed as postcard, fields in this order.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -46,16 +46,17 @@ impl LayoutVersion {
         }
     }
 
-    /// The parameters of the next version: those of this one with the staged changes. Before the first version: `first` with them.
+    /// The parameters of the next version: this version's (or `first`, before the first version) with the staged
+    /// changes.
     pub fn next_parameters(&self, staged: ParameterChanges, first: LayoutParameters) -> LayoutParameters {
         let before = if self.number == 0 { first } else { self.parameters };
         before.changed(staged)
     }
 
-    /// The version that the staged roles make of this one, under `parameters`.
+    /// The next version, with the staged roles applied and under `parameters`.
     ///
     /// # Errors
-    /// [`AssignmentError`] if the roles make no assignment.
+    /// [`AssignmentError`] if the roles allow no assignment.
     pub fn next<'s>(
         &self,
         staged_roles: impl IntoIterator<Item = (&'s NodeId, &'s StagedRole)>,

@@ -1,17 +1,17 @@
 use crate::limits::ABOUT_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
-/// What a node says of itself to people. Nothing depends on it.
+/// A node's description of itself, for display only.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct About {
     /// The program and its version.
     pub version: String,
-    /// What its machine is called.
+    /// The host name of its machine.
     pub hostname: String,
 }
 
 impl About {
-    /// Whether the texts are as short as they have to be.
+    /// Whether both texts are within their limit.
     pub fn is_short(&self) -> bool {
         self.version.len() <= ABOUT_BYTES_MAX && self.hostname.len() <= ABOUT_BYTES_MAX
     }

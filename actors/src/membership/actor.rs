@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::time::Instant;
 
-/// Runs a [`MembershipCore`]: tells, wakes, publishes.
+/// The shell of a [`MembershipCore`]: it sends messages, sets timers and publishes the members.
 struct MembershipActor {
     core: MembershipCore,
     peers: Peers,
@@ -23,7 +23,7 @@ struct MembershipActor {
 }
 
 impl Membership {
-    /// Starts the actor on the current arbiter. It hears through `inbox`, and speaks through `peers`.
+    /// Starts the actor on the current arbiter. It receives from `inbox` and sends through `peers`.
     pub fn start(inbox: MembershipInbox, peers: Peers, own: MemberId, about: About, seed: u64) -> Membership {
         let MembershipInbox { mut events, sender, has_missed_links } = inbox;
         let members = Arc::new(ArcSwap::from_pointee(Members::default()));
@@ -65,7 +65,7 @@ impl StreamHandler<Event> for MembershipActor {
 }
 
 impl MembershipActor {
-    /// Takes every link that is up for a new one: whoever was asked in before answers once more.
+    /// Reports the state of every link to the core. Peers that are already members simply answer again.
     fn introduce(&mut self, context: &mut Context<Self>) {
         for (peer, link) in self.peers.links().iter() {
             self.run(if link.is_up { Event::LinkUp(*peer) } else { Event::LinkDown(*peer) }, context);
@@ -77,7 +77,7 @@ impl MembershipActor {
         for effect in self.core.step(now, event) {
             match effect {
                 Effect::Tell { to, message } => {
-                    // Lost messages are what the protocol is made for.
+                    // The protocol tolerates lost messages.
                     let _ = self.peers.tell(to, Subsystem::Membership, message.encode());
                 }
                 Effect::WakeAt(at) => {

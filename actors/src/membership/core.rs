@@ -13,76 +13,76 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A change of a clock's distance that is worth showing, in milliseconds.
+/// The smallest change of a peer's clock offset that is published, in milliseconds.
 const CLOCK_STEP_MS: u64 = 500;
 
-/// What changes within this time is shown together: of a thousand nodes that start, each hears of all others at once, and a table
-/// for each piece of news would cost it most of its time.
+/// Changes within this interval are published together. When a thousand nodes start at once, a new table for each
+/// update would take most of a node's time.
 const SHOWN_EVERY: Duration = Duration::from_millis(20);
 
-/// How often this node asks in those that it has a link to and does not take for up: what it told them first may be lost, and who knows
-/// nobody that is up is not reminded by foca.
+/// How often this node announces itself to linked peers that it does not consider up. The first announcement may be
+/// lost, and foca does not repeat it for a node that knows no live member.
 const INTRODUCED_EVERY: Duration = Duration::from_secs(10);
 
 /// The time of an event.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Now {
-    /// By a monotone clock that begins anywhere, for durations.
+    /// Monotonic time from an arbitrary origin, for durations.
     pub monotone: Duration,
-    /// By the wall clock, to compare it with other nodes'.
+    /// Wall clock time, for comparison with other nodes.
     pub wall: WallMs,
 }
 
-/// What happens.
+/// An input of the membership protocol.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
-    /// A link to a node came up: it is asked in.
+    /// A link to a node came up. This node announces itself to it.
     LinkUp(NodeId),
-    /// The last link to a node went down. That is no reason to suspect it: others may reach it.
+    /// The last link to a node went down. The node is not suspected for that, as others may still reach it.
     LinkDown(NodeId),
     /// A node sent a [`Message::Gossip`].
     Gossip {
-        /// Who, as the link proves.
+        /// The sender, as authenticated by the link.
         from: NodeId,
-        /// Its wall clock then, in milliseconds since the Unix epoch.
+        /// The sender's wall clock, in milliseconds since the Unix epoch.
         wall_ms: u64,
         /// The packet.
         packet: Vec<u8>,
     },
     /// A node sent a [`Message::About`].
     About {
-        /// Who, as the link proves.
+        /// The sender, as authenticated by the link.
         from: NodeId,
-        /// What it says of itself.
+        /// Its description of itself.
         about: About,
     },
     /// The time that the last [`Effect::WakeAt`] named has come.
     Tick,
-    /// This node is reached somewhere else from now on.
+    /// This node's advertised address changed.
     Moved(Option<PeerAddr>),
-    /// This node stops: others need not find out by themselves.
+    /// This node stops, and notifies the others so that they need not detect it.
     Leave,
 }
 
-/// What the shell has to do, in any order but for packets to the same node.
+/// An action for the shell. Only packets to the same node must keep their order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect {
-    /// Tell a node something. It may be lost.
+    /// Send a message, which may be lost.
     Tell {
-        /// Whom.
+        /// The receiver.
         to: NodeId,
-        /// What.
+        /// The message.
         message: Message,
     },
-    /// Bring [`Event::Tick`] at this time by the monotone clock. It replaces the one before.
+    /// Deliver [`Event::Tick`] at this monotonic time. Replaces the previous timer.
     WakeAt(Duration),
-    /// Show this from now on.
+    /// Publish these members.
     Changed(Arc<Members>),
-    /// Log that a message of this node makes no sense.
+    /// Log that a message was dropped.
     Dropped {
-        /// Who sent it.
+        /// The sender.
         from: NodeId,
-        /// What is wrong with it.
+        /// The reason.
         why: Dropped,
     },
 }
@@ -93,17 +93,17 @@ pub enum Dropped {
     /// It is not a packet.
     #[error("it cannot be read")]
     Malformed,
-    /// Its sender is not who the link belongs to.
+    /// It names another sender than the link's peer.
     #[error("it names another sender than the node that the link belongs to")]
     AnotherSender,
-    /// As many nodes are known as may be.
+    /// The member table is full.
     #[error("more than {MEMBERS_MAX} nodes are known already")]
     TooManyMembers,
 }
 
 type Protocol = Foca<MemberId, PostcardCodec, Draws, NoCustomBroadcast>;
 
-/// Who is up, as one node sees it.
+/// One node's view of which nodes are up.
 pub struct MembershipCore {
     foca: Protocol,
     about: About,
@@ -112,20 +112,20 @@ pub struct MembershipCore {
     clocks_ahead_ms: BTreeMap<NodeId, i64>,
     abouts: BTreeMap<NodeId, Arc<About>>,
     members: Arc<Members>,
-    /// Of what foca knew when `members` was made, to see cheaply that nothing changed.
+    /// A hash of foca's state when `members` was built, to detect changes cheaply.
     fingerprint: u64,
-    /// Whether a node's clock, or what it says of itself, is another one than in `members`.
+    /// Whether a peer's clock offset or description changed since `members` was built.
     is_stale: bool,
-    /// When `members` may be looked at next.
+    /// The earliest time at which `members` is rebuilt.
     show_at: Duration,
     wake_at: Option<Duration>,
     introduce_at: Duration,
-    /// When this node last went on after a sleep.
+    /// When this node last resumed after a pause.
     woke: Duration,
 }
 
 impl MembershipCore {
-    /// This node, alone so far. The same seed makes the same choices.
+    /// Creates a node that knows no members yet. The same seed gives the same choices.
     pub fn new(own: MemberId, about: About, seed: u64) -> MembershipCore {
         MembershipCore {
             foca: Foca::new(own, pace::config(), Draws::new(seed), PostcardCodec),
@@ -144,17 +144,17 @@ impl MembershipCore {
         }
     }
 
-    /// Who this node is at present.
+    /// This node's current identity.
     pub fn identity(&self) -> &MemberId {
         self.foca.identity()
     }
 
-    /// What is known of the others.
+    /// The other members.
     pub fn members(&self) -> &Arc<Members> {
         &self.members
     }
 
-    /// Takes one event in.
+    /// Handles one event and returns the effects to run.
     pub fn step(&mut self, now: Now, event: Event) -> Vec<Effect> {
         let abandoned = if event == Event::Tick { self.abandoned_suspects(now) } else { Vec::new() };
         let mut outbox = Outbox { now, timers: &mut self.timers, effects: Vec::new(), has_rejoined: false };
@@ -193,7 +193,7 @@ impl MembershipCore {
             Event::Tick => {
                 self.wake_at = None;
                 for timer in outbox.timers.due(now.monotone) {
-                    // One that fails takes none of the others with it.
+                    // A timer that fails does not affect the others.
                     let _ = self.foca.handle_timer(timer, &mut outbox);
                 }
                 self.foca.apply_many(abandoned.into_iter(), true, &mut outbox)
@@ -204,7 +204,7 @@ impl MembershipCore {
             }
             Event::Leave => self.foca.leave_cluster(&mut outbox),
         };
-        // What foca reports beside packets that it cannot read it has mended itself: a probe that came late begins anew.
+        // Except for unreadable packets, foca recovers from its errors by itself: a late probe starts again.
         drop(outcome);
         let is_time = now.monotone >= self.introduce_at;
         if is_time {
@@ -217,9 +217,9 @@ impl MembershipCore {
         self.finish(now, effects)
     }
 
-    /// Suspects of whom nobody says what became of them, as down. Only the node that suspects a member waits for its objection: if
-    /// that one ends meanwhile, or begins a new life, the others would suspect for ever a member that never heard of it. One that
-    /// runs hears that it is down, and comes back.
+    /// The members that have been suspected for too long, marked as down. Only the node that raised a suspicion waits
+    /// for its refutation. If that node stops or renews its identity, the others would suspect forever a member that
+    /// never learned of the suspicion. A live member that is declared down rejoins.
     fn abandoned_suspects(&mut self, now: Now) -> Vec<foca::Member<MemberId>> {
         if self.timers.slept(now.monotone).is_some() {
             self.woke = now.monotone;
@@ -237,7 +237,7 @@ impl MembershipCore {
             .collect()
     }
 
-    /// Asks in every linked node that this one does not take for up: the two may each have given the other up.
+    /// Announces this node to every linked peer that it does not consider up, as each may have declared the other down.
     fn introduce(foca: &mut Protocol, linked: &BTreeSet<NodeId>, outbox: &mut Outbox<'_>) {
         let active: BTreeSet<NodeId> = foca.iter_members().map(|member| member.id().node).collect();
         for peer in linked.difference(&active) {
@@ -264,7 +264,7 @@ impl MembershipCore {
         effects
     }
 
-    /// The members, if they are other than what was shown last.
+    /// Rebuilds the members, if they changed since they were last published.
     fn refreshed(&mut self, now: Now) -> Option<Arc<Members>> {
         let fingerprint = self.fingerprint();
         if fingerprint == self.fingerprint && !self.is_stale {
@@ -290,7 +290,7 @@ impl MembershipCore {
                 },
             );
         }
-        // A node that is linked may say who it is before it is a member.
+        // A linked node may send its description before it is a member.
         let is_kept = |node: &NodeId| members.contains_key(node) || self.linked.contains(node);
         self.clocks_ahead_ms.retain(|node, _| is_kept(node));
         self.abouts.retain(|node, _| is_kept(node));
@@ -298,7 +298,7 @@ impl MembershipCore {
         Some(Arc::clone(&self.members))
     }
 
-    /// Changes with every state that foca knows, whatever their order.
+    /// An order-independent hash of all member states in foca.
     fn fingerprint(&self) -> u64 {
         let mixed = |known: &foca::Member<MemberId>| {
             let word = known.id().node.0.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
@@ -316,7 +316,7 @@ impl std::fmt::Debug for MembershipCore {
     }
 }
 
-/// Why a packet is not taken in.
+/// The reason to drop a packet, if there is one.
 fn unfit(members: &Members, from: NodeId, packet: &[u8]) -> Option<Dropped> {
     match postcard::take_from_bytes::<Header<MemberId>>(packet) {
         Err(_) => Some(Dropped::Malformed),
@@ -328,7 +328,7 @@ fn unfit(members: &Members, from: NodeId, packet: &[u8]) -> Option<Dropped> {
     }
 }
 
-/// The part of a clock's distance that is worth showing.
+/// A clock offset, rounded to the precision that is published.
 fn clock_steps(ahead_ms: i64) -> (bool, u64) {
     (ahead_ms < 0, ahead_ms.unsigned_abs() / CLOCK_STEP_MS)
 }
@@ -341,18 +341,18 @@ fn state_of(state: State) -> MemberState {
     }
 }
 
-/// Where foca puts what it wants done.
+/// Collects foca's messages and timers.
 struct Outbox<'c> {
     now: Now,
     timers: &'c mut Timers,
     effects: Vec<Effect>,
-    /// This node was taken for down, and has begun a new life.
+    /// Whether this node was declared down and renewed its identity.
     has_rejoined: bool,
 }
 
 impl Runtime<MemberId> for Outbox<'_> {
     fn notify(&mut self, notification: Notification<'_, MemberId>) {
-        // Members are read off as a whole: notifications leave out suspicions.
+        // The members are read from foca as a whole, because notifications omit suspicions.
         self.has_rejoined |= matches!(notification, Notification::Rejoin(_));
     }
 

@@ -1,7 +1,7 @@
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-/// Randomness from a seed, behind the trait of the version of `rand` that `foca` asks for.
+/// A seeded generator that implements the trait of the `rand` version that `foca` uses.
 #[derive(Debug)]
 pub(super) struct Draws(StdRng);
 

@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-/// Who is up, for the rest of the node. Cheap to clone.
+/// A handle to the current members. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Membership {
     pub(super) members: Arc<ArcSwap<Members>>,
@@ -28,12 +28,12 @@ impl Membership {
         self.members.load_full()
     }
 
-    /// How long ago that was which a member is [`Member::since`](super::Member::since).
+    /// The time elapsed since a member's [`Member::since`](super::Member::since).
     pub fn ago(&self, since: Duration) -> Duration {
         self.started.elapsed().saturating_sub(since)
     }
 
-    /// Tells the others that this node stops. Returns once the messages are with the transport.
+    /// Notifies the others that this node stops. Returns once the transport has the messages.
     pub async fn leave(&self) {
         if self.events.send(Event::Leave).await.is_ok() {
             // The actor closes its inbox once it has left.
@@ -42,25 +42,26 @@ impl Membership {
     }
 }
 
-/// What the transport is given to deliver to: see [`inbox`].
+/// The service to which the transport delivers membership messages: see [`inbox`].
 #[derive(Debug)]
 pub struct MembershipService {
     events: mpsc::Sender<Event>,
-    /// Where messages about memories go.
+    /// The receiver of data loss detection messages.
     incarnation: OnceLock<IncarnationPort>,
     has_missed_links: Arc<AtomicBool>,
 }
 
-/// What came and was not taken in yet.
+/// The events that wait for the membership actor.
 #[derive(Debug)]
 pub struct MembershipInbox {
     pub(super) events: mpsc::Receiver<Event>,
     pub(super) sender: mpsc::Sender<Event>,
-    /// A link came or went while the inbox was full: the links have to be looked at anew.
+    /// Whether a link event was dropped because the inbox was full. The actor must then reread the links.
     pub(super) has_missed_links: Arc<AtomicBool>,
 }
 
-/// Both ends of what waits for the membership actor, made before the transport that fills it and that the actor needs.
+/// Creates both ends of the actor's inbox. They must exist before the transport, which fills the inbox and which the
+/// actor needs.
 pub fn inbox() -> (Arc<MembershipService>, MembershipInbox) {
     let (sender, events) = mpsc::channel(MEMBERSHIP_INBOX_MAX);
     let has_missed_links = Arc::new(AtomicBool::new(false));
@@ -73,9 +74,9 @@ pub fn inbox() -> (Arc<MembershipService>, MembershipInbox) {
 }
 
 impl MembershipService {
-    /// Hands what peers tell of memories on to `port`. Until then it is lost, and told again.
+    /// Forwards data loss detection messages to `port` from now on. Earlier ones are dropped, and peers resend them.
     pub fn hand_on(&self, port: IncarnationPort) {
-        // There is one watch over a node's memory.
+        // A node has only one such port.
         let _ = self.incarnation.set(port);
     }
 }
@@ -100,7 +101,7 @@ impl Serve for MembershipService {
                 return;
             }
         };
-        // What finds no room is lost, as anything on the network may be.
+        // A message that finds the inbox full is dropped, like any packet on the network.
         let _ = self.events.try_send(event);
     }
 

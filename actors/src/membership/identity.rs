@@ -1,4 +1,4 @@
-//! Who a member is. It stands in every packet, as postcard writes it:
+//! A member's identity. Every packet contains it, encoded with postcard:
 //!
 //! ```text
 //! node [32] ‖ boot varint u64 ‖ renewal varint u64 ‖ 0, or 1 ‖ length varint ‖ address
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::sync::Arc;
 
-/// Where a node is reached: a host name or an IP address, and a port.
+/// The address that a node advertises: a host name or an IP address, and a port.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct PeerAddr(Arc<str>);
@@ -59,16 +59,16 @@ impl fmt::Display for PeerAddr {
     }
 }
 
-/// A node in one of its lives. Of two that name the same node, the one with the higher [`MemberId::generation`] holds.
+/// One generation of a node. Of two ids of the same node, the one with the higher [`MemberId::generation`] wins.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MemberId {
     /// The node.
     pub node: NodeId,
-    /// The number of its start: ascends with each, as long as its clock does.
+    /// Its boot number, which increases with each start unless its clock steps back.
     pub boot: u64,
-    /// What it added to the number since: see [`MemberId::renewed`].
+    /// The amount added to the boot number since the start: see [`MemberId::renewed`].
     pub renewal: u64,
-    /// Where it is reached; `None` if nobody told it.
+    /// Its advertised address, if one is configured.
     pub addr: Option<PeerAddr>,
 }
 
@@ -78,18 +78,18 @@ impl MemberId {
         MemberId { node, boot, renewal: 0, addr }
     }
 
-    /// Whom a first packet is addressed to: whatever generation the node is in.
+    /// The addressee of a first packet: the node in any generation.
     pub(super) fn any(node: NodeId) -> MemberId {
         MemberId::new(node, 0, None)
     }
 
-    /// Ascends over the lives of a node.
+    /// Increases with each start and each renewal.
     pub fn generation(&self) -> u64 {
         self.boot.saturating_add(self.renewal)
     }
 
-    /// The node's next life. The step doubles each time: a node whose clock was put back by an hour, so that the generation of
-    /// its start is lower than that of an earlier one, is above it after some twenty steps of a round trip each.
+    /// The node's next generation. The step doubles each time, so a node whose clock was set back by an hour exceeds
+    /// its earlier generation after some twenty round trips.
     #[must_use]
     pub fn renewed(&self) -> MemberId {
         let renewal = self.renewal.saturating_mul(2).saturating_add(1);

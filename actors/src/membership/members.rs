@@ -6,14 +6,14 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How a node is, as far as is known. The better comes first.
+/// A member's state as this node sees it, ordered from best to worst.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum MemberState {
     /// It answers.
     Up,
-    /// It did not answer somebody, and has a few seconds to object.
+    /// It missed a probe, and has a few seconds to refute the suspicion.
     Suspected,
-    /// It left, or did not answer anybody.
+    /// It left, or did not refute a suspicion.
     Down,
 }
 
@@ -30,39 +30,39 @@ impl fmt::Display for MemberState {
 /// A node other than this one.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Member {
-    /// How it is.
+    /// Its state.
     pub state: MemberState,
-    /// Since when this node knows so, by the monotone clock that is passed in.
+    /// When this node learned of that state, by the monotonic clock that the core is given.
     pub since: Duration,
-    /// The number of its present start.
+    /// Its current boot number.
     pub boot: u64,
-    /// Which of its lives this is: ascends.
+    /// Its current generation.
     pub generation: u64,
-    /// Where it is reached.
+    /// Its advertised address.
     pub addr: Option<PeerAddr>,
     /// How far its wall clock is ahead of this node's, in milliseconds, give or take the time of a message; `None` before the
     /// first message.
     pub clock_ahead_ms: Option<i64>,
-    /// What it says of itself; `None` before it does.
+    /// Its description of itself, once received.
     pub about: Option<Arc<About>>,
 }
 
-/// The nodes other than this one, at one moment. Never changed once made.
+/// An immutable snapshot of the other nodes.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Members(pub(super) BTreeMap<NodeId, Member>);
 
 impl Members {
-    /// What is known of `node`; nothing of one that was never heard of, and of this node itself.
+    /// The entry of `node`. `None` for an unknown node and for this node.
     pub fn get(&self, node: NodeId) -> Option<&Member> {
         self.0.get(&node)
     }
 
-    /// All of them, by id.
+    /// All members, ordered by id.
     pub fn iter(&self) -> impl Iterator<Item = (NodeId, &Member)> {
         self.0.iter().map(|(node, member)| (*node, member))
     }
 
-    /// The state of `node`: one that was never heard of counts as down.
+    /// The state of `node`. An unknown node counts as down.
     pub fn state(&self, node: NodeId) -> MemberState {
         self.0.get(&node).map_or(MemberState::Down, |member| member.state)
     }

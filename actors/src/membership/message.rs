@@ -1,4 +1,4 @@
-//! What nodes tell each other about membership: the body of [`Subsystem::Membership`](crate::transport::Subsystem).
+//! Membership messages: the body of [`Subsystem::Membership`](crate::transport::Subsystem).
 //!
 //! ```text
 //! variant varint ‖ its fields, as postcard writes them
@@ -7,8 +7,8 @@
 //!   2 Incarnation   a message of `incarnation`
 //! ```
 //!
-//! A packet of foca is a header (sender, its incarnation, receiver, kind), and what it passes on of other members: a number of
-//! them (u16 BE), then each with its incarnation and state. The order of the variants is what is sent: append only.
+//! A foca packet is a header (sender, its SWIM incarnation, receiver, kind) followed by member updates: their count
+//! (u16 BE), then each member with its SWIM incarnation and state. The variant order is the wire format: append only.
 
 use super::about::About;
 use crate::incarnation;
@@ -22,17 +22,17 @@ pub enum Message {
     Gossip {
         /// The sender's wall clock when it was sent, in milliseconds since the Unix epoch.
         wall_ms: u64,
-        /// What foca sent.
+        /// The packet from foca.
         #[serde(with = "serde_bytes")]
         packet: Vec<u8>,
     },
-    /// What the sender says of itself, once per link.
+    /// The sender's description of itself, sent once per link.
     About(About),
-    /// What nodes ask and tell of their memories.
+    /// A message of data loss detection.
     Incarnation(incarnation::Message),
 }
 
-/// A message cannot be read: its sender is newer, or not a node.
+/// A message cannot be decoded: its sender is newer, or is not a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("a message about membership cannot be read")]
 pub struct MessageError;

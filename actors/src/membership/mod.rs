@@ -2,16 +2,17 @@
 //! "SWIM: Scalable weakly-consistent infection-style process group membership protocol", DSN 2002), by the crate `foca`.
 //!
 //! ```text
-//! link up, packet, time ──▶ MembershipCore ──▶ SendPacket ──▶ transport
+//! link up, packet, time ──▶ MembershipCore ──▶ Tell ──▶ transport
 //!                                └──▶ Changed(Members) ──▶ `status`, the calls that ask all nodes
 //! ```
 //!
-//! Laws:
+//! Invariants:
 //!
-//! * **It says who is up, and does nothing else.** It orders no routes, it moves no data, and no quorum counts by it.
-//! * **A node that was declared down comes back by itself**: its identity carries a generation, and it takes a higher one
-//!   when it hears of it. Each start begins with a higher one, too.
-//! * **Everything that decides is passed in**: time, randomness, packets. The same inputs give the same effects.
+//! * **Membership is informational.** It does not order routes, move data or count in quorums.
+//! * **A node that was declared down rejoins by itself.** Its identity carries a generation, which it raises when it
+//!   learns that it is down. Each start also begins with a higher generation.
+//! * **The core is deterministic.** Time, randomness and packets are passed in, and the same inputs give the same
+//!   effects.
 
 mod about;
 mod actor;

@@ -1,31 +1,32 @@
-//! How often members probe each other, and how long a suspect has to object.
+//! The timing of probes, suspicions and gossip.
 
 use crate::limits::MEMBERSHIP_PACKET_BYTES_MAX;
 use foca::{Config, PeriodicParams};
 use std::num::{NonZeroU8, NonZeroUsize};
 use std::time::Duration;
 
-/// How often a member is probed; at the end of it one that did not answer is suspected. A link answers within milliseconds.
+/// The probe period. A member that has not answered by its end is suspected. A healthy link answers within
+/// milliseconds.
 const PROBE_PERIOD: Duration = Duration::from_secs(1);
 
-/// How long the probed member has before others are asked to probe it.
+/// How long a direct probe waits before other members are asked to probe indirectly.
 const PROBE_ROUND_TRIP: Duration = Duration::from_millis(400);
 
-/// How long a suspect may object: the suspicion has to reach it, and its objection everybody, each in some ten rounds
-/// of gossip in a cluster of a thousand.
+/// How long a suspect has to refute. The suspicion must reach it and its refutation must reach all members, each in
+/// some ten gossip rounds in a cluster of a thousand.
 const SUSPICION: Duration = Duration::from_secs(3);
 
-/// How long others than the one who suspects a member wait to hear what became of it. Its answer comes after [`SUSPICION`], and
-/// reaches everybody within some ten rounds of gossip.
+/// How long the other members wait for the verdict of the member that raised a suspicion. The verdict comes after
+/// [`SUSPICION`] and reaches all members within some ten gossip rounds.
 pub(super) const SUSPICION_OF_OTHERS: Duration = Duration::from_secs(10);
 
 /// How long a member that is down is remembered. It comes back with a higher generation at any time.
 const DOWN_REMEMBERED: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// How often what is new is passed on, while there is something new.
+/// How often pending updates are gossiped.
 const GOSSIP_PERIOD: Duration = Duration::from_millis(200);
 
-/// Transmissions of one piece of news by each member: enough to reach everybody in a cluster of thousands.
+/// How often each member transmits one update: enough to reach a cluster of thousands.
 const TRANSMISSIONS: u8 = 12;
 
 pub(super) fn config() -> Config {

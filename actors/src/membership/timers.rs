@@ -2,18 +2,17 @@ use super::identity::MemberId;
 use foca::Timer;
 use std::time::Duration;
 
-/// A delay beyond which this node was not running: stopped, suspended, or without a processor.
+/// A timer that is this late means that the process was paused: stopped, suspended, or starved of CPU.
 const ASLEEP: Duration = Duration::from_secs(2);
 
-/// What foca wants to be reminded of, the earliest last.
+/// The timers that foca has set, the earliest last.
 #[derive(Debug, Default)]
 pub(super) struct Timers {
     waiting: Vec<(Duration, Timer<MemberId>)>,
 }
 
 impl Timers {
-    /// Remembers `timer` until `due`. There is one reminder per node to forget it: a node that goes up and down costs one,
-    /// however often it does.
+    /// Sets `timer` for `due`. Only one removal timer is kept per node, so a flapping node costs one timer.
     pub(super) fn insert(&mut self, due: Duration, timer: Timer<MemberId>) {
         if let Timer::RemoveDown(down) = &timer {
             self.waiting
@@ -23,8 +22,8 @@ impl Timers {
         self.waiting.insert(place, (due, timer));
     }
 
-    /// Takes the timers that are due. A node that slept gives the members that it suspects the time that it missed: it did
-    /// not hear their objections.
+    /// Takes the timers that are due. After a pause, suspicion timers are extended by its length, because this node
+    /// could not receive refutations.
     pub(super) fn due(&mut self, now: Duration) -> Vec<Timer<MemberId>> {
         if let Some(slept) = self.slept(now) {
             let (suspicions, others) = std::mem::take(&mut self.waiting)
@@ -39,12 +38,12 @@ impl Timers {
         self.waiting.split_off(first_due).into_iter().rev().map(|(_, timer)| timer).collect()
     }
 
-    /// How long this node was not running, if it was not, when it looks at what is due.
+    /// The length of the pause, if the next timer is so late that the process must have been paused.
     pub(super) fn slept(&self, now: Duration) -> Option<Duration> {
         self.next().map(|due| now.saturating_sub(due)).filter(|late| *late >= ASLEEP)
     }
 
-    /// When the next one is due.
+    /// When the next timer is due.
     pub(super) fn next(&self) -> Option<Duration> {
         self.waiting.last().map(|(due, _)| *due)
     }

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The transport of a node that knows no other one.
+/// The transport of a node without peers.
 #[derive(Clone, Copy, Debug)]
 pub struct Alone;
 
 impl Alone {
-    /// The way to nobody.
+    /// Returns it as [`Peers`].
     pub fn peers() -> Peers {
         Arc::new(Alone)
     }

@@ -9,16 +9,16 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// A request did not end in an answer.
+/// Why a request has no answer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RequestError {
-    /// The peer never sees the request: another one may be asked.
+    /// The peer never sees the request, so it is safe to ask another one.
     #[error("the request was not sent: {0}")]
     NotSent(#[from] NotSent),
-    /// The peer may have carried the request out, may be doing so, or may never see it.
+    /// The peer may have executed the request, may be executing it, or may never see it.
     #[error("the request was sent and its outcome is unknown: {0}")]
     Unknown(#[from] UnknownOutcome),
-    /// The peer answered that it did not carry the request out, and why.
+    /// The peer refused the request.
     #[error("the peer refused: {0}")]
     Refused(#[from] Refusal),
 }
@@ -29,7 +29,7 @@ pub enum NotSent {
     /// There is no link to this peer, or the peer is not known.
     #[error("there is no link to the peer")]
     NoLink,
-    /// As many messages or bytes wait for the link as may.
+    /// The link's queue is at its message or byte limit.
     #[error("too much waits for the link")]
     QueueFull,
     /// The body is longer than [`crate::limits::MESSAGE_BYTES_MAX`].
@@ -51,16 +51,16 @@ pub enum UnknownOutcome {
     Deadline,
 }
 
-/// Is told how a request ended, on a thread of the transport: it must not block.
+/// Receives the outcome of a request. It runs on a transport thread and must not block.
 pub type OnOutcome = Box<dyn FnOnce(Result<Bytes, RequestError>) + Send>;
 
-/// Carries messages to other nodes. All calls may be made from any thread and none of them blocks.
+/// Sends messages to other nodes. Every method may be called from any thread, and none blocks.
 pub trait Carry: Send + Sync + 'static {
-    /// Asks `subsystem` of the node `to`, and has `on_outcome` called once with the answer. If the transport breaks down it is
-    /// dropped instead.
+    /// Sends a request to `subsystem` of node `to`, and calls `on_outcome` once with the outcome. If the transport
+    /// fails, `on_outcome` is dropped instead.
     ///
-    /// After `deadline` the outcome is unknown, and the peer stops working on the answer. Bodies on one link may overtake
-    /// each other.
+    /// After `deadline` the outcome is unknown, and the peer stops working on the answer. Messages on one link may be
+    /// reordered.
     ///
     /// # Errors
     /// [`NotSent`]; `on_outcome` is not called.
@@ -74,8 +74,8 @@ pub trait Carry: Send + Sync + 'static {
         on_outcome: OnOutcome,
     ) -> Result<(), NotSent>;
 
-    /// The same for those who wait. The request is queued, or refused, when this is called, not when the future is first
-    /// polled; dropping the future takes nothing back.
+    /// Like [`Carry::ask`], but returns a future. The request is queued or refused by this call, not by the first poll.
+    /// Dropping the future does not cancel it.
     fn request(
         &self,
         to: NodeId,
@@ -85,7 +85,7 @@ pub trait Carry: Send + Sync + 'static {
         deadline: Duration,
     ) -> BoxFuture<'static, Result<Bytes, RequestError>> {
         let (asker, outcome) = oneshot::channel();
-        // Who does not wait any more has dropped its end.
+        // The caller may have stopped waiting.
         let on_outcome = Box::new(|outcome| _ = asker.send(outcome));
         if let Err(why) = self.ask(to, link, subsystem, body, deadline, on_outcome) {
             return ready(Err(why.into())).boxed();
@@ -98,15 +98,15 @@ pub trait Carry: Send + Sync + 'static {
         outcome.map(answered).boxed()
     }
 
-    /// Tells `subsystem` of the node `to` something, over the request link. Nobody learns whether it arrived.
+    /// Sends a one-way message to `subsystem` of node `to` over the request link. Delivery is not confirmed.
     ///
     /// # Errors
-    /// [`NotSent`] where it is certain that it does not arrive.
+    /// [`NotSent`] if the message certainly does not arrive.
     fn tell(&self, to: NodeId, subsystem: Subsystem, body: Bytes) -> Result<(), NotSent>;
 
-    /// Every known peer, and how the request link to it is. A snapshot, cheap to take.
+    /// A cheap snapshot of every known peer and the state of its request link.
     fn links(&self) -> Arc<BTreeMap<NodeId, LinkState>>;
 }
 
-/// The way to the other nodes.
+/// A shared handle to the transport.
 pub type Peers = Arc<dyn Carry>;

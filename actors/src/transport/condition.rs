@@ -1,22 +1,22 @@
-//! What a node tells its peers of itself, with each ping, beside its commits.
+//! The health that a node reports to its peers with each ping.
 
 use crate::ids::NodeId;
 use crate::limits::{DUPLICATES_SHOWN_MAX, PLACE_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 
-/// Whether a node's disk takes what it is sent.
+/// Whether a node's disk accepts writes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub enum DiskState {
-    /// It does, as far as is known.
+    /// It does, as far as the node knows.
     #[default]
     Writable,
-    /// There is no room: what grows is refused, deletions and reads go on.
+    /// The disk is full: growing writes are refused, deletions and reads continue.
     Full,
     /// It has answered no write for seconds.
     Stuck,
 }
 
-/// Two running processes with the key of one node, as after a copy of its folder.
+/// Two running processes with the same node key, for example after its folder was copied.
 #[derive(thiserror::Error, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[error(
     "node {node} runs twice, at {older} and at {newer}: one of them is a copy. The later one, at {newer}, ends"
@@ -24,23 +24,23 @@ pub enum DiskState {
 pub struct Duplicate {
     /// The node that both claim to be.
     pub node: NodeId,
-    /// Where the process is that has run longer. It goes on.
+    /// The location of the process that has run longer. It keeps running.
     pub older: String,
-    /// Where the other one is. It ends.
+    /// The location of the other process. It exits.
     pub newer: String,
 }
 
-/// What a node tells its peers of itself.
+/// The health that a node reports to its peers.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Condition {
     /// Its disk.
     pub disk: DiskState,
-    /// Processes with the key of one node that tried to connect to it in the last minutes.
+    /// The duplicate nodes that tried to connect to it in the last minutes.
     pub duplicates: Vec<Duplicate>,
 }
 
 impl Condition {
-    /// Leaves out what no node says that keeps to the rules.
+    /// Drops entries that exceed the limits, which a correct node never sends.
     pub(crate) fn truncate(&mut self) {
         self.duplicates.retain(|duplicate| {
             duplicate.older.len() <= PLACE_BYTES_MAX && duplicate.newer.len() <= PLACE_BYTES_MAX

@@ -1,4 +1,4 @@
-//! One link after its hellos: what each frame means, and when the link is over.
+//! The protocol of one link after the handshake: what each frame means, and when the link ends. It does no I/O.
 //!
 //! ```text
 //! frames ──▶ receive ──▶ effect        tick ──▶ ping, expired requests, silence
@@ -18,44 +18,44 @@ use crate::limits::{
 use bytes::Bytes;
 use std::time::{Duration, Instant};
 
-/// Bytes of a message's head, which come on top of its body.
+/// Bytes of a message's head, in addition to its body.
 const HEAD_BYTES_MAX: usize = 64;
 
-/// What a frame brings about. `A` is who is told the answer to a request.
+/// The action that a frame causes. `A` is the recipient of a request's outcome.
 #[derive(PartialEq, Eq, Debug)]
 pub(crate) enum Effect<A> {
-    /// Answer a request, and call [`Connection::served`] with its bytes; nobody waits longer than `deadline`.
+    /// Serve a request, then call [`Connection::served`] with its size. The peer waits at most `deadline`.
     Serve { id: u64, subsystem: Subsystem, body: Bytes, deadline: Duration },
-    /// Hand over what was told.
+    /// Deliver a one-way message.
     Told { subsystem: Subsystem, body: Bytes },
-    /// Tell how a request ended.
+    /// Deliver the outcome of a request.
     Ended { asker: A, outcome: Result<Bytes, RequestError> },
     /// Send this back.
     Reply(Outgoing<A>),
-    /// Answer the ping with the same number, compare clusters, and remember the peer's stores.
+    /// Answer the ping with the same number, compare cluster ids, and record the peer's stores.
     Pinged { sent_us: u64, cluster: Option<ClusterId>, environments: Vec<Environment>, condition: Condition },
     /// The ping with this number was answered, and the round trip measured.
     Measured { sent_us: u64 },
-    /// The peer skipped a frame of this kind: it is older than this node took it for.
+    /// The peer skipped a frame of this kind, because it runs an older version.
     NotUnderstood { kind: u8 },
 }
 
-/// Why a link is over.
+/// Why a link ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum LinkError {
-    /// What came is not made of frames.
+    /// The received bytes are not valid frames.
     #[error(transparent)]
     Frame(#[from] FrameError),
     /// A frame has another wire version than was agreed on.
     #[error("a frame of wire version {0}")]
     Version(u8),
-    /// The pieces of a message make up more than a message may have.
+    /// The pieces of a message exceed the message limit.
     #[error("a message of more than {MESSAGE_BYTES_MAX} bytes")]
     MessageTooLong,
-    /// A frame that has no place after the hellos.
+    /// A frame that is not allowed after the handshake.
     #[error("a frame out of place")]
     OutOfPlace,
-    /// The peer says goodbye.
+    /// The peer closed the link with a reason.
     #[error("{0}")]
     Goodbye(Goodbye),
     /// The peer was silent for too long, or answered no ping.
@@ -63,7 +63,7 @@ pub(crate) enum LinkError {
     Silent,
 }
 
-/// What is due at a moment.
+/// The work that is due at a tick.
 #[derive(PartialEq, Eq, Debug)]
 pub(crate) struct Due<A> {
     /// A ping with this number.
@@ -72,25 +72,25 @@ pub(crate) struct Due<A> {
     pub(crate) expired: Vec<A>,
 }
 
-/// One link.
+/// The protocol state of one link.
 pub(crate) struct Connection<A> {
     version: u8,
     opened: Instant,
     heard: Instant,
     pinged: Option<Instant>,
-    /// When the oldest ping was sent that no pong has followed yet.
+    /// When the oldest unanswered ping was sent.
     unanswered: Option<Instant>,
     pending: Pending<A>,
     round_trip: RoundTrip,
-    /// The pieces of a long message that have come.
+    /// The pieces of a long message received so far.
     assembly: Vec<u8>,
     served: usize,
-    /// Of short requests, and of long ones.
+    /// Bytes of the short and of the long requests that are being served.
     served_bytes: [usize; 2],
 }
 
 impl<A> Connection<A> {
-    /// A link on which both sides have agreed to speak `version`.
+    /// A link on which both sides have agreed on the wire version `version`.
     pub(crate) fn new(now: Instant, version: u8) -> Connection<A> {
         Connection {
             version,
@@ -116,12 +116,12 @@ impl<A> Connection<A> {
         &mut self.pending
     }
 
-    /// How fast the peer is.
+    /// The peer's response times.
     pub(crate) fn round_trip(&self) -> &RoundTrip {
         &self.round_trip
     }
 
-    /// Takes a frame. `answer_bytes` of answers wait to be sent.
+    /// Handles a frame. `answer_bytes` is the size of the answers that wait to be sent.
     pub(crate) fn receive(
         &mut self,
         now: Instant,
@@ -147,7 +147,7 @@ impl<A> Connection<A> {
         self.message(now, head, body, answer_bytes)
     }
 
-    /// Takes a frame of a kind that this version does not know.
+    /// Handles a frame of a kind that this version does not know.
     pub(crate) fn receive_unknown(&mut self, now: Instant, kind: u8) -> Effect<A> {
         self.heard = now;
         Effect::Reply(Outgoing::Link(Head::NotUnderstood { kind }))
@@ -160,7 +160,7 @@ impl<A> Connection<A> {
         body: &[u8],
         answer_bytes: usize,
     ) -> Result<Option<Effect<A>>, LinkError> {
-        // Bodies are copied, so that whoever keeps a small one does not keep what was read along with it.
+        // Bodies are copied, so that keeping a small one does not pin the whole read buffer.
         let body = || Bytes::copy_from_slice(body);
         match head {
             Head::Request { id, deadline_ms, subsystem } => {
@@ -198,7 +198,7 @@ impl<A> Connection<A> {
         answer_bytes: usize,
     ) -> Effect<A> {
         let refuse = |refusal| Effect::Reply(Outgoing::Answer { id, answer: Err(refusal) });
-        // Every reply is an answer that has to be made.
+        // A refusal also counts, until it is encoded like any answer.
         self.served += 1;
         let held_bytes = &mut self.served_bytes[usize::from(body.len() > PIECE_BYTES_MAX)];
         let is_too_much = *held_bytes > 0 && *held_bytes + body.len() > LINK_SERVED_BYTES_MAX;
@@ -210,7 +210,7 @@ impl<A> Connection<A> {
         Effect::Serve { id, subsystem, body, deadline: Duration::from_millis(deadline_ms.into()) }
     }
 
-    /// The request that came with `body_bytes` is answered, or will not be as its time was up.
+    /// Records that a request of `body_bytes` was answered or timed out.
     pub(crate) fn served(&mut self, body_bytes: usize, is_answered: bool) {
         self.served_bytes[usize::from(body_bytes > PIECE_BYTES_MAX)] -= body_bytes;
         if !is_answered {
@@ -218,7 +218,7 @@ impl<A> Connection<A> {
         }
     }
 
-    /// Frames were made of messages that waited.
+    /// Records that queued messages were encoded as frames.
     pub(crate) fn made(&mut self, made: &Made<A>) {
         self.served -= made.answers;
     }
@@ -231,10 +231,10 @@ impl<A> Connection<A> {
         Some(Effect::Ended { asker, outcome })
     }
 
-    /// What is due.
+    /// Returns the work that is due, or an error if the link timed out.
     pub(crate) fn tick(&mut self, now: Instant) -> Result<Due<A>, LinkError> {
         let since = |moment| now.saturating_duration_since(moment);
-        // A peer that hears nothing still speaks, for a while.
+        // A peer that receives nothing keeps sending for a while, so unanswered pings count as silence.
         let quiet_since = self.unanswered.map_or(self.heard, |unanswered| unanswered.min(self.heard));
         if since(quiet_since) >= Duration::from_millis(LINK_SILENCE_MS_MAX) {
             return Err(LinkError::Silent);
@@ -245,14 +245,14 @@ impl<A> Connection<A> {
         Ok(Due { ping, expired: self.pending.expired(now).collect() })
     }
 
-    /// The number of a ping that is sent now. They ascend.
+    /// Records a ping and returns its number. The numbers ascend.
     pub(crate) fn ping(&mut self, now: Instant) -> u64 {
         self.pinged = Some(now);
         self.unanswered.get_or_insert(now);
         self.micros(now)
     }
 
-    /// The link is lost. Who waits for an answer, and what they are told.
+    /// Closes the link. Returns the recipients of all pending requests, and the error for them.
     pub(crate) fn close(self) -> (impl Iterator<Item = A>, RequestError) {
         (self.pending.into_askers(), UnknownOutcome::LinkLost.into())
     }
@@ -262,7 +262,7 @@ impl<A> Connection<A> {
     }
 }
 
-/// What is told to those whose requests were not sent in time.
+/// The error for a request that timed out in the queue.
 pub(crate) const LATE: RequestError = RequestError::NotSent(NotSent::QueueFull);
 
 #[cfg(test)]

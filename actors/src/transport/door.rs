@@ -5,15 +5,14 @@ use crate::clock;
 use crate::ids::NodeId;
 use std::time::Duration;
 
-/// Takes `bytes` as what a peer sends after its hello, up to the first thing that ends its link: for fuzzers and property
-/// tests.
+/// Processes `bytes` as a peer's frames after the handshake, until one ends the link. For fuzzers and property tests.
 ///
 /// # Panics
-/// If a frame is said to be longer than what was read.
+/// If the decoder reports a frame that is longer than its input.
 pub fn take_bytes_of_a_peer(mut bytes: &[u8]) {
     let now = clock::monotonic_now();
     let mut connection = Connection::new(now, 1);
-    // What answers may refer to.
+    // Pending requests for answers to refer to.
     (0..3).for_each(|asker| _ = connection.pending().ask(now, now + Duration::from_secs(1), asker));
     while let Ok(read) = frame::read(bytes) {
         let taken_bytes = match read {
@@ -34,7 +33,7 @@ pub fn take_bytes_of_a_peer(mut bytes: &[u8]) {
     }
 }
 
-/// Whether a peer is admitted that sends `bytes` right after TLS: for fuzzers and property tests.
+/// Whether a peer that sends `bytes` right after TLS is admitted. For fuzzers and property tests.
 pub fn admits_first_bytes(bytes: &[u8]) -> bool {
     let Ok(Read::Frame(Frame { head: Head::Hello(hello), .. })) = frame::read(bytes) else { return false };
     let secret = ClusterSecret::new([1; 32]).with_previous(Some([2; 32]));

@@ -1,11 +1,11 @@
-//! What is sent over a link.
+//! The wire format of a link.
 //!
 //! ```text
 //! frame   length u32 ‖ wire version u8 ‖ head ‖ body      length: of what follows it; big-endian
 //! head    postcard of [`Head`]
 //! body    the rest: of a request, an answer, a tell, or of the piece of a longer message
 //!
-//! a longer message   (head ‖ body) cut into the bodies of `Piece` frames, the last of which says so
+//! a longer message   (head ‖ body) cut into the bodies of `Piece` frames, the last of which has `is_last`
 //! ```
 
 use super::hello::{Goodbye, Hello};
@@ -17,22 +17,22 @@ use serde::{Deserialize, Serialize};
 /// Bytes of a frame's length and wire version.
 const PREFIX_BYTES: usize = 5;
 
-/// What a frame is. The order of the variants is what is sent: append only.
+/// The kind and header of a frame. The variant order is the wire format: append only.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Head {
-    /// The first frame of either side. What follows it in its frame is a newer version's, and ignored.
+    /// The first frame of either side. Trailing bytes are fields of a newer version, and are ignored.
     Hello(Box<Hello>),
-    /// The last frame of a side that turns the other one away.
+    /// The last frame of a side that rejects the other.
     Goodbye(Goodbye),
-    /// A question, with its body. It is not worth answering after so many milliseconds.
+    /// A request, with a body. The sender waits `deadline_ms` for the answer.
     Request { id: u64, deadline_ms: u32, subsystem: u8 },
     /// The answer to the request with this id, with its body.
     Answer { id: u64 },
-    /// The request with this id was not carried out.
+    /// The request with this id was refused.
     Refused { id: u64, refusal: Refusal },
-    /// What wants no answer, with its body.
+    /// A one-way message, with a body.
     Tell { subsystem: u8 },
-    /// Wants a pong with the same number, and shows the sender's cluster, stores and condition.
+    /// Requests a pong with the same number, and reports the sender's cluster, stores and condition.
     Ping { sent_us: u64, cluster: Option<ClusterId>, environments: Vec<Environment>, condition: Condition },
     /// Answers a ping.
     Pong { sent_us: u64 },
@@ -60,7 +60,7 @@ impl Head {
     }
 }
 
-/// The first frame of some bytes.
+/// The result of decoding the first frame of a buffer.
 #[derive(PartialEq, Eq, Debug)]
 pub(crate) enum Read<'a> {
     /// There is no whole frame yet.
@@ -69,9 +69,9 @@ pub(crate) enum Read<'a> {
     Frame(Frame<'a>),
     /// A frame of a kind that only newer versions know, to be skipped.
     Unknown {
-        /// Its number.
+        /// Its kind number.
         kind: u8,
-        /// How many bytes it takes up.
+        /// Its encoded length.
         bytes: usize,
     },
 }
@@ -81,18 +81,18 @@ pub(crate) enum Read<'a> {
 pub(crate) struct Frame<'a> {
     /// Its wire version.
     pub(crate) version: u8,
-    /// What it is.
+    /// Its header.
     pub(crate) head: Head,
-    /// What comes with it.
+    /// Its body.
     pub(crate) body: &'a [u8],
-    /// How many bytes it takes up.
+    /// Its encoded length.
     pub(crate) bytes: usize,
 }
 
-/// What came over a link is not made of frames.
+/// Why received bytes are not a valid frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum FrameError {
-    /// A frame is announced that is longer than any.
+    /// The announced length exceeds the limit.
     #[error("a frame of {0} bytes, and at most {FRAME_BYTES_MAX} are allowed")]
     TooLong(usize),
     /// A frame cannot be read.
@@ -119,7 +119,7 @@ pub(crate) fn read(bytes: &[u8]) -> Result<Read<'_>, FrameError> {
     }
 }
 
-/// Reads a head and its body: what is in a frame, or what its pieces make up.
+/// Decodes a head and its body, from one frame or from reassembled pieces.
 pub(crate) fn read_message(message: &[u8]) -> Result<(Head, &[u8]), FrameError> {
     let (head, body) = postcard::take_from_bytes::<Head>(message).map_err(|_| FrameError::Malformed)?;
     if !body.is_empty() && !head.has_body() {
@@ -130,7 +130,7 @@ pub(crate) fn read_message(message: &[u8]) -> Result<(Head, &[u8]), FrameError> 
 
 /// The head as the bytes of a message.
 pub(crate) fn head_bytes(head: &Head) -> Vec<u8> {
-    // Nothing in a head can fail to be written into memory.
+    // Encoding a head into memory cannot fail.
     postcard::to_allocvec(head).unwrap_or_default()
 }
 
@@ -139,7 +139,7 @@ pub(crate) fn write(to: &mut Vec<u8>, version: u8, head: &Head, body: &[u8]) {
     let start = to.len();
     to.extend_from_slice(&[0; PREFIX_BYTES]);
     if postcard::to_io(head, &mut *to).is_err() {
-        // Nothing in a head can fail to be written into memory.
+        // Encoding a head into memory cannot fail.
         return to.truncate(start);
     }
     to.extend_from_slice(body);

@@ -1,14 +1,14 @@
-//! The first thing that two nodes say to each other, and whether they go on.
+//! The hello exchange, with which two nodes authenticate each other.
 //!
 //! ```text
-//! who connected            who was connected to
-//!   ── Hello, proof ──▶        admits or turns away
+//! dialer                   listener
+//!   ── Hello, proof ──▶        admits or rejects
 //!   ◀── Hello, proof ──        the link is up
 //! ```
 //!
-//! Before it, TLS has shown each side the other's node id. The proof is an HMAC of the TLS session under `rpc_secret`: it
-//! serves no other session, and neither side can send back what it was sent. While the secret is rotated a node knows two, and
-//! proves both: two nodes link if they have one in common.
+//! Before the hellos, TLS has given each side the other's node id. The proof is an HMAC of the TLS session under
+//! `rpc_secret`. It is valid for one session and one side, so it can be neither replayed nor reflected. During a
+//! rotation a node proves both of its secrets, and two nodes link if they have one in common.
 
 use super::{Duplicate, Environment, Link};
 use crate::ids::{ClusterId, NodeId};
@@ -18,52 +18,51 @@ use serde::{Deserialize, Serialize};
 use sha2::Sha256;
 use std::ops::RangeInclusive;
 
-/// Wire versions that this build speaks. A build speaks its own and the one before, so that a cluster is upgraded node by
-/// node.
+/// The wire versions that this build supports: its own and the previous one, which allows rolling upgrades.
 pub(crate) const WIRE_VERSIONS: RangeInclusive<u8> = 1..=1;
 
-/// What a node says of itself first. Fields are only ever appended.
+/// A node's first message on a connection. Fields are only ever appended.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Hello {
-    /// The oldest wire version that it speaks.
+    /// The oldest wire version that it supports.
     pub(crate) version_oldest: u8,
-    /// The newest wire version that it speaks.
+    /// The newest wire version that it supports.
     pub(crate) version_newest: u8,
-    /// That it knows `rpc_secret`: HMAC-SHA256 over this TLS session and who speaks.
+    /// Proof that it knows `rpc_secret`: HMAC-SHA256 over its side and this TLS session.
     pub(crate) proof: [u8; 32],
     /// Its cluster, once it has one.
     pub(crate) cluster: Option<ClusterId>,
-    /// The number of its present start: ascends.
+    /// Its boot number, which increases with each start.
     pub(crate) boot: u64,
-    /// Tells its process from every other one.
+    /// A random id of its process.
     pub(crate) run: u64,
-    /// For how many microseconds its process has run. Of two processes with one key the older one stays.
+    /// The uptime of its process in microseconds. Of two processes with one key, the older one stays.
     pub(crate) uptime_us: u64,
     /// What the connection is for.
     pub(crate) link: Link,
-    /// Where it is reached, as `host:port`, if it was told.
+    /// Its advertised address as `host:port`, if one is configured.
     pub(crate) public_addr: Option<String>,
     /// Its stores.
     pub(crate) environments: Vec<Environment>,
-    /// The node is not let in, as an older process with its key runs. It has to end.
+    /// Set if the receiver is rejected because an older process with its key is running. The receiver must exit.
     pub(crate) duplicate: Option<Box<Duplicate>>,
     /// The same proof under `rpc_secret_previous`, while the secret is rotated.
     pub(crate) previous_proof: Option<[u8; 32]>,
 }
 
-/// Why a node turns another one away. The order of the variants is what is sent: append only.
+/// Why a node rejects another. The variant order is the wire format: append only.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
 pub enum Goodbye {
     /// The proof is not that of this node's `rpc_secret`.
     #[error("the nodes have different values of `rpc_secret`")]
     WrongSecret,
-    /// Both have a cluster, and not the same.
+    /// The nodes belong to different clusters.
     #[error(
         "the nodes belong to different clusters: to have one of the two join the other's, stop it, empty its `metadata_dir` (what only \
          it holds is lost) and start it"
     )]
     OtherCluster,
-    /// No wire version is spoken by both.
+    /// The nodes have no wire version in common.
     #[error("the nodes speak no common version: upgrade the older one")]
     OtherVersion,
     /// The node was removed from the cluster.
@@ -72,7 +71,7 @@ pub enum Goodbye {
     /// The node has connected to itself.
     #[error("the address is the node's own")]
     Oneself,
-    /// The hello makes no sense.
+    /// The hello is invalid.
     #[error("the hello cannot be read")]
     Malformed,
     /// The node is stopping.
@@ -80,16 +79,16 @@ pub enum Goodbye {
     Stopping,
 }
 
-/// Which end of a connection speaks.
+/// One end of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Side {
-    /// It connected.
+    /// The side that connected.
     Dialer,
-    /// It was connected to.
+    /// The side that accepted.
     Listener,
 }
 
-/// What all nodes of a cluster know: `rpc_secret`.
+/// The secret that all nodes of a cluster share: `rpc_secret`.
 #[derive(Clone)]
 pub struct ClusterSecret {
     current: [u8; 32],
@@ -141,22 +140,22 @@ fn mac(secret: &[u8; 32], side: Side, session: &[u8; 32]) -> Hmac<Sha256> {
     mac
 }
 
-/// What a node asks of another one's hello.
+/// The local facts against which a peer's hello is checked.
 pub(crate) struct Gate<'a> {
     /// This node.
     pub(crate) own: NodeId,
-    /// Its process.
+    /// The id of its process.
     pub(crate) run: u64,
     /// `rpc_secret`.
     pub(crate) secret: &'a ClusterSecret,
     /// This node's cluster, once it has one.
     pub(crate) cluster: Option<ClusterId>,
-    /// What TLS exports for this session.
+    /// The keying material that TLS exports for this session.
     pub(crate) session: [u8; 32],
 }
 
 impl Gate<'_> {
-    /// The wire version that is spoken with `peer`, whose hello this is and who speaks from `side`.
+    /// Checks the hello that `peer` sent from `side`, and returns the wire version to use.
     pub(crate) fn admit(&self, peer: NodeId, side: Side, hello: &Hello) -> Result<u8, Goodbye> {
         if !self.secret.is_proven(side, &self.session, hello) {
             return Err(Goodbye::WrongSecret);
@@ -178,7 +177,7 @@ impl Gate<'_> {
     }
 }
 
-/// The newest version that both speak.
+/// The newest version that both sides support.
 fn common_version(own: RangeInclusive<u8>, other: RangeInclusive<u8>) -> Option<u8> {
     let newest = *own.end().min(other.end());
     (own.contains(&newest) && other.contains(&newest)).then_some(newest)

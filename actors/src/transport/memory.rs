@@ -1,4 +1,4 @@
-//! Several nodes in one process, for tests: what is sent arrives, is late, or is lost, as the test says.
+//! An in-process transport for tests, which can delay and drop messages.
 //!
 //! ```text
 //! MemoryNetwork ── per direction: lost? delay ──┐
@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-/// The nodes and the ways between them. Clones are the same network.
+/// The nodes and the paths between them. Clones share the same network.
 #[derive(Clone)]
 pub struct MemoryNetwork {
     inner: Arc<Mutex<Inner>>,
@@ -34,19 +34,19 @@ pub struct MemoryNode {
 #[derive(Default)]
 struct Inner {
     nodes: BTreeMap<NodeId, Endpoint>,
-    /// By sender and receiver. Ways that are not named deliver at once.
+    /// By sender and receiver. A path without an entry delivers at once.
     ways: BTreeMap<(NodeId, NodeId), Way>,
-    /// By the smaller id first. Pairs that are not named are up, in generation 0.
+    /// Keyed with the smaller id first. A pair without an entry is up, in generation 0.
     pairs: BTreeMap<(NodeId, NodeId), Pair>,
     traffic: Traffic,
 }
 
-/// What was sent, whether or not it arrived.
+/// The messages sent, whether or not they arrived.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Traffic {
     /// Requests, answers and tells.
     pub messages: u64,
-    /// Their bodies.
+    /// Bytes of their bodies.
     pub bytes: u64,
 }
 
@@ -65,7 +65,7 @@ struct Way {
 
 struct Pair {
     is_severed: bool,
-    /// Ascends whenever the link goes down, so that requests notice.
+    /// Incremented whenever the link goes down, which fails its pending requests.
     generation: watch::Sender<u64>,
 }
 
@@ -76,7 +76,7 @@ impl Default for Pair {
 }
 
 impl MemoryNetwork {
-    /// A network without nodes, whose messages are carried by tasks of the present Tokio runtime.
+    /// An empty network, whose messages are delivered by tasks of the current Tokio runtime.
     ///
     /// # Panics
     /// Outside of a Tokio runtime.
@@ -84,12 +84,12 @@ impl MemoryNetwork {
         MemoryNetwork { inner: Arc::default(), runtime: Handle::current() }
     }
 
-    /// Makes a node, which is reached once it was given its services with [`MemoryNetwork::start`].
+    /// Creates a node's transport. The node is reachable after [`MemoryNetwork::start`].
     pub fn node(&self, id: NodeId) -> Arc<MemoryNode> {
         Arc::new(MemoryNode { id, network: self.clone() })
     }
 
-    /// Starts the node `id` in its run number `boot`. A node that runs already is stopped first.
+    /// Starts node `id` with the boot number `boot`. A running node is stopped first.
     pub fn start(&self, id: NodeId, boot: u64, services: Services) {
         self.stop(id);
         let mut inner = self.lock();
@@ -108,12 +108,12 @@ impl MemoryNetwork {
         }
         let stopped = inner.nodes.remove(&id);
         drop(inner);
-        // The stopped node hears of nothing any more.
+        // The stopped node gets no more link events.
         down.iter().filter(|end| end.at != id).for_each(|end| end.services.link(end.peer, false));
         drop(stopped);
     }
 
-    /// Has the node `id` show these stores to its peers.
+    /// Sets the stores that node `id` reports to its peers.
     pub fn show_environments(&self, id: NodeId, environments: Vec<Environment>) {
         if let Some(node) = self.lock().nodes.get_mut(&id) {
             node.environments = environments;
@@ -136,13 +136,13 @@ impl MemoryNetwork {
         self.lock().way(from, to).delay = delay;
     }
 
-    /// Loses everything between two nodes, both ways; the link stays up, as it does until its silence is noticed.
+    /// Drops everything between two nodes in both directions. The link stays up, like a real one before its timeout.
     pub fn cut(&self, a: NodeId, b: NodeId) {
         self.lose(a, b);
         self.lose(b, a);
     }
 
-    /// Takes the link between two nodes down, and has both notice.
+    /// Takes the link between two nodes down, and notifies both.
     pub fn sever(&self, a: NodeId, b: NodeId) {
         let mut inner = self.lock();
         let pair = inner.pair(a, b);
@@ -155,7 +155,7 @@ impl MemoryNetwork {
         both.iter().for_each(|end| end.services.link(end.peer, false));
     }
 
-    /// Has everything between two nodes arrive at once again, over the link that was there or a new one.
+    /// Removes all faults between two nodes, and restores their link if it was severed.
     pub fn heal(&self, a: NodeId, b: NodeId) {
         let mut inner = self.lock();
         *inner.way(a, b) = Way::default();
@@ -166,7 +166,7 @@ impl MemoryNetwork {
         both.iter().for_each(|end| end.services.link(end.peer, true));
     }
 
-    /// What was sent so far between any two nodes.
+    /// The total traffic so far.
     pub fn traffic(&self) -> Traffic {
         self.lock().traffic
     }
@@ -175,7 +175,7 @@ impl MemoryNetwork {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits as long as the way takes a body of so many bytes; `None` if it is lost.
+    /// Waits for the path's delay and counts the traffic. Returns `None` if the message is lost.
     async fn travel(&self, from: NodeId, to: NodeId, bytes: usize) -> Option<()> {
         let way = {
             let mut inner = self.lock();
@@ -197,7 +197,7 @@ impl MemoryNetwork {
         self.lock().nodes.get(&id).map(|node| node.services.clone())
     }
 
-    /// The receiver's side of a request, and the way back.
+    /// Delivers a request and returns its answer.
     async fn deliver(&self, from: NodeId, to: NodeId, subsystem: Subsystem, body: Bytes) -> Option<Answer> {
         self.travel(from, to, body.len()).await?;
         let services = self.services(to)?;
@@ -254,7 +254,7 @@ impl Inner {
 }
 
 impl MemoryNode {
-    /// What the link is at this moment, to notice that it went down.
+    /// Checks that `body` can be sent, and subscribes to the loss of the link.
     fn link_to(&self, to: NodeId, body: &Bytes) -> Result<watch::Receiver<u64>, NotSent> {
         if body.len() > MESSAGE_BYTES_MAX {
             return Err(NotSent::TooLong);
@@ -282,7 +282,7 @@ impl Carry for MemoryNode {
     ) -> Result<(), NotSent> {
         let mut link = self.link_to(to, &body)?;
         let (network, from) = (self.network.clone(), self.id);
-        // A task of its own: the peer works on, whatever becomes of the link or of the asker.
+        // A separate task: the peer keeps working even if the link or the caller goes away.
         let carried = self.network.runtime.spawn(async move {
             let delivered = async {
                 match network.deliver(from, to, subsystem, body).await {

@@ -5,12 +5,13 @@
 //!                        ◀─ answer ──
 //! ```
 //!
-//! Laws, which one suite of tests holds every implementation to:
+//! One test suite checks these guarantees for every implementation:
 //! - A request ends in exactly one way: an answer, a refusal, *not sent*, or *outcome unknown*.
-//! - *Not sent* is certain: the peer never sees the request. Whoever lost a request after that may not repeat it blindly.
+//! - *Not sent* is certain: the peer never sees the request. A request with an unknown outcome must not be repeated
+//!   blindly.
 //! - A link that goes down ends its requests at once.
-//! - Nothing that came over an old link is processed once a newer one is up.
-//! - Every queue is bounded in messages and bytes. A full one refuses.
+//! - Nothing from an old link is processed once a newer one is up.
+//! - Every queue is bounded in messages and bytes, and refuses when it is full.
 
 mod alone;
 mod carry;

@@ -1,4 +1,4 @@
-//! What waits to be sent over a link. Short messages are sent between the pieces of long ones, one long one at a time.
+//! The send queue of a link. Long messages are sent one at a time, with short messages between their pieces.
 //!
 //! ```text
 //! short  ▪▪▪▪▪▪▪ ─┐
@@ -16,13 +16,13 @@ use bytes::Bytes;
 use std::collections::VecDeque;
 use std::time::Instant;
 
-/// What a message costs beside its body.
+/// The memory that a message costs in addition to its body.
 const MESSAGE_OVERHEAD_BYTES: usize = 128;
 
-/// A message to be sent. `A` is who is told the answer.
+/// A message to be sent. `A` is the recipient of a request's outcome.
 #[derive(PartialEq, Eq, Debug)]
 pub(crate) enum Outgoing<A> {
-    /// A request, unless it is later than `until`.
+    /// A request, which is not sent after `until`.
     Request { subsystem: u8, body: Bytes, until: Instant, asker: A },
     /// An answer to a request.
     Answer { id: u64, answer: Result<Bytes, Refusal> },
@@ -50,7 +50,7 @@ impl<A> Outgoing<A> {
     }
 }
 
-/// A long message of which some pieces were made.
+/// A long message that is partly encoded.
 struct Cut {
     head: Vec<u8>,
     body: Bytes,
@@ -70,7 +70,8 @@ pub(crate) struct Outbox<A> {
     refuses: Option<NotSent>,
 }
 
-/// What waits of one kind. Each has bounds of its own, so that a long message does not keep short ones out.
+/// The queued volume of short or of long messages. The limits are separate, so that a long message does not block short
+/// ones.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 struct Load {
     bytes: usize,
@@ -94,18 +95,18 @@ impl Load {
     }
 }
 
-/// What became of messages while frames were made.
+/// The result of encoding queued messages.
 pub(crate) struct Made<A> {
     /// Requests that were not sent in time.
     pub(crate) late: Vec<A>,
-    /// How many answers are in frames now.
+    /// The number of answers that are fully encoded.
     pub(crate) answers: usize,
-    /// How many frames were made.
+    /// The number of frames.
     pub(crate) frames: u64,
 }
 
 impl<A> Outbox<A> {
-    /// Nothing waits.
+    /// An empty queue.
     pub(crate) fn new() -> Outbox<A> {
         Outbox {
             short: VecDeque::new(),
@@ -118,7 +119,7 @@ impl<A> Outbox<A> {
         }
     }
 
-    /// Queues a message, or drops it.
+    /// Queues a message, unless a limit refuses it.
     pub(crate) fn push(&mut self, message: Outgoing<A>) -> Result<(), NotSent> {
         if let Some(why) = self.refuses {
             return Err(why);
@@ -134,8 +135,8 @@ impl<A> Outbox<A> {
         Ok(())
     }
 
-    /// Queues what is bounded elsewhere: answers by the requests that are served, pings by time. Nothing is queued for a link
-    /// that is gone.
+    /// Queues a message that is bounded elsewhere: answers by the requests being served, pings by time. Does nothing
+    /// once the link is closed.
     pub(crate) fn push_always(&mut self, message: Outgoing<A>) {
         if self.refuses.is_some() {
             return;
@@ -151,12 +152,12 @@ impl<A> Outbox<A> {
         queue.push_back(message);
     }
 
-    /// Bytes of answers that wait.
+    /// Bytes of the queued answers.
     pub(crate) fn answer_bytes(&self) -> usize {
         self.answer_bytes
     }
 
-    /// Appends frames to `to` until there are enough of them.
+    /// Appends frames to `to` until it holds [`LINK_WRITE_BYTES`] or the queue is empty.
     pub(crate) fn fill(
         &mut self,
         now: Instant,
@@ -182,7 +183,7 @@ impl<A> Outbox<A> {
         made
     }
 
-    /// The head and the body of a message that is sent now; nothing of a request that is late.
+    /// The head and body of a message that is sent now. `None` for a request that is too late.
     fn send(
         &mut self,
         now: Instant,
@@ -215,7 +216,7 @@ impl<A> Outbox<A> {
         }
     }
 
-    /// Writes the next piece of the long message under way, or of the next one. Whether there was one.
+    /// Writes the next piece of a long message. Returns whether there was a long message.
     fn write_piece(
         &mut self,
         now: Instant,
@@ -234,7 +235,7 @@ impl<A> Outbox<A> {
                     self.long_load.let_go(cost_bytes);
                     return true;
                 };
-                // An answer counts as made with its last piece.
+                // An answer counts as encoded with its last piece.
                 let answers = std::mem::replace(&mut made.answers, answers_before) - answers_before;
                 Cut { head: frame::head_bytes(&head), body, done_bytes: 0, cost_bytes, answers }
             }
@@ -255,7 +256,7 @@ impl<A> Outbox<A> {
         true
     }
 
-    /// Takes out requests whose time is up.
+    /// Removes the requests that timed out.
     pub(crate) fn expired(&mut self, now: Instant) -> Vec<A> {
         let mut expired = Vec::new();
         let short = (&mut self.short, &mut self.short_load);
@@ -274,7 +275,7 @@ impl<A> Outbox<A> {
         expired
     }
 
-    /// Refuses everything from now on. Those whose requests were queued are given back.
+    /// Refuses all further messages, and returns the recipients of the queued requests.
     pub(crate) fn close(&mut self, why: NotSent) -> Vec<A> {
         self.refuses.get_or_insert(why);
         let queued = self.short.drain(..).chain(self.long.drain(..));

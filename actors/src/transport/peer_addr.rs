@@ -3,22 +3,22 @@ use crate::limits::PEER_ADDR_BYTES_MAX;
 use std::fmt;
 use std::str::FromStr;
 
-/// Where a peer is: `<node id>@<host>:<port>`, or without the id for whoever is there and knows `rpc_secret`.
+/// A peer's address: `<node id>@<host>:<port>`. Without the id, any node that knows `rpc_secret` is accepted.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct PeerAddr {
-    /// Who has to be there.
+    /// The node that must answer there.
     pub node: Option<NodeId>,
     /// A name or an address, and a port.
     pub addr: String,
 }
 
-/// A text does not say where a peer is.
+/// Why a text is not a peer address.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum NotAPeerAddr {
-    /// What stands before the `@` is not a node id.
+    /// The part before the `@` is not a node id.
     #[error("`{0}` is not a node id, which has 64 hex digits")]
     NodeId(String),
-    /// What stands behind the `@` has no host or no port.
+    /// The part after the `@` has no host or no port.
     #[error("`{0}` is not a host and a port, as `node1.example:3901` or `[2001:db8::1]:3901`")]
     HostAndPort(String),
 }

@@ -4,7 +4,7 @@ use crate::limits::LINK_REQUESTS_IN_FLIGHT_MAX;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// By request id. `A` is who is told.
+/// Pending requests by id. `A` is the recipient of a request's outcome.
 pub(crate) struct Pending<A> {
     last_id: u64,
     waiting: BTreeMap<u64, Waiting<A>>,
@@ -17,41 +17,41 @@ struct Waiting<A> {
 }
 
 impl<A> Pending<A> {
-    /// Nothing waits.
+    /// An empty table.
     pub(crate) fn new() -> Pending<A> {
         Pending { last_id: 0, waiting: BTreeMap::new() }
     }
 
-    /// Whether one more may wait.
+    /// Whether one more request is within the limit.
     pub(crate) fn has_room(&self) -> bool {
         self.waiting.len() < LINK_REQUESTS_IN_FLIGHT_MAX
     }
 
-    /// Whether somebody waits.
+    /// Whether any request is pending.
     pub(crate) fn is_any_waiting(&self) -> bool {
         !self.waiting.is_empty()
     }
 
-    /// The id of a request that is sent now.
+    /// Registers a request that is sent now, and returns its id.
     pub(crate) fn ask(&mut self, now: Instant, until: Instant, asker: A) -> u64 {
         self.last_id += 1;
         self.waiting.insert(self.last_id, Waiting { asker, sent: now, until });
         self.last_id
     }
 
-    /// Who is told the answer to request `id`, and how long it took. `None` if nobody waits any more.
+    /// Removes request `id`, and returns its recipient and its duration. `None` if it is no longer pending.
     pub(crate) fn answered(&mut self, now: Instant, id: u64) -> Option<(A, Duration)> {
         let waiting = self.waiting.remove(&id)?;
         Some((waiting.asker, now.saturating_duration_since(waiting.sent)))
     }
 
-    /// Those whose time is up.
+    /// Removes the requests that timed out.
     pub(crate) fn expired(&mut self, now: Instant) -> impl Iterator<Item = A> + use<'_, A> {
         let expired = self.waiting.extract_if(.., move |_, waiting| waiting.until <= now);
         expired.map(|(_, waiting)| waiting.asker)
     }
 
-    /// Everybody who waits, as the link is lost.
+    /// The recipients of all pending requests, for when the link is lost.
     pub(crate) fn into_askers(self) -> impl Iterator<Item = A> {
         self.waiting.into_values().map(|waiting| waiting.asker)
     }

@@ -1,13 +1,13 @@
-//! Which peers there are, where to connect to them and when, and which of two connections stays.
+//! The known peers and addresses: when to dial each, and which of two connections to keep. It does no I/O.
 //!
 //! ```text
 //! address ──▶ due ──▶ dialed ──▶ link up ──▶ link down ─┐
 //!                └──▶ failed: later ◀───────────────────┘
 //! ```
 //!
-//! Of two links that both sides made at once, the one that the node with the smaller id made stays; both sides decide so by
-//! themselves. The other one gets nothing new, and stays for a moment, as something may be on its way there. A newer process of the peer
-//! replaces what is left of its older one. If the older one still runs, somebody copied a node: see [`Run`].
+//! If both sides dial at once, each independently keeps the link that the node with the smaller id dialed. The other
+//! link gets no new messages, and stays open briefly for those in flight. A newer process of a peer replaces the links
+//! of its older one. If the older one is still running, the node was copied: see [`Run`].
 
 use super::hello::Goodbye;
 use super::{Duplicate, Link, LinkState};
@@ -19,36 +19,36 @@ use std::time::{Duration, Instant};
 /// A connection to be made.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Dial {
-    /// Where to.
+    /// The address.
     pub(crate) addr: String,
-    /// Who has to be there.
+    /// The node that must answer there.
     pub(crate) expects: Option<NodeId>,
-    /// What for.
+    /// The kind of link.
     pub(crate) link: Link,
 }
 
-/// A link that has said its hellos.
+/// A link that has completed its handshake.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Up {
-    /// Tells links of this process apart.
+    /// Unique among the links of this process.
     pub(crate) serial: u64,
-    /// Who connected.
+    /// The node that dialed.
     pub(crate) dialer: NodeId,
     /// The peer's process.
     pub(crate) run: u64,
 }
 
-/// A process with the key of a peer, as it introduced itself. Two that run at the same time are a node and its copy: the one that has
-/// run longer stays. All peers that see both decide so by themselves, whatever links they have.
+/// A process with a peer's key, as described by its hello. Two that run at once are a node and its copy, and the one
+/// that has run longer stays. Every peer that sees both reaches the same decision independently.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Run {
-    /// Tells it from every other process.
+    /// The process's random id.
     pub(crate) id: u64,
-    /// Where it is, for a person.
+    /// Its location, for display.
     pub(crate) place: String,
-    /// When it said hello.
+    /// When its hello arrived.
     pub(crate) heard: Instant,
-    /// How long it had run by then.
+    /// Its uptime at that moment.
     pub(crate) uptime: Duration,
 }
 
@@ -60,31 +60,31 @@ impl Run {
         (age(self), self.id) > (age(other), other.id)
     }
 
-    /// Both as an operator is told of them.
+    /// The report about this process and `other` as duplicates of `node`.
     pub(crate) fn beside(&self, node: NodeId, other: &Run) -> Duplicate {
         let (older, newer) = if self.is_older_than(other) { (self, other) } else { (other, self) };
         Duplicate { node, older: older.place.clone(), newer: newer.place.clone() }
     }
 }
 
-/// What becomes of a link that has said its hellos, and of the one that was there.
+/// How a new link relates to the existing link of the same kind.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Place {
-    /// It is the first one.
+    /// There is no other link.
     Free,
-    /// It replaces the link of this serial, which is over.
+    /// It replaces the link with this serial, which is dead.
     TakenFrom(u64),
-    /// It crossed the link of this serial, and is the one that stays.
+    /// It was dialed at the same time as the link with this serial, and is kept.
     Stays(u64),
-    /// It crossed another one that stays.
+    /// It was dialed at the same time as another link, which is kept instead.
     Retires,
 }
 
-/// An address.
+/// An address to dial.
 struct Target {
-    /// Who has to be there, as somebody said.
+    /// The node that must answer there, as configured or given by an operator.
     pinned: Option<NodeId>,
-    /// Who was there last.
+    /// The node that was last seen there.
     learned: Option<NodeId>,
     attempts: [Attempt; 2],
     problem: Option<Problem>,
@@ -93,9 +93,9 @@ struct Target {
 /// Why there is no link to an address.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Problem {
-    /// For a person.
+    /// A description for display.
     pub(crate) text: String,
-    /// What a node there said, if it turned this one away.
+    /// The reason, if a node there rejected this one.
     pub(crate) goodbye: Option<Goodbye>,
     /// Whether a node answered there.
     pub(crate) is_of_node: bool,
@@ -131,12 +131,12 @@ pub(crate) struct Roster {
 }
 
 impl Roster {
-    /// The roster of node `own`, which does not speak to nodes that were `removed`.
+    /// The roster of node `own`, which refuses the nodes in `removed`.
     pub(crate) fn new(own: NodeId, removed: BTreeSet<NodeId>) -> Roster {
         Roster { own, targets: BTreeMap::new(), peers: BTreeMap::new(), removed }
     }
 
-    /// Has `addr` be connected to, where `node` was last heard of, if that is known. Whether the address was new.
+    /// Adds an address to dial, with the node last seen there if known. Returns whether the address was new.
     pub(crate) fn learn(&mut self, now: Instant, addr: &str, node: Option<NodeId>) -> bool {
         if let Some(target) = self.targets.get_mut(addr) {
             target.learned = node.or(target.learned);
@@ -156,20 +156,20 @@ impl Roster {
         true
     }
 
-    /// Takes nobody but `node` at `addr`, which is known; anybody if it is `None`. Who had to be there before.
+    /// Accepts only `node` at the known address `addr`, or any node for `None`. Returns the previous pin.
     pub(crate) fn pin(&mut self, addr: &str, node: Option<NodeId>) -> Option<NodeId> {
         let target = self.targets.get_mut(addr)?;
         std::mem::replace(&mut target.pinned, node)
     }
 
-    /// Connects to `addr` no more. Nothing is left of a node that was only known by it.
+    /// Stops dialing `addr`, and drops any node that was known only through it.
     pub(crate) fn forget_addr(&mut self, addr: &str) {
         self.targets.remove(addr);
         let named: BTreeSet<NodeId> = self.targets.values().filter_map(Target::node).collect();
         self.peers.retain(|node, peer| peer.run.is_some() || named.contains(node));
     }
 
-    /// Connects to `addr` as soon as it can, and forgets what was wrong with it.
+    /// Dials `addr` as soon as possible, and clears its last error.
     pub(crate) fn try_again(&mut self, now: Instant, addr: &str) {
         if let Some(target) = self.targets.get_mut(addr) {
             target.problem = None;
@@ -177,7 +177,7 @@ impl Roster {
         }
     }
 
-    /// What became of `addr`: who is linked there, or what was wrong; `None` until a node answers there.
+    /// The result of dialing `addr`: the linked node or an error. `None` until a node answers there.
     pub(crate) fn outcome(&self, addr: &str) -> Option<Result<NodeId, String>> {
         let Some(target) = self.targets.get(addr) else {
             return Some(
@@ -190,7 +190,7 @@ impl Roster {
         }
         let node = target.node()?;
         if node == self.own {
-            // As long as it is tried, a copy of this node may be there.
+            // While a dial is in progress, a copy of this node may still answer.
             return (!target.attempts[Link::Request as usize].is_under_way).then_some(Ok(node));
         }
         if self.removed.contains(&node) {
@@ -203,12 +203,12 @@ impl Roster {
         is_up.then_some(Ok(node))
     }
 
-    /// Speaks to `node` again although it was removed.
+    /// Accepts a removed node again.
     pub(crate) fn take_in(&mut self, node: NodeId) {
         self.removed.remove(&node);
     }
 
-    /// Speaks to `node` no more. The serials of its links, which are to be ended.
+    /// Refuses `node` from now on. Returns the serials of its links, which the caller must end.
     pub(crate) fn remove(&mut self, node: NodeId) -> Vec<u64> {
         self.removed.insert(node);
         self.targets.retain(|_, target| target.node() != Some(node));
@@ -216,7 +216,7 @@ impl Roster {
         links.into_iter().flatten().map(|up| up.serial).collect()
     }
 
-    /// What is to be connected now. Each is followed by [`Roster::dialed`] or [`Roster::failed`].
+    /// The dials that are due. Each must be followed by [`Roster::dialed`] or [`Roster::failed`].
     pub(crate) fn due(&mut self, now: Instant) -> Vec<Dial> {
         let mut busy = BTreeSet::new();
         for target in self.targets.values() {
@@ -250,7 +250,7 @@ impl Roster {
         dials
     }
 
-    /// The node `peer` was found at the address of `dial`. Whether a link to it is of use.
+    /// Records that `peer` answered at the address of `dial`. Returns whether the link is needed.
     pub(crate) fn found(&mut self, dial: &Dial, peer: NodeId) -> bool {
         if let Some(target) = self.targets.get_mut(&dial.addr) {
             target.learned = Some(peer);
@@ -259,7 +259,7 @@ impl Roster {
         peer != self.own && !self.removed.contains(&peer) && !self.peers.get(&peer).is_some_and(is_linked)
     }
 
-    /// A connection was made, or was of no use.
+    /// Records that a dial succeeded or was not needed.
     pub(crate) fn dialed(&mut self, dial: &Dial) {
         if let Some(target) = self.targets.get_mut(&dial.addr) {
             let attempt = &mut target.attempts[dial.link as usize];
@@ -268,7 +268,7 @@ impl Roster {
         }
     }
 
-    /// A connection was not made, because of `problem`. `chance` is drawn anew. Whether the problem is a new one.
+    /// Records a failed dial and schedules a retry, with `chance` as jitter. Returns whether the problem is new.
     pub(crate) fn failed(&mut self, now: Instant, dial: &Dial, problem: Problem, chance: u32) -> bool {
         let Some(target) = self.targets.get_mut(&dial.addr) else { return false };
         let attempt = &mut target.attempts[dial.link as usize];
@@ -280,30 +280,31 @@ impl Roster {
         is_news
     }
 
-    /// Addresses at which a node turned this one away, and why.
+    /// The addresses at which a node rejected this one, with the reason.
     pub(crate) fn turned_away(&self) -> Vec<(String, Goodbye)> {
         let is_linked = |node: NodeId| self.peers.get(&node).is_some_and(|peer| peer.links[0].is_some());
         let apart = self.targets.iter().filter(|(_, target)| !target.node().is_some_and(is_linked));
         apart.filter_map(|(addr, target)| Some((addr.clone(), target.problem.as_ref()?.goodbye?))).collect()
     }
 
-    /// The process that a link to `peer` leads to, if that is another one than `run`, and the link's serial.
+    /// A linked process of `peer` other than `run`, and the serial of its link.
     pub(crate) fn rival(&self, peer: NodeId, run: u64) -> Option<(Run, u64)> {
         let peer = self.peers.get(&peer)?;
         let other = peer.links.iter().flatten().find(|up| up.run != run)?;
         Some((peer.run.clone()?, other.serial))
     }
 
-    /// The serials of the links to other processes of `peer` than `run`, which are to be ended.
+    /// The serials of the links to processes of `peer` other than `run`.
     pub(crate) fn others_than(&self, peer: NodeId, run: u64) -> Vec<u64> {
         let links = self.peers.get(&peer).map_or([None, None], |peer| peer.links);
         links.into_iter().flatten().filter(|up| up.run != run).map(|up| up.serial).collect()
     }
 
-    /// A link to `peer` has said its hellos. If another process of `peer` was linked, it is known to be over, or to be the newer one.
+    /// Registers a link that has completed its handshake. Any other linked process of `peer` must be known to be dead
+    /// or newer.
     ///
     /// # Errors
-    /// Why it is not taken.
+    /// The reason for rejecting the link.
     pub(crate) fn link_up(&mut self, peer: NodeId, link: Link, up: Up) -> Result<Place, Goodbye> {
         if self.removed.contains(&peer) {
             return Err(Goodbye::Removed);
@@ -316,12 +317,12 @@ impl Roster {
         Ok(place)
     }
 
-    /// What `peer` said of its process in the hello of a link that is taken.
+    /// Records the process that an accepted link to `peer` leads to.
     pub(crate) fn introduced(&mut self, peer: NodeId, run: Run) {
         self.peers.entry(peer).or_default().run = Some(run);
     }
 
-    /// A link is over. Whether it was the present one.
+    /// Records that a link ended. Returns whether it was the current one.
     pub(crate) fn link_down(&mut self, now: Instant, peer: NodeId, link: Link, serial: u64) -> bool {
         let Some(entry) = self.peers.get_mut(&peer) else { return false };
         let present = &mut entry.links[link as usize];
@@ -338,14 +339,14 @@ impl Roster {
         true
     }
 
-    /// Changes what is shown of `peer`, if it is known.
+    /// Updates the published state of `peer`, if it is known.
     pub(crate) fn note(&mut self, peer: NodeId, change: impl FnOnce(&mut LinkState)) {
         if let Some(peer) = self.peers.get_mut(&peer) {
             change(&mut peer.state);
         }
     }
 
-    /// What is shown of every peer.
+    /// The published state of every peer.
     pub(crate) fn states(&self) -> BTreeMap<NodeId, LinkState> {
         let peers = self.peers.iter().filter(|(node, _)| !self.removed.contains(node));
         let states = peers.map(|(node, peer)| {
@@ -355,7 +356,7 @@ impl Roster {
         states.collect()
     }
 
-    /// Addresses and who is there, where that is known.
+    /// The addresses whose node is known.
     pub(crate) fn addrs(&self) -> Vec<(NodeId, String)> {
         let known = self.targets.iter().filter_map(|(addr, target)| Some((target.node()?, addr.clone())));
         known.filter(|(node, _)| *node != self.own).collect()
@@ -367,8 +368,8 @@ impl Roster {
     }
 }
 
-/// Whether node `own` is to make this link, where it has these. Who made the request link makes the bulk link: it knows that
-/// it gets through.
+/// Whether node `own` should dial `link`, given the existing `links`. The node that dialed the request link also dials
+/// the bulk link, as it is known to get through.
 fn is_missing(own: NodeId, links: &[Option<Up>; 2], link: Link) -> bool {
     let is_ready = match link {
         Link::Request => true,
@@ -377,9 +378,9 @@ fn is_missing(own: NodeId, links: &[Option<Up>; 2], link: Link) -> bool {
     is_ready && links[link as usize].is_none()
 }
 
-/// What becomes of `new` beside `present` between nodes `own` and `peer`.
+/// Decides between the links `present` and `new` of nodes `own` and `peer`.
 fn place(own: NodeId, peer: NodeId, present: Up, new: Up) -> Place {
-    // A dialer that connects again knows that its earlier link is over.
+    // A node dials again only if its earlier link is dead.
     if new.run != present.run || new.dialer == present.dialer {
         Place::TakenFrom(present.serial)
     } else if new.dialer == own.min(peer) {
@@ -389,7 +390,7 @@ fn place(own: NodeId, peer: NodeId, present: Up, new: Up) -> Place {
     }
 }
 
-/// Doubles with each failure; `chance` adds up to half of it.
+/// The retry delay. It doubles with each failure, and `chance` adds up to half as jitter.
 fn pause(failures: u32, chance: u32) -> Duration {
     let doubled_ms = DIAL_PAUSE_MS.start().saturating_mul(1 << failures.min(16));
     let pause_ms = doubled_ms.min(*DIAL_PAUSE_MS.end());

@@ -1,11 +1,11 @@
-//! How fast a peer is: the smoothed time of its pongs (as TCP smooths it, RFC 6298), and the 95th percentile of its answers.
+//! A peer's response times: the smoothed ping time (as in TCP, RFC 6298) and the 95th percentile of its answers.
 
 use std::time::Duration;
 
-/// How many answers the percentile is of: at a thousand requests a second, the last eighth of one.
+/// The window of the percentile: an eighth of a second at a thousand requests per second.
 const ANSWERS: usize = 128;
 
-/// Times of one link.
+/// The response times of one link.
 #[derive(Default)]
 pub(crate) struct RoundTrip {
     smoothed_us: Option<u64>,
@@ -34,7 +34,7 @@ impl RoundTrip {
         }
     }
 
-    /// Smoothed, in microseconds.
+    /// The smoothed ping time, in microseconds.
     pub(crate) fn smoothed_us(&self) -> Option<u64> {
         self.smoothed_us
     }

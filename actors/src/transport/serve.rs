@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Whom a message is for. The number is what is sent.
+/// The recipient of a message within a node. The number is the wire format.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[repr(u8)]
 pub enum Subsystem {
@@ -19,12 +19,12 @@ pub enum Subsystem {
     Replication = 4,
     /// Comparing and transferring shards.
     AntiEntropy = 5,
-    /// What an operator asks of a node through another one.
+    /// Operators' calls that are forwarded from another node.
     Operator = 6,
 }
 
 impl Subsystem {
-    /// All of them.
+    /// All subsystems.
     pub const ALL: [Subsystem; 6] = [
         Subsystem::Control,
         Subsystem::Membership,
@@ -40,12 +40,12 @@ impl Subsystem {
     }
 }
 
-/// The peer did not carry a request out.
+/// Why a peer did not execute a request.
 ///
-/// The order of the variants is what is sent: append only.
+/// The variant order is the wire format: append only.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
 pub enum Refusal {
-    /// It has as much to do as it may have.
+    /// The peer is overloaded.
     #[error("it has too much to do")]
     Busy,
     /// It does not serve this subsystem or this kind of request: it is older, or still starting.
@@ -57,31 +57,31 @@ pub enum Refusal {
     /// It is stopping.
     #[error("it is stopping")]
     Stopping,
-    /// It tried and failed, and has logged why. It may be half done.
+    /// It failed and logged the reason. The request may be partly executed.
     #[error("it failed")]
     Failed,
-    /// The node that asks has no role in the peer's layout.
+    /// The sender has no role in the peer's layout.
     #[error("it answers only nodes with a role in the layout: ask through one of them")]
     NoRole,
 }
 
-/// One subsystem's side that answers. Called on the threads of the transport, so no call may block.
+/// The receiving side of a subsystem. It is called on the transport's threads, so no method may block.
 pub trait Serve: Send + Sync + 'static {
     /// Answers a request. The future is dropped if the request's deadline passes first, but not if its link is lost.
     fn serve(&self, from: NodeId, body: Bytes) -> BoxFuture<'static, Result<Bytes, Refusal>>;
 
-    /// Takes what a peer told.
+    /// Handles a one-way message.
     fn told(&self, from: NodeId, body: Bytes);
 
-    /// Takes what a peer without a role told. Requests of such a peer never reach a subsystem.
+    /// Handles a one-way message from a peer without a role. Requests of such a peer never reach a subsystem.
     fn told_by_untrusted(&self, _from: NodeId, _body: Bytes) {}
 
-    /// The request link to `peer` came up (`is_up`), or the last one went down. A link that was replaced by a newer one is
-    /// told as down and up; one that both sides made at once beside another is not told.
+    /// The request link to `peer` came up (`is_up`) or went down. A link that is replaced by a newer one is reported as
+    /// down and then up. A redundant link from simultaneous dials is not reported.
     fn link(&self, peer: NodeId, is_up: bool);
 }
 
-/// What a node serves to its peers.
+/// The services that a node offers its peers.
 #[derive(Clone, Default)]
 pub struct Services {
     subsystems: BTreeMap<Subsystem, Arc<dyn Serve>>,
@@ -89,7 +89,7 @@ pub struct Services {
 }
 
 impl Services {
-    /// Has `serve` answer what is sent to `subsystem`.
+    /// Registers `serve` for `subsystem`.
     #[must_use]
     pub fn with(mut self, subsystem: Subsystem, serve: Arc<dyn Serve>) -> Services {
         self.subsystems.insert(subsystem, serve);
@@ -106,7 +106,7 @@ impl Services {
         self.trusts.as_ref().is_none_or(|trusts| trusts(peer))
     }
 
-    /// Passes on what a peer told.
+    /// Delivers a one-way message.
     pub(crate) fn told(&self, from: NodeId, subsystem: Subsystem, body: Bytes) {
         match self.subsystems.get(&subsystem) {
             Some(serve) if self.trusts(from) => serve.told(from, body),
@@ -115,7 +115,7 @@ impl Services {
         }
     }
 
-    /// Who answers a request of `from` to `subsystem`, or why it is refused.
+    /// The service for a request from `from` to `subsystem`, or the reason to refuse it.
     pub(crate) fn get(&self, from: NodeId, subsystem: Subsystem) -> Result<&Arc<dyn Serve>, Refusal> {
         if !self.trusts(from) {
             return Err(Refusal::NoRole);
@@ -123,7 +123,7 @@ impl Services {
         self.subsystems.get(&subsystem).ok_or(Refusal::NotServed)
     }
 
-    /// Tells every subsystem that the request link to `peer` came up or went down.
+    /// Notifies every subsystem that the request link to `peer` came up or went down.
     pub fn link(&self, peer: NodeId, is_up: bool) {
         self.subsystems.values().for_each(|serve| serve.link(peer, is_up));
     }

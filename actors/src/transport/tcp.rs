@@ -43,35 +43,35 @@ use std::time::Duration;
 use tls::Tls;
 use tokio::sync::{mpsc, watch};
 
-/// What a node has to say and to know before it speaks to others.
+/// The identity and initial peers of a node's transport.
 pub struct TcpOptions {
-    /// Its id.
+    /// The node's id.
     pub node: NodeId,
-    /// The secret key to it.
+    /// The secret key of that id.
     pub key: [u8; 32],
-    /// What every node of the cluster knows.
+    /// The secret that all nodes of the cluster share.
     pub secret: ClusterSecret,
-    /// The cluster, once there is one. Nodes of other clusters are turned away.
+    /// The cluster, once there is one. Nodes of other clusters are rejected.
     pub cluster: Option<ClusterId>,
-    /// The number of this start: higher than that of every earlier one.
+    /// The boot number: higher than that of every earlier start.
     pub boot: u64,
-    /// A random number that tells this process from every other one.
+    /// A random id of this process.
     pub run: u64,
-    /// Where other nodes reach it, as `host:port`, if it was told.
+    /// The advertised address as `host:port`, if one is configured.
     pub public_addr: Option<String>,
-    /// Shows its stores, in this moment. Called for every ping.
+    /// Returns the current state of the node's stores. Called for every ping.
     pub environments: Arc<dyn Fn() -> Vec<Environment> + Send + Sync>,
-    /// Shows its disk, in this moment. Called for every ping.
+    /// Returns the current state of the node's disk. Called for every ping.
     pub disk: Arc<dyn Fn() -> DiskState + Send + Sync>,
-    /// Whom to connect to. Where an id is given, nobody else is taken there.
+    /// The peers to dial. If an address has an id, no other node is accepted there.
     pub peers: Vec<PeerAddr>,
-    /// Whom it was connected to earlier.
+    /// The peers that the node was connected to before its restart.
     pub remembered: Vec<PeerAddr>,
-    /// With whom it does not speak.
+    /// The nodes to refuse.
     pub removed: BTreeSet<NodeId>,
 }
 
-/// The transport does not start.
+/// Why the transport cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum TcpError {
     /// The node's key is not an Ed25519 key.
@@ -85,10 +85,10 @@ pub enum TcpError {
     Io(#[from] io::Error),
 }
 
-/// Whom a node knows: what it has to remember to find the others again.
+/// The peers that a node persists, to find the cluster again after a restart.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct KnownPeers {
-    /// Nodes and where they were found.
+    /// Nodes and their addresses.
     pub addrs: Vec<(NodeId, String)>,
     /// Nodes that were removed.
     pub removed: BTreeSet<NodeId>,
@@ -97,16 +97,16 @@ pub struct KnownPeers {
 /// The links of one node.
 pub struct Tcp {
     hub: Arc<Hub>,
-    /// Until it is started.
+    /// Held until the transport starts.
     port: Mutex<Option<(Tls, TcpListener)>>,
     stopped: watch::Sender<bool>,
 }
 
 impl Tcp {
-    /// Listens, and speaks to nobody until [`Tcp::start`].
+    /// Creates the transport. It neither accepts nor dials before [`Tcp::start`].
     ///
     /// # Errors
-    /// [`TcpError`] says what is wrong.
+    /// [`TcpError`] if the key or the listener is unusable.
     pub fn new(options: TcpOptions, listener: TcpListener) -> Result<Arc<Tcp>, TcpError> {
         listener.set_nonblocking(true)?;
         let tls = Tls::new(options.node, &options.key)?;
@@ -117,7 +117,7 @@ impl Tcp {
     /// Serves peers with `services` and connects to them, on threads of its own. A second call changes nothing.
     ///
     /// # Errors
-    /// The system gives no thread.
+    /// If a thread cannot be started.
     pub fn start(self: &Arc<Self>, services: Services) -> io::Result<()> {
         let port = self.port.lock().unwrap_or_else(PoisonError::into_inner).take();
         let Some((tls, listener)) = port else { return Ok(()) };
@@ -137,7 +137,7 @@ impl Tcp {
     /// [`CONNECT_MS_MAX`]. This node itself is always connected.
     ///
     /// # Errors
-    /// Why there is no link, for a person to read. An address that was not known before is forgotten again.
+    /// A message for the operator. An address that was new is dropped again.
     pub async fn connect(&self, peer: &PeerAddr) -> Result<NodeId, String> {
         let hub = &self.hub;
         if let Some(own) = peer.node.filter(|node| *node == hub.own) {
@@ -186,7 +186,7 @@ impl Tcp {
         }
     }
 
-    /// Returns once peers say that an older process with this node's key runs: this one has to end.
+    /// Returns once a peer reports that an older process with this node's key is running. This process must then exit.
     pub async fn outlived(&self) -> Duplicate {
         let mut outlived = self.hub.outlived.subscribe();
         match outlived.wait_for(Option::is_some).await.map(|duplicate| duplicate.clone()) {
@@ -195,17 +195,17 @@ impl Tcp {
         }
     }
 
-    /// Nodes that were seen running twice here in the last minutes.
+    /// The duplicate nodes that this node saw in the last minutes.
     pub fn duplicates(&self) -> Vec<Duplicate> {
         self.hub.duplicates()
     }
 
-    /// Addresses at which a node turned this one away, and why.
+    /// The addresses at which a node rejected this one, with the reason.
     pub fn turned_away(&self) -> Vec<(String, Goodbye)> {
         self.hub.roster().turned_away()
     }
 
-    /// Tries to stay connected to `node` at `addr`, where somebody says that it is.
+    /// Keeps dialing `node` at `addr`, an address learned from another node.
     pub fn learn(&self, node: NodeId, addr: &str) {
         if self.hub.roster().learn(clock::monotonic_now(), addr, Some(node)) {
             self.hub.changed();
@@ -213,7 +213,7 @@ impl Tcp {
         }
     }
 
-    /// Cuts `node` off: ends its links, forgets its addresses and turns it away from now on.
+    /// Ends the links to `node`, drops its addresses and rejects it from now on.
     pub fn forget(&self, node: NodeId) {
         let serials = self.hub.roster().remove(node);
         self.hub.end(serials, node);
@@ -221,41 +221,41 @@ impl Tcp {
         self.hub.changed();
     }
 
-    /// Speaks with `node` again, if it was cut off.
+    /// Accepts `node` again after [`Tcp::forget`].
     pub fn take_in(&self, node: NodeId) {
         self.hub.roster().take_in(node);
         self.hub.changed();
         self.hub.wanted.notify_one();
     }
 
-    /// Nodes of other clusters are turned away from now on.
+    /// Rejects nodes of other clusters from now on.
     pub fn set_cluster(&self, cluster: ClusterId) {
         self.hub.set_cluster(cluster);
     }
 
-    /// What has to be remembered.
+    /// The peers to persist.
     pub fn known(&self) -> KnownPeers {
         let roster = self.hub.roster();
         KnownPeers { addrs: roster.addrs(), removed: roster.removed().clone() }
     }
 
-    /// What went over the links since the start.
+    /// The traffic on all links since the start.
     pub fn traffic(&self) -> Traffic {
         self.hub.traffic.so_far()
     }
 
-    /// Is changed whenever [`Tcp::known`] may have, and more often.
+    /// Subscribes to changes of [`Tcp::known`]. Spurious notifications are possible.
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.hub.changes.subscribe()
     }
 
-    /// Takes no more requests, sends the answers to those that it took, and ends all links.
+    /// Refuses new requests, answers those already accepted, and ends all links.
     pub async fn stop(&self) {
         self.hub.stop();
-        // The port is closed with the listener, if nothing was started.
+        // If the transport never started, dropping the listener closes the port.
         drop(self.port.lock().unwrap_or_else(PoisonError::into_inner).take());
         let mut stopped = self.stopped.subscribe();
-        // An error means that nobody is left to stop.
+        // An error means that the threads are already gone.
         let _ = stopped.wait_for(|is_stopped| *is_stopped).await;
     }
 }
@@ -268,9 +268,9 @@ fn spawn_thread(
 ) -> io::Result<()> {
     let (made, is_made) = std::sync::mpsc::channel();
     std::thread::Builder::new().name(name.to_owned()).spawn(move || {
-        // Last of all, and after a panic, too.
+        // Dropped last, also after a panic.
         let _stopped = stopped;
-        // Made here: where the system refuses the thread, a runtime could not be dropped.
+        // Built on the new thread: if the spawn failed, the caller's async context could not drop a runtime.
         let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => runtime,
             Err(error) => return drop(made.send(Err(error))),
@@ -283,7 +283,7 @@ fn spawn_thread(
     is_made.recv().unwrap_or_else(|_| Err(io::ErrorKind::Other.into()))
 }
 
-/// Tells, when it is dropped, that the transport's threads have ended.
+/// Signals on drop that the transport's threads have ended.
 struct Stopped(Arc<Tcp>);
 
 impl Drop for Stopped {

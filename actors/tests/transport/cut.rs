@@ -1,4 +1,4 @@
-//! Links between nodes whose network is cut without anybody being told.
+//! Links over a network that silently drops traffic.
 
 use crate::world::{Nature, PATIENCE, TcpNode};
 use bytes::Bytes;
@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use troupe_actors::clock::monotonic_now;
 use troupe_actors::transport::{Carry, Link, NotSent, PeerAddr, RequestError, Subsystem, UnknownOutcome};
 
-/// What a cut network loses.
+/// The directions in which traffic is dropped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Loses {
     Nothing,
@@ -19,7 +19,7 @@ enum Loses {
     Both,
 }
 
-/// Stands between two nodes, as a network does.
+/// A proxy between two nodes.
 struct Network {
     addr: String,
     loses: watch::Sender<Loses>,
@@ -43,7 +43,7 @@ impl Network {
     }
 }
 
-/// Carries bytes one way; what comes while the way is cut, the end included, waits and is never carried.
+/// Forwards bytes in one direction. Once that direction is cut, nothing more is forwarded, not even the close.
 async fn carry(from: Arc<TcpStream>, to: Arc<TcpStream>, mut loses: watch::Receiver<Loses>, cut: [Loses; 2]) {
     let mut bytes = [0; 4096];
     loop {

@@ -1,4 +1,4 @@
-//! A subsystem that answers as its requests say, and remembers what it was told.
+//! A subsystem whose behaviour the request body selects, and which records its calls.
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -8,7 +8,7 @@ use tokio::sync::{Notify, mpsc};
 use troupe_actors::ids::NodeId;
 use troupe_actors::transport::{Refusal, Serve};
 
-/// What a node's subsystem was told, in order.
+/// One call to a node's subsystem.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Heard {
     Asked(NodeId, Bytes),
@@ -16,7 +16,7 @@ pub(crate) enum Heard {
     Link(NodeId, bool),
 }
 
-/// Answers with the request's body; refuses `refuse`; answers `wait` when told to go on; never answers `never`.
+/// Echoes the request's body. It refuses `refuse`, answers `wait` after `go_on` is notified, and never answers `never`.
 pub(crate) struct Echo {
     heard: mpsc::UnboundedSender<Heard>,
     pub(crate) go_on: Arc<Notify>,
@@ -29,7 +29,7 @@ impl Echo {
     }
 
     fn hear(&self, heard: Heard) {
-        // A test that looks at nothing has dropped its end.
+        // The test may have dropped the receiver.
         let _ = self.heard.send(heard);
     }
 }

@@ -1,4 +1,4 @@
-//! Links over TCP: who is let in, which connection stays, and what becomes of addresses.
+//! Links over TCP: admission, duplicate connections, and the handling of addresses.
 
 use crate::echo::Heard;
 use crate::world::{Nature, PATIENCE, TcpNode, id_of};
@@ -13,7 +13,7 @@ fn anybody_at(addr: &str) -> PeerAddr {
     PeerAddr { node: None, addr: addr.to_owned() }
 }
 
-/// Starts two nodes, the second of which connects to the first; what comes of it.
+/// Starts two nodes, connects the second to the first, and returns the outcome.
 async fn connect(first: Nature, second: Nature) -> (TcpNode, TcpNode, Result<(), String>) {
     let (first, second) = (TcpNode::start(first), TcpNode::start(second));
     let outcome = tokio::time::timeout(PATIENCE, second.tcp.connect(&anybody_at(&first.addr))).await;
@@ -69,7 +69,7 @@ async fn a_node_is_connected_with_itself() {
     assert!(node.tcp.duplicates().is_empty());
 }
 
-/// A listener that takes connections and says nothing.
+/// The listener accepts connections and sends nothing.
 #[tokio::test]
 async fn connecting_to_somebody_who_never_answers_comes_to_an_end_and_leaves_nothing() {
     let node = TcpNode::start(Nature::of(1));
@@ -86,7 +86,7 @@ async fn connecting_to_somebody_who_never_answers_comes_to_an_end_and_leaves_not
 async fn a_wrong_id_keeps_nobody_from_the_address_that_was_known_before() {
     let (first, second, _) = connect(Nature::of(1), Nature::of(2)).await;
     let wrong = PeerAddr { node: Some(id_of(3)), addr: first.addr.clone() };
-    // There is a link to the address, so that nobody is asked there: it leads to another node.
+    // The address already has a link to another node, so it is not dialed again.
     let outcome =
         tokio::time::timeout(PATIENCE, second.tcp.connect(&wrong)).await.expect("it comes to an end");
     outcome.expect_err("somebody else is there");
@@ -179,7 +179,7 @@ async fn nodes_that_connect_to_each_other_at_once_keep_one_link_of_each_kind() {
     };
     a.reaches(b.node.id).await;
     b.reaches(a.node.id).await;
-    // Whatever had to be replaced was, in the time of several pings.
+    // Several ping intervals are enough to replace any redundant link.
     tokio::time::sleep(Duration::from_secs(2)).await;
     let (id_a, id_b) = (a.node.id, b.node.id);
     for (node, peer) in [(&mut a, id_b), (&mut b, id_a)] {
@@ -197,7 +197,7 @@ async fn nodes_that_connect_to_each_other_at_once_keep_one_link_of_each_kind() {
     }
 }
 
-/// Asks one thing after the other from the first moment on. How many were answered.
+/// Sends requests back to back from the start, and returns how many were answered.
 async fn ask_all_the_time(node: &TcpNode, peer: &TcpNode) -> u32 {
     let end = monotonic_now() + Duration::from_millis(800);
     let mut answered = 0;

@@ -15,10 +15,10 @@ use troupe_actors::transport::{
     Carry, ClusterSecret, DiskState, Environment, Link, PeerAddr, Peers, RequestError, Services, Subsystem,
 };
 
-/// Longer than anything here takes that is going to happen.
+/// A timeout that no expected event reaches.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 
-/// A node and what its subsystem hears.
+/// A node and the calls that its subsystem receives.
 pub(crate) struct Node {
     pub(crate) id: NodeId,
     pub(crate) peers: Peers,
@@ -34,7 +34,7 @@ impl Node {
         self.peers.request(to, Link::Request, Subsystem::Merge, body, PATIENCE)
     }
 
-    /// What is heard next, other than of links.
+    /// The next request or one-way message.
     pub(crate) async fn hears(&mut self) -> Heard {
         loop {
             match self.next().await {
@@ -55,7 +55,7 @@ impl Node {
     }
 }
 
-/// What the nodes are linked by.
+/// A transport under test.
 pub(crate) trait World {
     /// Starts node `number` in its run `boot`, linked with all that run.
     async fn start(&mut self, number: u8, boot: u64) -> Node;
@@ -86,12 +86,12 @@ impl World for InMemory {
     }
 }
 
-/// The stores that node `number` shows.
+/// The stores that node `number` reports.
 pub(crate) fn stores_of(number: u8) -> Vec<Environment> {
     vec![Environment { id: number.into(), sequence: 7 }]
 }
 
-/// What makes a node of a test special.
+/// The configuration of a test node.
 pub(crate) struct Nature {
     pub(crate) number: u8,
     pub(crate) boot: u64,
@@ -127,7 +127,7 @@ pub(crate) struct TcpNode {
     pub(crate) addr: String,
 }
 
-/// The id of node `number`: the public key to 32 times its number.
+/// The id of node `number`: the public key of the secret key `[number; 32]`.
 pub(crate) fn id_of(number: u8) -> NodeId {
     NodeId(ed25519_dalek::SigningKey::from_bytes(&[number; 32]).verifying_key().to_bytes())
 }

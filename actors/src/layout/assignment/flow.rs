@@ -1,4 +1,4 @@
-//! A flow of least cost through a network: what an assignment is computed with.
+//! Minimum-cost maximum flow, with which assignments are computed.
 //!
 //! The primal-dual method (Ahuja, Magnanti, Orlin: "Network Flows", section 9.8): shortest distances under reduced costs
 //! raise the potentials, then a blocking flow (Dinic) fills every path that is as short. All numbers are integers and
@@ -7,11 +7,11 @@
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 
-/// A place in the network.
+/// A vertex of the network.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Vertex(u32);
 
-/// One way from a vertex to another; the reverse way lies beside it (`index ^ 1`).
+/// A directed arc. Its reverse arc is at `index ^ 1`.
 #[derive(Clone, Debug)]
 struct Arc {
     to: Vertex,
@@ -19,15 +19,15 @@ struct Arc {
     cost: i64,
 }
 
-/// An arc that was added, to ask later how much flows through it.
+/// Identifies an arc, for querying its flow.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct ArcId(u32);
 
-/// A directed network with capacities and costs that are not negative.
+/// A directed network with non-negative capacities and costs.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Network {
     arcs: Vec<Arc>,
-    /// Of each vertex, the arcs that leave it.
+    /// The outgoing arcs of each vertex.
     leaving: Vec<Vec<u32>>,
 }
 
@@ -58,7 +58,7 @@ impl Network {
         self.arcs[(arc.0 ^ 1) as usize].capacity
     }
 
-    /// Sends as much as possible from `source` to `sink`, as cheaply as possible, and returns how much that is.
+    /// Computes a maximum flow of minimum cost from `source` to `sink`, and returns its value.
     pub(super) fn fill(&mut self, source: Vertex, sink: Vertex) -> u64 {
         let mut potentials = vec![0_i64; self.leaving.len()];
         let mut total = 0;
@@ -207,7 +207,7 @@ mod tests {
         assert!(!network.has_cheaper_flow());
     }
 
-    /// The first path takes the arc in the middle; the most can only flow if it gives that back.
+    /// The first path takes the middle arc. The maximum flow requires undoing that choice.
     #[test]
     fn a_choice_that_stands_in_the_way_is_taken_back() {
         let mut network = Network::default();

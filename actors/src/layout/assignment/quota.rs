@@ -1,29 +1,29 @@
 //! How many shards a node may hold at most, so that the cluster can store as much as possible.
 //!
-//! A cluster is full when one node is. If every shard has `s` bytes, a node of capacity `c` can hold `c / s` of them, and
-//! the largest `s` for which every shard finds its replicas decides what the cluster can store. Whether they find them is
-//! a question of flows: each shard sends one unit to each of `zones` different zones and the rest to any, each zone passes
-//! what its nodes have room for. All shards are alike, so their flows are one flow, whose smallest cut is one of the
-//! three sums in [`Demand::fits`] (max-flow min-cut; that shards can share a fractional flow evenly, and capacities are
-//! integers, makes the sum exact).
+//! A cluster is full when one node is. If every shard has `s` bytes, a node of capacity `c` can hold `c / s` shards.
+//! The largest `s` for which every shard can be placed determines the cluster's usable capacity. Placement is a flow
+//! problem: each shard sends one unit to each of `zones` different zones and the rest to any zone, and each zone passes
+//! as much as its nodes can hold. All shards are alike, so their flows add up to one flow, whose minimum cut is one of
+//! the three sums in [`Demand::fits`] (max-flow min-cut). The sum is exact because shards can share a fractional flow
+//! evenly and capacities are integers.
 
-/// What the shards ask of the nodes.
+/// The placement requirements of all shards.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Demand {
-    /// How many shards there are.
+    /// The number of shards.
     pub(super) shards: u64,
-    /// Different nodes that each of them lies on.
+    /// The number of different nodes per shard.
     pub(super) replicas: u64,
-    /// Different zones that each of them lies in, at least.
+    /// The least number of different zones per shard.
     pub(super) zones: u64,
 }
 
-/// A node that stores.
+/// A storage node.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Offer {
     /// Index of its zone.
     pub(super) zone: usize,
-    /// Bytes.
+    /// Its capacity.
     pub(super) capacity_bytes: u64,
 }
 
@@ -32,14 +32,14 @@ pub(super) struct Offer {
 pub(super) struct Quotas {
     /// More than this would make the cluster's usable capacity smaller.
     pub(super) most: Vec<u64>,
-    /// More than this would make a node fuller than nodes that could take some of it.
+    /// More than this would make a node fuller than other nodes that could take some of its shards.
     pub(super) fair: Vec<u64>,
     /// Bytes that a shard may grow to before a node is full, in units of 1 / [`Demand::shards`].
     pub(super) shard_size: u128,
 }
 
-/// Rounds of making nodes that do not decide the usable capacity equally full. Each settles at least one zone; clusters
-/// need as many rounds as they have kinds of zones.
+/// Rounds that even out the nodes which do not limit the usable capacity. Each round settles at least one zone, so a
+/// cluster needs as many rounds as it has kinds of zones.
 const FAIRNESS_ROUNDS_MAX: usize = 8;
 
 impl Demand {
@@ -102,7 +102,7 @@ impl Demand {
         offers.iter().map(|offer| u64::try_from(room(offer)).unwrap_or(u64::MAX).min(self.shards)).collect()
     }
 
-    /// Whether every shard finds its replicas if the shards on the nodes of zone `z` have size `sizes[z]`.
+    /// Whether every shard can be placed if the shards on the nodes of zone `z` have size `sizes[z]`.
     fn fits(&self, offers: &[Offer], sizes: &[u128]) -> bool {
         let mut zones = vec![0_u64; sizes.len()];
         for (offer, room) in offers.iter().zip(self.room(offers, sizes)) {
@@ -147,7 +147,7 @@ mod tests {
         check(2, 1, &[(0, 1000), (0, 1000), (0, 9000)], &[512, 512, 1024], &[512, 512, 1024]);
     }
 
-    /// Zone 0 decides; the two nodes of zone 1 have room to spare, and share what there is.
+    /// Zone 0 limits the capacity. The two nodes of zone 1 have spare capacity and share their shards evenly.
     #[test]
     fn nodes_that_do_not_decide_are_equally_full() {
         check(2, 2, &[(0, 1000), (1, 5000), (1, 5000)], &[1024, 1024, 1024], &[1024, 512, 512]);

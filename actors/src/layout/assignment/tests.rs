@@ -168,8 +168,8 @@ fn check_assignment(
     Ok(())
 }
 
-/// Whether a flow of all shards at once, told apart by nothing, fits into these rooms: the max-flow bound, by a network
-/// of its own.
+/// Whether the combined flow of all shards fits into these per-node limits: the max-flow bound, computed with an
+/// independent network.
 fn flows(roles: &BTreeMap<NodeId, NodeRole>, wanted: usize, factor: usize, rooms: &[u32]) -> bool {
     let shards = SHARD_COUNT as u32;
     let mut network = Network::default();

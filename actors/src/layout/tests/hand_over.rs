@@ -1,7 +1,7 @@
-//! Random runs of clusters whose layout changes under them: what every node knows of the others is late, and yet nothing
-//! that was acknowledged is ever out of a reader's sight.
+//! Random runs of layout changes. Every node's view of the others lags, and every acknowledged write must stay
+//! readable.
 //!
-//! One shard's data is followed: each write is a number, stored on some of the nodes.
+//! The runs follow one shard. Each write is a number that is stored on some of the nodes.
 
 use super::*;
 use crate::ids::ShardIndex;
@@ -13,14 +13,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const NODES: u8 = 6;
 
-/// What one node knows and holds.
+/// One node's view and data.
 struct Member {
-    /// How many of the versions it has heard of.
+    /// The number of versions that it has received.
     known: usize,
     trackers: BTreeMap<NodeId, Tracker>,
     layout: Layout,
     data: BTreeSet<u32>,
-    /// Layouts of writes that have not ended, and what they write.
+    /// The layout and value of each write in flight.
     writing: Vec<(Layout, u32)>,
 }
 
@@ -72,7 +72,7 @@ impl Cluster {
         member.layout = Layout::of(versions[..member.known].to_vec(), progress.collect(), retired);
     }
 
-    /// Rows of the control plane travel by themselves: trackers may be there before the version that they speak of.
+    /// Control plane rows travel independently, so a tracker may arrive before the version that it refers to.
     fn hear(&mut self, from: NodeId, to: NodeId, with_versions: bool) {
         let (known, trackers) = (self.members[&from].known, self.members[&from].trackers.clone());
         let member = self.member(to);
@@ -101,7 +101,7 @@ impl Cluster {
         let layout = self.members[&node].layout.clone();
         let Some(version) = layout.sync_version() else { return };
         let shards = layout.to_sync(node);
-        // Whoever had the shard by every older version goes on with what it has, unless all are to compare.
+        // A node that had the shard in every older version keeps its data, unless all replicas must compare.
         let older = layout.live_replicas(shard()).into_iter().filter(|(live, _)| *live <= version);
         let stays =
             older.map(|(live, nodes)| nodes.contains(&node) && !layout.comparing_all().contains(&live));
@@ -149,13 +149,13 @@ impl Cluster {
         }
     }
 
-    /// Whether every quorum that some node might ask shows everything that was acknowledged.
+    /// Whether every read quorum that some node might ask holds every acknowledged write.
     fn is_readable(&self) -> bool {
         self.members.iter().filter(|(node, reader)| reader.layout.has_role(**node)).all(|(_, reader)| {
             let set = reader.layout.read_set(shard());
             let missing = |node: &&NodeId| !self.acknowledged.is_subset(&self.members[*node].data);
             let behind: Vec<_> = set.nodes.iter().filter(missing).collect();
-            // Any replicas make a read quorum: only what so many miss is out of sight.
+            // Any replicas can form a read quorum, so a write is unreadable only if that many lack it.
             let lacking =
                 |value: &u32| behind.iter().filter(|node| !self.members[**node].data.contains(value)).count();
             behind.len() < set.read_quorum
@@ -164,8 +164,8 @@ impl Cluster {
     }
 }
 
-/// The number of steps that a run holds, or `None` if it holds to its end. `all_versions` says whether the last one took
-/// over.
+/// Returns the step at which a write became unreadable, if any, and otherwise the highest oldest live version among the
+/// nodes.
 fn run(versions: &[Arc<LayoutVersion>], seed: u64, steps: usize) -> (Option<usize>, u64) {
     let mut random = StdRng::seed_from_u64(seed);
     let mut cluster = Cluster::new(versions.to_vec());
@@ -191,7 +191,7 @@ fn even_numbers() -> Vec<Arc<LayoutVersion>> {
     versions_of(&[(2, &[1, 2]), (4, &[2, 3, 4, 5]), (4, &[3, 4, 5, 6])])
 }
 
-/// Fewer replicas are left each time, which may all lack a write that the others acknowledged.
+/// Each version has fewer replicas, and all that remain may lack an acknowledged write.
 fn fewer_copies() -> Vec<Arc<LayoutVersion>> {
     versions_of(&[(3, &[1, 2, 3]), (2, &[1, 2]), (1, &[1])])
 }
@@ -212,7 +212,7 @@ fn what_was_acknowledged_stays_readable_while_layouts_follow_each_other() {
 #[test]
 fn every_known_mistake_of_a_hand_over_is_found() {
     let (two_changes, fewer_copies) = (two_changes(), fewer_copies());
-    // Each with a seed that finds it: the search begins there.
+    // The search for each mutation begins at a seed that is known to detect it.
     for (mutation, versions, first) in [
         (Mutation::ReadsMovedBeforeEveryReplicaSynced, &two_changes, 3),
         (Mutation::WritesLeaveAVersionBeforeItsReaders, &two_changes, 5),

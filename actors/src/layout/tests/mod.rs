@@ -15,7 +15,7 @@ pub(crate) fn versions(of_each: &[&[u8]]) -> Vec<Arc<LayoutVersion>> {
     versions_of(&with_three)
 }
 
-/// The same, each with as many replicas as it says.
+/// Like [`versions`], with a replication factor for each version.
 pub(crate) fn versions_of(of_each: &[(u8, &[u8])]) -> Vec<Arc<LayoutVersion>> {
     let mut made = vec![Arc::new(LayoutVersion::empty())];
     for (replicas, nodes) in of_each {

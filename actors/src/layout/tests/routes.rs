@@ -14,7 +14,7 @@ fn nodes(numbers: &[u8]) -> Vec<NodeId> {
     numbers.iter().map(|number| node(*number)).collect()
 }
 
-/// Every one of these nodes says the same of itself.
+/// The progress if all these nodes report the same tracker.
 fn all_say(numbers: &[u8], tracker: &Tracker) -> BTreeMap<NodeId, NodeProgress> {
     let progress = NodeProgress { tracker: tracker.clone(), ..NodeProgress::default() };
     numbers.iter().map(|number| (node(*number), progress.clone())).collect()
@@ -42,7 +42,7 @@ fn a_sole_holder_is_one_that_every_live_version_gives_a_shard_and_nobody_else() 
     let is_sole = |layout: Layout| layout.is_sole_holder(node(1), shard());
     assert!(is_sole(Layout::of(versions_of(&[(1, &[1])]), BTreeMap::new(), 0)));
     assert!(!is_sole(Layout::of(versions_of(&[(1, &[1]), (2, &[1, 2])]), BTreeMap::new(), 0)));
-    // Whoever has not heard of a layout does not know who else holds the shard.
+    // A node without a layout does not know which other nodes hold the shard.
     assert!(!is_sole(Layout::of([], BTreeMap::new(), 0)));
 }
 
@@ -79,7 +79,7 @@ fn reads_move_up_when_the_last_replica_has_synced() {
     assert_eq!(sets(&layout).len(), 2, "somebody may still read by version 1");
 }
 
-/// A node that has heard of versions 1 and 2 alone may let the first retire, and then writes by the second one only.
+/// A node that knows only versions 1 and 2 may retire the first, and then writes only by the second.
 #[test]
 fn replicas_that_a_version_brings_back_are_read_only_once_they_compared() {
     let there = versions(&[&[1, 2, 3], &[3, 4, 5], &[1, 2, 3]]);
@@ -109,7 +109,7 @@ fn a_version_retires_when_every_node_reads_by_the_next_one_and_not_before() {
     assert_eq!(layout.oldest_live(), 2, "what has retired stays so, even if every tracker were lost");
 }
 
-/// Nobody has anything to compare, so nobody has to say that they did.
+/// No replica has anything to compare, so none has to report that it synced.
 #[test]
 fn a_version_with_the_same_replicas_takes_over_as_soon_as_it_is_acked() {
     let versions = versions(&[&[1, 2, 3], &[1, 2, 3]]);
@@ -132,7 +132,7 @@ fn replicas_that_stay_compare_before_fewer_of_them_are_read() {
     assert_eq!(more.comparing_all(), BTreeSet::new());
 }
 
-/// The mode alone changes: nobody has anything to hand over, but what one replica acknowledged alone has to come to the others.
+/// Only the mode changes. No shard moves, but a write that one replica acknowledged alone must reach the others.
 #[test]
 fn a_stricter_mode_is_read_by_once_the_replicas_compared() {
     let mode = |before: &LayoutVersion, consistency| {

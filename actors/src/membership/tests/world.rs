@@ -1,4 +1,4 @@
-//! Nodes, and a network between them under virtual time. The benchmark of large clusters uses it, too.
+//! Membership cores on a simulated network with virtual time. The scale benchmark also uses it.
 
 use super::{
     About, Effect, Event, MemberId, MemberState, MembershipCore, Message, NodeId, Now, PeerAddr, WallMs,
@@ -6,13 +6,13 @@ use super::{
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-/// What comes at some time.
+/// A scheduled event.
 enum Happening {
     Arrives { from: usize, to: usize, message: Message },
     Wakes { node: usize },
 }
 
-/// A node, and what waits for it while it hangs.
+/// A node, and the events that queue up while it hangs.
 pub(super) struct Node {
     pub(super) core: MembershipCore,
     is_running: bool,
@@ -20,13 +20,13 @@ pub(super) struct Node {
     wake_at: Option<Duration>,
     waiting: VecDeque<Event>,
     clock_ahead_ms: i64,
-    /// Bytes that it told others.
+    /// Bytes that it sent.
     pub(super) bytes_told: u64,
     /// Messages that it dropped.
     pub(super) dropped: u64,
 }
 
-/// The whole.
+/// All nodes and the network.
 pub(super) struct World {
     pub(super) nodes: Vec<Node>,
     pub(super) now: Duration,
@@ -79,7 +79,7 @@ impl World {
         world
     }
 
-    /// Takes down everything between two nodes, one way.
+    /// Drops all messages in one direction between two nodes.
     pub(super) fn cut_one_way(&mut self, from: usize, to: usize) {
         self.cut.insert((from, to));
     }
@@ -89,13 +89,13 @@ impl World {
         self.cut.clear();
     }
 
-    /// Ends a node without a word.
+    /// Kills a node without notice.
     pub(super) fn kill(&mut self, node: usize) {
         self.nodes[node].is_running = false;
         self.nodes[node].waiting.clear();
     }
 
-    /// Starts a node that was killed, by its clock, somewhere, and links it with all.
+    /// Restarts a killed node with a clock offset and an address, and links it with all others.
     pub(super) fn start(&mut self, node: usize, clock_ahead_ms: i64, addr: &str) {
         let boot = (WALL_START_MS + self.now.as_millis() as u64).saturating_add_signed(clock_ahead_ms);
         let state = &mut self.nodes[node];
@@ -110,7 +110,7 @@ impl World {
         self.nodes[node].hangs = true;
     }
 
-    /// Has a node go on that hung: what waits in its sockets comes first.
+    /// Resumes a hung node. The messages queued in its sockets come first.
     pub(super) fn resume(&mut self, node: usize) {
         self.nodes[node].hangs = false;
         while let Some(event) = self.nodes[node].waiting.pop_front() {
@@ -119,7 +119,7 @@ impl World {
         self.wake(node);
     }
 
-    /// What happens to a node from outside.
+    /// Delivers an event to a node.
     pub(super) fn step(&mut self, node: usize, event: Event) {
         let state = &mut self.nodes[node];
         if !state.is_running {
@@ -152,7 +152,7 @@ impl World {
         self.now = end;
     }
 
-    /// Runs until something holds, for at most this long. How long it took, or nothing.
+    /// Runs until a condition holds, for at most `most`. Returns the time taken, or `None` on timeout.
     pub(super) fn time_until(&mut self, most: Duration, holds: impl Fn(&World) -> bool) -> Option<Duration> {
         let start = self.now;
         self.run_until(start + most, holds).then(|| self.now - start)
@@ -206,12 +206,12 @@ impl World {
         }
     }
 
-    /// How `seen` looks from `by`.
+    /// The state of `seen` in the view of `by`.
     pub(super) fn state(&self, by: usize, seen: usize) -> MemberState {
         self.nodes[by].core.members().state(node_id(seen))
     }
 
-    /// Whether all nodes that run show `seen` as `state`.
+    /// Whether all running nodes see `seen` in `state`.
     pub(super) fn all_see(&self, seen: usize, state: MemberState) -> bool {
         let running = |node: &usize| self.nodes[*node].is_running && !self.nodes[*node].hangs;
         (0..self.nodes.len()).filter(running).all(|by| by == seen || self.state(by, seen) == state)
@@ -231,7 +231,7 @@ fn core(node: usize, boot: u64, addr: &str, seed: u64) -> MembershipCore {
     MembershipCore::new(MemberId::new(node_id(node), boot, addr), about, seed ^ node as u64)
 }
 
-/// What a message is to the core of its receiver.
+/// The event that a message causes at its receiver.
 pub(super) fn received(from: NodeId, message: Message) -> Event {
     match message {
         Message::Gossip { wall_ms, packet } => Event::Gossip { from, wall_ms, packet },

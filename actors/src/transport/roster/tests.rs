@@ -105,13 +105,13 @@ fn run(id: u64, place: &str, heard: Instant, uptime_s: u64) -> Run {
     Run { id, place: place.to_owned(), heard, uptime: Duration::from_secs(uptime_s) }
 }
 
-/// Whoever sees both decides alike, however long ago each said hello, and whatever the machines' clocks say.
+/// Every peer that sees both decides alike, regardless of when each hello arrived and of the machines' clocks.
 #[test]
 fn of_two_processes_with_one_key_the_one_that_has_run_longer_stays() {
     let start = now();
     let (original, copy) = (run(1, "b:1", start, 100), run(2, "c:1", start + 50 * SECOND, 10));
     assert!(original.is_older_than(&copy) && !copy.is_older_than(&original));
-    // The original was cut off, and comes to a peer that has known the copy for long.
+    // The original was partitioned, and reaches a peer that has long known the copy.
     let returned = run(1, "b:1", start + 500 * SECOND, 600);
     assert!(returned.is_older_than(&copy) && !copy.is_older_than(&returned));
     let duplicate = Duplicate { node: B, older: "b:1".to_owned(), newer: "c:1".to_owned() };

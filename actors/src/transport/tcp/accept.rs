@@ -1,6 +1,6 @@
 //! The thread `handshakes`: accepts connections, and hands those that prove the secret to the transport's thread.
 //!
-//! All work that a stranger can cause is done here, at a bounded rate, so that it delays no link.
+//! All work that an unauthenticated client can cause is done here, at a bounded rate, so that it delays no link.
 
 use super::handshake::{Handshake, Proven, in_time};
 use super::run::{chance, log_turned_away};
@@ -102,7 +102,7 @@ impl Unproven {
     }
 }
 
-/// Chooses which of `pending` (oldest first, not empty) is closed to make room.
+/// Chooses which of `pending` (oldest first, not empty) to evict.
 ///
 /// The sources with the most connections lose one: the oldest that has sent nothing, or else a random one. Age alone would always
 /// select the most distant node. The newest connection does not count as silent, as its first bytes may be about to arrive.

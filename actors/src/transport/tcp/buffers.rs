@@ -4,10 +4,10 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// What a buffer has room for at first: most turns of most links.
+/// The initial buffer size, which suffices for most reads of most links.
 const FIRST_BYTES: usize = 16 << 10;
 
-/// Bytes that were read and not taken yet: at most one frame, the longest one, and what was read with it.
+/// Received bytes that are not consumed yet: at most the longest frame and the bytes read along with it.
 #[derive(Default)]
 pub(super) struct Incoming {
     buffer: Vec<u8>,
@@ -16,12 +16,12 @@ pub(super) struct Incoming {
 }
 
 impl Incoming {
-    /// What was read.
+    /// The unconsumed bytes.
     pub(super) fn bytes(&self) -> &[u8] {
         &self.buffer[self.start..self.end]
     }
 
-    /// Takes the first bytes out.
+    /// Consumes the first `bytes`.
     pub(super) fn take(&mut self, bytes: usize) {
         self.start += bytes;
         if self.start == self.end {
@@ -29,7 +29,7 @@ impl Incoming {
         }
     }
 
-    /// Reads more: how many bytes; none at the end of the stream. Whole frames have to be taken out first.
+    /// Reads more and returns the count, which is 0 at the end of the stream. Complete frames must be consumed first.
     pub(super) fn poll_read<S: AsyncRead + Unpin>(
         &mut self,
         stream: &mut S,
@@ -59,7 +59,7 @@ impl Incoming {
     }
 }
 
-/// Frames that were made and not all written.
+/// Encoded frames that are not fully written yet.
 #[derive(Default)]
 pub(super) struct Unsent {
     frames: Vec<u8>,
@@ -72,14 +72,14 @@ impl Unsent {
         self.written_bytes == self.frames.len()
     }
 
-    /// Where the next frames are put, once all is written.
+    /// The cleared buffer for the next frames. Call it only when all is written.
     pub(super) fn next(&mut self) -> &mut Vec<u8> {
         self.frames.clear();
         self.written_bytes = 0;
         &mut self.frames
     }
 
-    /// Writes all of it and has it sent.
+    /// Writes and flushes the buffer.
     pub(super) fn poll_write<S: AsyncWrite + Unpin>(
         &mut self,
         stream: &mut S,

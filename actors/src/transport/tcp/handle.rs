@@ -19,12 +19,12 @@ pub(super) struct Handle {
     signs: watch::Sender<Signs>,
 }
 
-/// Questions whether the peer's process still runs, by number.
+/// Numbered probes of whether the peer's process is still running.
 #[derive(Clone, Copy, Debug, Default)]
 struct Signs {
     asked: u64,
     answered: u64,
-    /// The link is over, and nothing will be answered.
+    /// The link has ended, so no probe will be answered.
     is_over: bool,
 }
 
@@ -41,7 +41,7 @@ impl Handle {
         }
     }
 
-    /// Whether the process at the other end answers a ping that is sent from now on, within `patience`.
+    /// Whether the peer's process answers a new ping within `patience`.
     pub(super) async fn is_answered_within(&self, patience: Duration) -> bool {
         let mut signs = self.signs.subscribe();
         let mut number = 0;
@@ -55,17 +55,17 @@ impl Handle {
         settled.is_ok_and(|signs| signs.is_ok_and(|signs| signs.answered >= number))
     }
 
-    /// The link is over.
+    /// Records that the link has ended, which fails all probes.
     pub(super) fn is_over(&self) {
         self.signs.send_modify(|signs| signs.is_over = true);
     }
 
-    /// The newest question that [`Handle::is_answered_within`] asked; 0 before the first.
+    /// The number of the newest probe by [`Handle::is_answered_within`], or 0 before the first.
     pub(super) fn sign_asked(&self) -> u64 {
         self.signs.borrow().asked
     }
 
-    /// The question of this number, and all before it, are answered.
+    /// Records that the probes up to `number` are answered.
     pub(super) fn sign_came(&self, number: u64) {
         self.signs.send_modify(|signs| signs.answered = number.max(signs.answered));
     }
@@ -92,7 +92,8 @@ impl Handle {
         self.has_ended.load(Ordering::Acquire)
     }
 
-    /// Has the link end in a moment: another one of the same runs of both nodes stays, and what is under way may get through.
+    /// Ends the link after a grace period for messages in flight, because another link between the same processes is
+    /// kept.
     pub(super) fn retire(&self) {
         self.is_retired.store(true, Ordering::Release);
         self.waker.wake();
@@ -103,12 +104,12 @@ impl Handle {
         self.is_retired.load(Ordering::Acquire)
     }
 
-    /// Wakes the link's task `context` when there is something to do.
+    /// Registers the waker of the link's task.
     pub(super) fn wake_later(&self, context: &Context<'_>) {
         self.waker.register(context.waker());
     }
 
-    /// Has the link look around.
+    /// Wakes the link's task.
     pub(super) fn wake(&self) {
         self.waker.wake();
     }

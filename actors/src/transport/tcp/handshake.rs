@@ -24,7 +24,7 @@ use tokio::net::TcpStream;
 use tokio::time::Instant;
 use tokio_rustls::TlsStream;
 
-/// No link was made.
+/// Why a handshake failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum HandshakeError {
     #[error("{0}")]
@@ -46,7 +46,7 @@ pub(super) enum HandshakeError {
 }
 
 impl HandshakeError {
-    /// What a node said that turned this one away, or was turned away.
+    /// The reason, if either side rejected the other.
     pub(super) fn goodbye(&self) -> Option<Goodbye> {
         match self {
             HandshakeError::TurnedAway(goodbye) | HandshakeError::NotAdmitted(goodbye) => Some(*goodbye),
@@ -60,7 +60,7 @@ impl HandshakeError {
     }
 }
 
-/// What both sides need.
+/// The state that dialing and accepting share.
 #[derive(Clone)]
 pub(super) struct Handshake {
     pub(super) hub: Arc<Hub>,
@@ -80,7 +80,7 @@ pub(super) struct Proven {
 }
 
 impl Handshake {
-    /// Connects to a peer. Nothing is made if there is a link already, or if this node is there itself.
+    /// Dials a peer. Returns `None` if a link already exists, or if the address is this process's own.
     pub(super) async fn dial(&self, dial: &Dial) -> Result<Option<LinkTask>, HandshakeError> {
         in_time(async {
             let tcp = connect(&dial.addr).await?;
@@ -90,7 +90,7 @@ impl Handshake {
             if dial.expects.is_some_and(|expected| expected != peer) {
                 return Err(HandshakeError::OtherNode(peer));
             }
-            // Somebody with this node's key is this process, or a copy of it.
+            // A peer with this node's key is either this process or a copy of it.
             if !self.hub.roster().found(dial, peer) && peer != self.hub.own {
                 return Ok(None);
             }
@@ -121,7 +121,7 @@ impl Handshake {
         .await
     }
 
-    /// Does everything that a stranger can cause with an accepted connection: TLS, and the check of the proof.
+    /// Does the work that an unauthenticated client can cause: TLS, and the check of the proof.
     pub(super) async fn verify(&self, tcp: TcpStream) -> Result<Proven, HandshakeError> {
         tcp.set_nodelay(true)?;
         let from = tcp.peer_addr()?;
@@ -136,14 +136,14 @@ impl Handshake {
         Ok(Proven { from, opened, peer, hello, own, version })
     }
 
-    /// Makes a link of a proven connection. Runs on the transport's thread.
+    /// Turns an authenticated connection into a link. Runs on the transport's thread.
     pub(super) async fn answer(&self, proven: Proven) -> Result<LinkTask, HandshakeError> {
         let Proven { from, mut opened, peer, hello, own, version } = proven;
         let there = from.ip();
         opened.move_to_this_thread()?;
         in_time(async {
             if peer == self.hub.own || self.hub.rival(peer, hello.run).is_some() {
-                // The hello may have lain here since its sender ended.
+                // The hello may have been queued since before its sender died.
                 opened.ask_for_sign().await?;
             }
             match self.settle(peer, &hello, there).await {
@@ -158,7 +158,7 @@ impl Handshake {
             let run = Run::of(&hello, there);
             match self.hub.link_up(&self.services, peer, Side::Listener, &hello, run) {
                 Ok(handle) => {
-                    // Before anything else that the link is given to send.
+                    // The hello must precede every message queued for the link.
                     let mut unsent = Unsent::default();
                     frame::write(unsent.next(), *WIRE_VERSIONS.start(), &Head::Hello(Box::new(own)), b"");
                     Ok(self.link(opened, peer, hello.link, version, handle, unsent))
@@ -174,11 +174,11 @@ impl Handshake {
         Gate { own: hub.own, run: hub.run, secret: &hub.secret, cluster: hub.cluster(), session }
     }
 
-    /// Decides who goes on if another process with the key of `peer` runs beside the one that says `hello`, which runs for sure: the
-    /// older one does. If that is the new one, the links to the other one end.
+    /// Resolves a conflict between the sender of `hello`, which is known to be running, and another process with the
+    /// key of `peer`. The older process stays. If that is the sender, the links to the other one end.
     ///
     /// # Errors
-    /// [`HandshakeError::Duplicate`] if the process that says `hello` has to end, [`HandshakeError::NotAdmitted`] if it is this one.
+    /// [`HandshakeError::Duplicate`] if the sender must exit, [`HandshakeError::NotAdmitted`] if this process must.
     async fn settle(&self, peer: NodeId, hello: &Hello, there: IpAddr) -> Result<(), HandshakeError> {
         let (hub, newcomer) = (&self.hub, Run::of(hello, there));
         let rival = if peer == hub.own {
@@ -200,7 +200,7 @@ impl Handshake {
             hub.outlived.send_replace(Some(duplicate));
             return Err(HandshakeError::NotAdmitted(Goodbye::Stopping));
         }
-        // It hears why when it connects again.
+        // The displaced process learns the reason when it dials again.
         hub.displace_others(peer, hello.run);
         Ok(())
     }
@@ -233,7 +233,7 @@ impl Handshake {
 }
 
 impl Run {
-    /// The process that says `hello` from this address.
+    /// The process that sent `hello` from this address.
     fn of(hello: &Hello, from: IpAddr) -> Run {
         let place = match &hello.public_addr {
             // Copies of a configuration name the same address.
@@ -266,7 +266,7 @@ impl Opened {
         poll_fn(|cx| unsent.poll_write(&mut self.stream, cx)).await
     }
 
-    /// Tells the peer why it is not let in.
+    /// Sends the peer the reason for its rejection.
     async fn turn_away(&mut self, goodbye: Goodbye) -> HandshakeError {
         match self.send(&Head::Goodbye(goodbye)).await {
             Ok(()) => HandshakeError::NotAdmitted(goodbye),
@@ -274,7 +274,7 @@ impl Opened {
         }
     }
 
-    /// Returns once the peer shows that its process runs.
+    /// Pings the peer, and returns once it has proven that its process is running.
     async fn ask_for_sign(&mut self) -> Result<(), HandshakeError> {
         let (environments, condition) = (Vec::new(), Condition::default());
         self.send(&Head::Ping { sent_us: 0, cluster: None, environments, condition }).await?;
@@ -284,7 +284,7 @@ impl Opened {
         }
     }
 
-    /// The answer to this node's hello. Until it comes, the peer may want to know whether this process runs.
+    /// Receives the reply to this node's hello, and answers the peer's liveness probes meanwhile.
     async fn receive_hello(&mut self) -> Result<Result<Box<Hello>, Goodbye>, HandshakeError> {
         loop {
             match self.receive().await? {
@@ -322,7 +322,7 @@ pub(super) async fn in_time<T>(
     outcome.unwrap_or(Err(HandshakeError::TooSlow))
 }
 
-/// The addresses of `host:port`. A look-up may take seconds, and has a thread of its own.
+/// Resolves `host:port`. A lookup may take seconds, so it runs on a thread of its own.
 async fn resolve(addr: &str) -> io::Result<Vec<SocketAddr>> {
     if let Ok(addr) = addr.parse() {
         return Ok(vec![addr]);
@@ -332,7 +332,7 @@ async fn resolve(addr: &str) -> io::Result<Vec<SocketAddr>> {
     found.unwrap_or_else(|error| Err(io::Error::other(error)))
 }
 
-/// Connects to the first of the host's addresses that takes a connection. Names are looked up anew each time.
+/// Connects to the first of the host's addresses that accepts. The name is resolved on every call.
 async fn connect(addr: &str) -> Result<TcpStream, HandshakeError> {
     let mut outcome = Err(HandshakeError::NoHost);
     for addr in resolve(addr).await? {

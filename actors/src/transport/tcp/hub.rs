@@ -1,4 +1,4 @@
-//! What the threads of a transport share: who the peers are, and the way to each.
+//! The state that a transport's threads share: the known peers and the links to each.
 
 use super::TcpOptions;
 use super::handle::Handle;
@@ -21,20 +21,20 @@ use tokio::sync::{Notify, watch};
 /// The links to one peer, by [`Link`].
 type Route = [Option<Arc<Handle>>; 2];
 
-/// Everything shared.
+/// The shared state of a transport.
 pub(super) struct Hub {
     pub(super) own: NodeId,
     pub(super) secret: ClusterSecret,
     public_addr: Option<String>,
     boot: u64,
-    /// Tells this process from every other one.
+    /// The random id of this process.
     pub(super) run: u64,
     started: Instant,
     environments: Arc<dyn Fn() -> Vec<Environment> + Send + Sync>,
     disk: Arc<dyn Fn() -> DiskState + Send + Sync>,
-    /// Processes with the key of one node that were seen here, and when last.
+    /// The duplicate nodes that this node saw, with the time of the last sighting.
     duplicates: Mutex<BTreeMap<NodeId, (Duplicate, Instant)>>,
-    /// An older process with this node's key runs: this one has to end.
+    /// Set when an older process with this node's key is running. This process must then exit.
     pub(super) outlived: watch::Sender<Option<Duplicate>>,
     cluster: Mutex<Option<ClusterId>>,
     roster: Mutex<Roster>,
@@ -43,10 +43,10 @@ pub(super) struct Hub {
     /// Whether `states` lags behind the roster.
     is_stale: AtomicBool,
     last_serial: AtomicU64,
-    /// There may be something to connect to.
+    /// Wakes the transport's thread, because a dial may be due.
     pub(super) wanted: Notify,
     pub(super) traffic: Counters,
-    /// The roster changed: ascends.
+    /// Incremented when the roster changes.
     pub(super) changes: watch::Sender<u64>,
     pub(super) stopping: watch::Sender<bool>,
     is_stopping: AtomicBool,
@@ -107,12 +107,12 @@ impl Hub {
         (self.environments)()
     }
 
-    /// What peers are told of this node.
+    /// The health that this node reports to its peers.
     pub(super) fn condition(&self) -> Condition {
         Condition { disk: (self.disk)(), duplicates: self.duplicates() }
     }
 
-    /// Processes with the key of one node that were seen here in the last minutes.
+    /// The duplicate nodes that this node saw in the last minutes.
     pub(super) fn duplicates(&self) -> Vec<Duplicate> {
         let now = clock::monotonic_now();
         let mut seen = self.duplicates.lock().unwrap_or_else(PoisonError::into_inner);
@@ -121,7 +121,7 @@ impl Hub {
         seen.values().map(|(duplicate, _)| duplicate.clone()).collect()
     }
 
-    /// Two processes have the key of one node. The log says so once in the time for which it is shown.
+    /// Records a duplicate node, and logs it unless it is already reported.
     pub(super) fn saw(&self, duplicate: &Duplicate) {
         let is_news = !self.duplicates().contains(duplicate);
         let mut seen = self.duplicates.lock().unwrap_or_else(PoisonError::into_inner);
@@ -137,13 +137,13 @@ impl Hub {
         clock::monotonic_now().saturating_duration_since(self.started)
     }
 
-    /// This process, as it introduces itself.
+    /// This process, as its hello describes it.
     pub(super) fn own_run(&self) -> Run {
         let place = self.public_addr.clone().unwrap_or_else(|| "an address that it was not told".to_owned());
         Run { id: self.run, place, heard: clock::monotonic_now(), uptime: self.uptime() }
     }
 
-    /// Another process of `peer` than `run` that is linked, and the link.
+    /// A linked process of `peer` other than `run`, and its link.
     pub(super) fn rival(&self, peer: NodeId, run: u64) -> Option<(Run, Arc<Handle>)> {
         let (rival, serial) = self.roster().rival(peer, run)?;
         let routes = self.routes.load();
@@ -151,7 +151,7 @@ impl Hub {
         Some((rival, Arc::clone(handles.find(|handle| handle.serial() == serial)?)))
     }
 
-    /// Ends the links to other processes of `peer` than `run`.
+    /// Ends the links to processes of `peer` other than `run`.
     pub(super) fn displace_others(&self, peer: NodeId, run: u64) {
         let serials = self.roster().others_than(peer, run);
         self.end(serials, peer);
@@ -171,7 +171,7 @@ impl Hub {
         self.routes.load().values().flatten().flatten().cloned().collect()
     }
 
-    /// Tells those who look at the roster that it changed.
+    /// Notifies the subscribers of the roster.
     pub(super) fn changed(&self) {
         self.changes.send_modify(|changes| *changes += 1);
     }
@@ -205,7 +205,8 @@ impl Hub {
         self.states.load_full()
     }
 
-    /// Takes a link that has said its hellos. Called on the transport's thread only, as is all that follows from it.
+    /// Registers a link that has completed its handshake. This method and its callbacks run only on the transport's
+    /// thread.
     pub(super) fn link_up(
         &self,
         services: &Services,
@@ -265,7 +266,7 @@ impl Hub {
         Ok(handle)
     }
 
-    /// A link is over.
+    /// Unregisters a link that has ended.
     pub(super) fn link_down(&self, services: &Services, peer: NodeId, link: Link, serial: u64) {
         let mut roster = self.roster();
         let was_present = roster.link_down(clock::monotonic_now(), peer, link, serial);
@@ -287,7 +288,7 @@ impl Hub {
         }
     }
 
-    /// Has links to `peer` end.
+    /// Ends the links to `peer` with these serials.
     pub(super) fn end(&self, serials: impl IntoIterator<Item = u64>, peer: NodeId) {
         serials.into_iter().for_each(|serial| self.with_handle(serial, peer, Handle::end));
     }
@@ -300,12 +301,12 @@ impl Hub {
         }
     }
 
-    /// Shows soon what the roster says.
+    /// Marks the link states for publication at the next tick.
     pub(super) fn publish_soon(&self) {
         self.is_stale.store(true, Ordering::Relaxed);
     }
 
-    /// Shows what the roster says, if that has changed.
+    /// Publishes the link states if they are marked as stale.
     pub(super) fn publish_if_stale(&self) {
         if self.is_stale.swap(false, Ordering::Relaxed) {
             self.publish(&self.roster());

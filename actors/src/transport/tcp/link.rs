@@ -1,5 +1,5 @@
-//! One link: a task that reads, has requests served, and writes, all in one place. A message passes through no channel and
-//! wakes no other task on its way; what was queued since the last turn goes out in one write.
+//! The task of one link, which reads, serves requests and writes. A message passes through no channel and wakes no
+//! other task. All messages queued since the last poll go out in one write.
 
 use super::buffers::{Incoming, Unsent};
 use super::handle::Handle;
@@ -40,7 +40,7 @@ pub(super) enum Ended {
     OtherCluster,
 }
 
-/// The task.
+/// The task that runs one link.
 pub(super) struct LinkTask {
     pub(super) hub: Arc<Hub>,
     pub(super) services: Services,
@@ -54,9 +54,9 @@ pub(super) struct LinkTask {
     pub(super) unsent: Unsent,
     pub(super) serving: FuturesUnordered<Served>,
     pub(super) tick: Pin<Box<Sleep>>,
-    /// The newest question whether the peer's process runs, and the ping that asks it.
+    /// The number of the newest liveness probe, and the number of the ping that carries it.
     pub(super) sign: (u64, u64),
-    /// When it ends, as another one stays.
+    /// When the link ends, if it is retired in favour of another.
     pub(super) retires: Option<Instant>,
 }
 
@@ -94,7 +94,7 @@ impl LinkTask {
         self.connection.as_mut().ok_or(Ended::Closed)
     }
 
-    /// Sends a ping if somebody wants to know whether the peer's process still runs.
+    /// Sends a ping if a liveness probe is waiting.
     fn ask_for_sign(&mut self) -> Result<(), Ended> {
         let asked = self.handle.sign_asked();
         if asked > self.sign.0 {
@@ -130,7 +130,7 @@ impl LinkTask {
             if self.retires.is_some_and(|end| end <= Instant::now()) {
                 return Err(Ended::Replaced);
             }
-            // Pings are not that punctual, but deadlines are.
+            // Deadlines need a finer tick than pings.
             let is_busy = self.connection()?.pending().is_any_waiting();
             let pause_ms = if is_busy { LINK_TICK_MS } else { PING_INTERVAL_MS };
             self.tick.as_mut().reset(Instant::now() + Duration::from_millis(pause_ms));
@@ -138,7 +138,7 @@ impl LinkTask {
         Ok(())
     }
 
-    /// Has time be looked after soon, as somebody waits.
+    /// Moves the next tick forward, because a request with a deadline is pending.
     fn look_after_time_soon(&mut self) {
         let soon = Instant::now() + Duration::from_millis(LINK_TICK_MS);
         if self.tick.deadline() > soon {
@@ -209,7 +209,7 @@ impl LinkTask {
                 };
                 match started {
                     Ok(done) => self.answer(done),
-                    // This turn polls it, and so has it wake the task.
+                    // It is polled later in this same poll of the task, which registers the waker.
                     Err(served) => self.serving.push(served),
                 }
             }

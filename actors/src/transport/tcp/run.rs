@@ -1,4 +1,4 @@
-//! The transport's thread: takes proven connections, makes connections, runs links.
+//! The transport's thread: it takes over authenticated connections, dials peers and runs the links.
 
 use super::handshake::{Handshake, HandshakeError, Proven};
 use super::hub::Hub;
@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc::Receiver;
 
-/// How long a node that stops gives its peers to take their answers.
+/// How long a stopping node waits for its peers to read their answers.
 const STOP_PATIENCE: Duration = Duration::from_secs(5);
 
 /// Runs until the node stops.
@@ -28,7 +28,7 @@ pub(super) async fn run(handshake: Handshake, proven: Receiver<Proven>) {
         tokio::select! {
             _ = tick.tick() => {}
             () = hub.wanted.notified() => {}
-            // An error means that the node is gone altogether.
+            // An error means that the transport was dropped.
             changed = stopping.changed() => if changed.is_err() { break },
         }
         hub.publish_if_stale();
@@ -50,7 +50,7 @@ pub(super) async fn run(handshake: Handshake, proven: Receiver<Proven>) {
     }
 }
 
-/// Makes one connection, and runs the link over it.
+/// Dials one connection and runs its link.
 async fn make(handshake: Handshake, dial: Dial) {
     let (hub, outcome) = (&handshake.hub, handshake.dial(&dial).await);
     match outcome {
@@ -75,7 +75,7 @@ async fn make(handshake: Handshake, dial: Dial) {
     }
 }
 
-/// Makes links of the connections that the thread `handshakes` has verified.
+/// Turns the connections that the thread `handshakes` has authenticated into links.
 async fn answer_all(handshake: Handshake, mut proven: Receiver<Proven>) {
     let handshake = &handshake;
     let answer = |proven: Proven| async move {
@@ -88,7 +88,8 @@ async fn answer_all(handshake: Handshake, mut proven: Receiver<Proven>) {
     stream::poll_fn(|cx| proven.poll_recv(cx)).for_each_concurrent(HANDSHAKES_MAX, answer).await;
 }
 
-/// Strangers may come in numbers; what nodes with the right secret do wrong, an operator should know.
+/// Logs a rejected connection. Only nodes with the right secret cause a warning, as anyone can cause the other errors
+/// in bulk.
 pub(super) fn log_turned_away(error: &HandshakeError, from: std::net::SocketAddr) {
     let level = match error {
         HandshakeError::NotAdmitted(Goodbye::OtherCluster | Goodbye::OtherVersion | Goodbye::Removed) => {
@@ -106,7 +107,7 @@ pub(super) fn log_turned_away(error: &HandshakeError, from: std::net::SocketAddr
         | HandshakeError::OtherNode(_)
         | HandshakeError::NoNode
         | HandshakeError::TurnedAway(_)
-        // It was logged where it was found out.
+        // Already logged where it was detected.
         | HandshakeError::Duplicate(_) => log::Level::Debug,
     };
     log::log!(level, "turned away a connection from {from}: {error}");

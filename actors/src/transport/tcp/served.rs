@@ -8,12 +8,12 @@ use tokio::time::Sleep;
 
 type Answer = Result<Bytes, Refusal>;
 
-/// A request of the peer that is answered.
+/// A peer's request that has finished.
 pub(super) struct Done {
     pub(super) id: u64,
-    /// Of the request.
+    /// The size of the request's body.
     pub(super) body_bytes: usize,
-    /// `None` if its time was up first.
+    /// `None` if the deadline passed first.
     pub(super) answer: Option<Answer>,
 }
 
@@ -23,7 +23,7 @@ impl Done {
     }
 }
 
-/// A request of the peer that is being answered.
+/// A peer's request that is being served.
 pub(super) struct Served {
     id: u64,
     body_bytes: usize,
@@ -32,14 +32,14 @@ pub(super) struct Served {
 }
 
 impl Served {
-    /// Begins with it. What is answered at once needs neither a place nor a timer.
+    /// Starts serving a request. One that finishes at once needs no slot and no timer.
     pub(super) fn start(
         id: u64,
         body_bytes: usize,
         deadline: Duration,
         mut answer: BoxFuture<'static, Answer>,
     ) -> Result<Done, Served> {
-        // Whoever keeps the rest polls it once more before it waits.
+        // The caller polls a pending request again with a real waker.
         match answer.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(answer) => Ok(Done { id, body_bytes, answer: Some(answer) }),
             Poll::Pending => {

@@ -1,4 +1,4 @@
-//! Peers that do not keep to the rules.
+//! Peers that violate the protocol.
 
 use super::*;
 use crate::limits::{FRAME_BYTES_MAX, HANDSHAKE_MS_MAX, LINK_SILENCE_MS_MAX};
@@ -13,15 +13,15 @@ use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio_rustls::TlsStream;
 
-/// Longer than anything takes that is going to happen.
+/// A timeout that no expected event reaches.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// Notes every request, and answers it.
+/// Records every request and answers it.
 struct Notes(mpsc::UnboundedSender<NodeId>);
 
 impl Serve for Notes {
     fn serve(&self, from: NodeId, body: Bytes) -> BoxFuture<'static, Result<Bytes, Refusal>> {
-        // Who looks at nothing has dropped its end.
+        // The test may have dropped the receiver.
         let _ = self.0.send(from);
         ready(Ok(body)).boxed()
     }
@@ -33,7 +33,7 @@ impl Serve for Notes {
     fn link(&self, _: NodeId, _: bool) {}
 }
 
-/// The node that strangers speak to.
+/// The node under test.
 struct Victim {
     tcp: Arc<Tcp>,
     addr: String,
@@ -76,7 +76,7 @@ impl Victim {
         Victim { tcp, addr, served }
     }
 
-    /// A well-behaved peer is answered, by which all that came before is over.
+    /// Checks that a well-behaved peer is served, which also shows that earlier connections were processed.
     async fn is_well(&self) {
         let mut peer = Stranger::linked(self, 7).await;
         peer.send(&[(request(), b"fine")]).await;
@@ -90,12 +90,12 @@ fn request() -> Head {
     Head::Request { id: 1, deadline_ms: 1000, subsystem: Subsystem::Merge as u8 }
 }
 
-/// Somebody who has come through TLS.
+/// A client that has completed TLS.
 struct Stranger {
     stream: TlsStream<TcpStream>,
     session: [u8; 32],
     incoming: Incoming,
-    /// Its process, as it says.
+    /// The process id in its hello.
     run: u64,
 }
 
@@ -186,7 +186,7 @@ async fn what_is_sent_without_a_proof_is_never_served() {
     assert_eq!(stranger.receive().await, Some(Head::Goodbye(Goodbye::WrongSecret)));
     stranger.is_cut_off().await;
 
-    // The proof of another session, as if it had been listened to.
+    // The proof of another session, as an eavesdropper would replay it.
     let (other, mut stranger) = (Stranger::connect(&victim, 2).await, Stranger::connect(&victim, 2).await);
     stranger.send(&[(Head::Hello(Box::new(other.hello())), b""), (request(), b"x")]).await;
     assert_eq!(stranger.receive().await, Some(Head::Goodbye(Goodbye::WrongSecret)));
@@ -296,7 +296,7 @@ async fn nothing_of_an_old_link_is_served_once_a_newer_one_is_up() {
     assert!(victim.served.try_recv().is_err(), "only one of the two was served");
 }
 
-/// A machine lost its power, and comes back before its old connection is given up.
+/// A machine loses power and returns before its old connection has timed out.
 #[tokio::test]
 async fn a_process_that_does_not_answer_any_more_makes_room_for_the_next_one() {
     let mut victim = Victim::start();
@@ -305,7 +305,7 @@ async fn a_process_that_does_not_answer_any_more_makes_room_for_the_next_one() {
     new.run = 3;
     let hello = new.hello();
     new.send(&[(Head::Hello(Box::new(hello)), b"")]).await;
-    // It has to show that it runs itself: its hello may have lain there for long.
+    // It must prove that it is running, as its hello may be old.
     new.receive_until(|head| matches!(head, Head::Ping { .. })).await;
     new.send(&[(Head::Pong { sent_us: 0 }, b"")]).await;
     new.receive_until(|head| matches!(head, Head::Hello(hello) if hello.duplicate.is_none())).await;

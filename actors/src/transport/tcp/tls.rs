@@ -1,5 +1,5 @@
-//! TLS 1.3 between nodes: each side shows a raw Ed25519 public key (RFC 7250), which is its node id, and proves that it has
-//! the key to it. There are no certificates: what they would add, a signed text around the key, nobody reads.
+//! TLS 1.3 between nodes. Each side presents a raw Ed25519 public key (RFC 7250), which is its node id, and proves that
+//! it has the secret key. There are no certificates, as nothing but the key would be read from them.
 
 use super::TcpError;
 use crate::ids::NodeId;
@@ -30,10 +30,10 @@ const PUBLIC_KEY_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0
 const PRIVATE_KEY_PREFIX: [u8; 16] =
     [0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20];
 
-/// What the proofs of `rpc_secret` are exported under.
+/// The exporter label for the proofs of `rpc_secret`.
 const EXPORTER_LABEL: &[u8] = b"EXPORTER-troupe-rpc-secret";
 
-/// Both sides of this node.
+/// This node's client and server configuration.
 #[derive(Clone)]
 pub(super) struct Tls {
     connector: TlsConnector,
@@ -47,7 +47,7 @@ impl Tls {
         // The shorter AES key is the faster one, and no weaker than the other keys here.
         provider.cipher_suites =
             vec![cipher_suite::TLS13_AES_128_GCM_SHA256, cipher_suite::TLS13_CHACHA20_POLY1305_SHA256];
-        // The dialer chooses the group, and a stranger would choose the most expensive one.
+        // The dialer chooses the group, and an attacker would choose the most expensive one.
         provider.kx_groups = vec![kx_group::X25519];
         let provider = Arc::new(provider);
         let key = PrivatePkcs8KeyDer::from([PRIVATE_KEY_PREFIX.as_slice(), key].concat());
@@ -77,7 +77,7 @@ impl Tls {
         })
     }
 
-    /// Speaks TLS over `tcp`. With whom, and what the session exports for proofs.
+    /// Runs the TLS handshake. Returns the stream, the peer's id, and the exported keying material for proofs.
     pub(super) async fn handshake(
         &self,
         side: Side,
@@ -85,7 +85,7 @@ impl Tls {
     ) -> io::Result<(TlsStream<TcpStream>, NodeId, [u8; 32])> {
         match side {
             Side::Dialer => {
-                // Nobody looks at the name: a node is known by its key.
+                // The name is not checked: a node is identified by its key.
                 let name = ServerName::try_from("node.invalid").map_err(io::Error::other)?;
                 let stream = self.connector.connect(name, tcp).await?;
                 let (node, session) = shown_by(stream.get_ref().1)?;
@@ -116,7 +116,7 @@ fn node_of(shown: &CertificateDer<'_>) -> Option<NodeId> {
     key.try_into().ok().map(NodeId)
 }
 
-/// Takes every node that has the key that it shows. Who it may be is looked at afterwards.
+/// Accepts every peer that proves its key. The hello decides afterwards whether that node is admitted.
 #[derive(Debug)]
 struct AnyNode(Arc<CryptoProvider>);
 

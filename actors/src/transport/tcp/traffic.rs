@@ -1,21 +1,21 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// What went over all links of a node since it started.
+/// The traffic on all links of a node since it started.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Traffic {
-    /// Frames that were sent: a message is one, unless it is longer than a piece.
+    /// Frames sent. A message is one frame unless it is longer than a piece.
     pub frames_sent: u64,
     /// Bytes of these frames, before TLS.
     pub bytes_sent: u64,
-    /// Writes that they were sent in: the fewer, the more was sent together.
+    /// Socket writes for these frames. Fewer writes mean better batching.
     pub writes: u64,
-    /// Frames that came.
+    /// Frames received.
     pub frames_received: u64,
     /// Bytes of these frames, after TLS.
     pub bytes_received: u64,
 }
 
-/// The same, while it is counted.
+/// The live counters behind [`Traffic`].
 #[derive(Default)]
 pub(super) struct Counters {
     frames_sent: AtomicU64,
@@ -26,20 +26,20 @@ pub(super) struct Counters {
 }
 
 impl Counters {
-    /// Frames were made, to be written at once.
+    /// Counts frames that are sent in one write.
     pub(super) fn sent(&self, frames: u64, bytes: usize) {
         self.frames_sent.fetch_add(frames, Ordering::Relaxed);
         self.bytes_sent.fetch_add(bytes as u64, Ordering::Relaxed);
         self.writes.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Frames were read.
+    /// Counts received frames.
     pub(super) fn received(&self, frames: u64, bytes: usize) {
         self.frames_received.fetch_add(frames, Ordering::Relaxed);
         self.bytes_received.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
-    /// What was counted so far.
+    /// The current counts.
     pub(super) fn so_far(&self) -> Traffic {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         Traffic {
