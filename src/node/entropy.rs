@@ -1,4 +1,4 @@
-//! Anti-entropy of a running node, and forgetting beside it: their thread, and their numbers.
+//! The thread and the metrics of anti-entropy and tombstone collection.
 
 use super::memory::ShardsOfNode;
 use super::{NodeError, lanes, vital};
@@ -14,7 +14,7 @@ use troupe_actors::antientropy::{Entropy, EntropyInbox, Forgetting};
 use troupe_actors::incarnation::Incarnation;
 use troupe_actors::transport::Peers;
 
-/// Anti-entropy at work. It reads stores, so it has a thread of its own.
+/// The running actors. They block on store reads, so they have a thread of their own.
 pub(super) struct AntiEntropy {
     pub(super) handle: Entropy,
     pub(super) forgetting: Forgetting,
@@ -22,7 +22,7 @@ pub(super) struct AntiEntropy {
 }
 
 impl AntiEntropy {
-    /// Compares the shards of this node with the other replicas from now on, and answers what comes in at `inbox`.
+    /// Starts comparing this node's shards with their other replicas, and serving the requests from `inbox`.
     pub(super) fn start(
         inbox: EntropyInbox,
         of_node: ShardsOfNode,
@@ -55,37 +55,37 @@ impl AntiEntropy {
         Ok(AntiEntropy { handle, forgetting, arbiter })
     }
 
-    /// Ends it. A round that is under way begins anew after the next start, and finds what is done.
+    /// Stops the actors. An interrupted round restarts after the next boot, and skips what it had repaired.
     pub(super) async fn stop(self) {
         lanes::stop_and_join(vec![self.arbiter]).await;
     }
 }
 
-/// What is done and what is left.
+/// Adds the gauges of both actors.
 pub(super) fn add_gauges(entropy: &Entropy, forgetting: &Forgetting, gauges: &mut Vec<Gauge>) {
     let progress = entropy.progress();
     let mut add = |name, help, value: u64| gauges.push(Gauge { name, help, value: value as f64 });
     add("entropy_comparisons", "Comparisons that ended with equal replicas.", progress.comparisons);
     add("entropy_rounds", "Rounds that repaired a shard.", progress.rounds);
-    add("entropy_failures", "Rounds that were given up.", progress.failures);
+    add("entropy_failures", "Rounds that were aborted.", progress.failures);
     add("entropy_items", "Items that rounds of this node repaired.", progress.items);
-    add("entropy_bytes", "Bytes of anti-entropy's questions and answers.", progress.bytes);
+    add("entropy_bytes", "Bytes of anti-entropy's requests and responses.", progress.bytes);
     add("entropy_waiting", "Shards that differ and wait for their round.", progress.waiting as u64);
-    add("entropy_running", "Rounds at work.", progress.running as u64);
+    add("entropy_running", "Rounds that are running.", progress.running as u64);
     add(
         "shards_receiving",
-        "Shards that this node gained and does not hold whole.",
+        "Shards that this node gained and is still receiving.",
         progress.receiving as u64,
     );
     add(
         "shards_amnesiac",
-        "Shards that lost their memory and are not whole again.",
+        "Shards that are recovering from data loss.",
         progress.amnesiac as u64,
     );
     add("shards_dropping", "Shards that this node is removing.", progress.dropping as u64);
     let of_deletions = forgetting.progress();
-    add("tombstones_kept", "Deletions that the last pass found and left.", of_deletions.kept);
-    add("tombstones_forgotten", "Deletions that were forgotten since the start.", of_deletions.forgotten);
+    add("tombstones_kept", "Tombstones that the last pass kept.", of_deletions.kept);
+    add("tombstones_forgotten", "Tombstones collected since the start.", of_deletions.forgotten);
     add(
         "entropy_never_compared",
         "Shards and peers not compared since the start.",

@@ -1,4 +1,4 @@
-//! Items whose rows readers found damaged are replaced by what the other replicas hold, without waiting for a scrub.
+//! Replaces the damaged rows that readers find with the other replicas' states, without waiting for a scrub.
 
 use super::repair::Repairs;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,13 +11,13 @@ use troupe_actors::limits::DAMAGED_ITEMS_MAX;
 use troupe_actors::store::journalled::NodeStore;
 use troupe_actors::store::set::StoreSet;
 
-/// Between two looks at what was found.
+/// How often the reported damage is collected.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Before a partition is looked at again whose damage is found again.
+/// The minimum time between two attempts on the same partition.
 const RETRY: Duration = Duration::from_secs(60);
 
-/// Heals what is found from now on. Ends with the runtime.
+/// Starts the background task. Ends with the runtime.
 pub(super) fn keep_healing(stores: StoreSet<NodeStore>, repairs: Repairs) {
     actix_rt::spawn(async move {
         let mut tried: BTreeMap<PartitionHash, Instant> = BTreeMap::new();
@@ -31,7 +31,7 @@ pub(super) fn keep_healing(stores: StoreSet<NodeStore>, repairs: Repairs) {
                     continue;
                 }
                 let repairs = repairs.clone();
-                // What became of each item is in the log.
+                // The outcome for each item is logged there.
                 if let Ok(Err(error)) = aside::run(move || repairs.mend(partition)).await {
                     log::error!("a partition with damaged items cannot be read: {error}");
                 }

@@ -1,4 +1,4 @@
-//! Shards that nobody has asked for yet are looked through for missing rows in the background.
+//! Runs the row check in the background, for shards that no request has used yet.
 
 use std::time::Duration;
 use tokio::time::sleep;
@@ -6,13 +6,14 @@ use troupe_actors::clock::monotonic_now;
 use troupe_actors::ids::ShardIndex;
 use troupe_actors::shard::Shards;
 
-/// What takes less time is not paused after.
+/// No pause follows a check that is shorter than this.
 const SHORT: Duration = Duration::from_millis(1);
 
-/// Between two passes: a shard is to be looked through as soon as another node holds it, too.
+/// The pause between passes. A shard needs its check as soon as it gains another replica.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// One after the other, half of the time at most, as requests have others looked through as well. Ends with the runtime.
+/// Checks one shard at a time, for at most half of the time, because requests trigger checks too. Ends with the
+/// runtime.
 pub(super) fn look_through_all(shards: Shards) {
     actix_rt::spawn(async move {
         loop {

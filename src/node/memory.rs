@@ -1,4 +1,4 @@
-//! The watch over this node's memory, and the shards that it is about.
+//! Connects data loss detection ([`incarnation`]) to this node's shards and control plane.
 
 use super::NodeError;
 use super::rpc::Rpc;
@@ -19,19 +19,19 @@ use troupe_actors::membership::{MembershipService, Message};
 use troupe_actors::shard::{PollError, Shards};
 use troupe_actors::store::ShardState;
 
-/// How often it is looked whether the layout gives this node other shards or other peers.
+/// How often the layout is checked for changes to this node's shards and peers.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Shards that are told of a loss at the same time.
+/// The number of shards that are notified concurrently.
 const TOLD_AT_A_TIME: usize = 64;
 
-/// The watch at work.
+/// The running incarnation actor, and the task that keeps it up to date.
 pub(super) struct Memory {
     pub(super) watched: Watched,
     follower: JoinHandle<()>,
 }
 
-/// What the admin API sees of it.
+/// The data loss status, for the admin API.
 #[derive(Clone)]
 pub(super) struct Watched {
     pub(super) incarnation: Incarnation,
@@ -39,7 +39,7 @@ pub(super) struct Watched {
 }
 
 impl Watched {
-    /// Why this node votes in no read, or not in those of some shards, if there is a shard of which somebody else holds a replica.
+    /// Why this node does not vote in some or all reads. `None` if it votes, or shares no shard with another node.
     pub(super) fn warning(&self) -> Option<String> {
         let standing = self.incarnation.shown().standing;
         if standing != Standing::Whole {
@@ -57,12 +57,12 @@ impl Watched {
 }
 
 impl Memory {
-    /// Writes down that this node asks its peers, before anything is committed.
+    /// Records that this node is verifying its data. Must be called before any commit.
     pub(super) fn open(home: &Path, rpc: &Rpc) -> Result<Opened, NodeError> {
         Ok(Opened::open(home, rpc.stores(), rpc.boot(), rand::rng().next_u64())?)
     }
 
-    /// Asks, and from then on decides which of the shards vote.
+    /// Starts verification. From now on a shared shard votes only while the node's data is intact.
     pub(super) async fn start(
         opened: Opened,
         rpc: &Rpc,
@@ -84,7 +84,7 @@ impl Memory {
         shards.shards.hold_votes(Arc::new(may_vote));
         let of = shards.clone();
         shards.shards.look_through_first(Arc::new(move |shard| !of.holds_alone(shard)));
-        // Before the control plane speaks to anybody.
+        // The control plane must know this before it contacts any peer.
         let told = Told::of(&shards, &incarnation, None);
         shards.control.remembers(told.remembers).await;
         let follower = actix_rt::spawn(keep_following(shards.clone(), incarnation.clone(), told));
@@ -96,7 +96,7 @@ impl Memory {
     }
 }
 
-/// Tells the watch with whom this node shares shards, and the control plane what the watch found out.
+/// Forwards layout changes to the incarnation actor, and its verdict to the control plane.
 async fn keep_following(shards: ShardsOfNode, incarnation: Incarnation, mut told: Told) {
     let mut interval = tokio::time::interval(LOOK_INTERVAL);
     loop {
@@ -112,12 +112,12 @@ async fn keep_following(shards: ShardsOfNode, incarnation: Incarnation, mut told
     }
 }
 
-/// What the watch and the control plane were told last.
+/// What was last forwarded to the incarnation actor and the control plane.
 struct Told {
     snapshot: Arc<ControlSnapshot>,
     /// Every shard here with its other replicas.
     held: Arc<BTreeMap<ShardIndex, BTreeSet<NodeId>>>,
-    /// Whether this node has every row of the control plane that it ever confirmed.
+    /// Whether this node has every control plane row that it ever acknowledged.
     remembers: bool,
 }
 
@@ -129,7 +129,7 @@ impl Told {
             Some(before) => Arc::clone(&before.held),
             None => Arc::new(held(shards.node, &snapshot.layout).collect()),
         };
-        // An empty disk has no layout, either; and whoever shares no shard is not watched.
+        // An empty disk has no layout, and a node that shares no shard has no peers to verify it.
         let is_watched = held.values().any(|others| !others.is_empty());
         let is_whole = incarnation.shown().standing == Standing::Whole || !is_watched;
         let remembers = is_whole && snapshot.layout.version().number > 0;
@@ -146,7 +146,7 @@ pub(super) struct ShardsOfNode {
 }
 
 impl ShardsOfNode {
-    /// For each shard here its other replicas, equal ones once.
+    /// The distinct sets of other replicas of this node's shards.
     fn other_replicas(&self) -> BTreeSet<BTreeSet<NodeId>> {
         let snapshot = self.control.snapshot();
         held(self.node, &snapshot.layout).map(|(_, others)| others).collect()
@@ -160,25 +160,25 @@ impl ShardsOfNode {
         })
     }
 
-    /// Whether nobody could say what this node lost of a shard.
+    /// Whether the shard has no other replica, so that data loss cannot be detected.
     fn holds_alone(&self, shard: ShardIndex) -> bool {
         self.control.snapshot().layout.is_sole_holder(self.node, shard)
     }
 }
 
-/// Every shard that a live version gives `node`, and who else holds it.
+/// Every shard that a live version assigns to `node`, with its other replicas.
 fn held(node: NodeId, layout: &Layout) -> impl Iterator<Item = (ShardIndex, BTreeSet<NodeId>)> + '_ {
     let mine = ShardIndex::all().filter(move |shard| layout.is_holder(node, *shard));
     mine.map(move |shard| (shard, layout.holders(shard).into_iter().filter(|other| *other != node).collect()))
 }
 
-/// Tells many shards something, several at a time: one after the other a thousand wait for as many turns of a busy thread.
+/// Notifies shards concurrently. In sequence, each of a thousand shards would wait for a busy thread in turn.
 fn tell_each<T: Future<Output = Result<(), PollError>> + Send + 'static>(
     shards: Vec<ShardIndex>,
     tell: impl Fn(ShardIndex) -> T + Send + 'static,
 ) -> BoxFuture<'static, ()> {
     let telling = stream::iter(shards).for_each_concurrent(TOLD_AT_A_TIME, move |shard| {
-        // A shard that is stopping acknowledges nothing more, and learns nothing.
+        // An error only means that the shard is stopping; it acknowledges nothing more.
         tell(shard).map(drop)
     });
     telling.boxed()

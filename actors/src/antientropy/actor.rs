@@ -1,4 +1,4 @@
-//! The shell: questions and answers over the bulk link, merges through the shards, and the clock.
+//! The shell of [`EntropyCore`]: requests over the bulk link, merges through the shards, and timers.
 
 use super::bounds::EntropyLimits;
 use super::core::EntropyCore;
@@ -26,29 +26,30 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
 
-/// The layout as of now.
+/// Returns the current layout.
 pub type CurrentLayout = Arc<dyn Fn() -> Layout + Send + Sync>;
 
-/// What the actor stands on.
+/// What the anti-entropy actor depends on.
 pub struct EntropyParts {
     /// This node.
     pub node: NodeId,
-    /// Tells this run of the process from others.
+    /// Distinguishes this run of the process from others.
     pub boot: u64,
     /// Its shards.
     pub shards: Shards,
-    /// The way to the other nodes.
+    /// The transport to the other nodes.
     pub peers: Peers,
-    /// The layout.
+    /// The source of the current layout.
     pub layout: CurrentLayout,
-    /// The peers that voided what this node acknowledged before it lost its memory, if it did.
+    /// Returns the peers that have voided the acknowledgements of this node's earlier incarnations.
     pub answered: Arc<dyn Fn() -> BTreeSet<NodeId> + Send + Sync>,
-    /// Takes, once a second, the layout version that replicas compare for and the shards that are complete here as of it.
+    /// Called once a second with the layout version that replicas catch up to, and the local shards that have reached
+    /// it.
     pub on_synced: Arc<dyn Fn(u64, ShardSet) + Send + Sync>,
 }
 
 impl Entropy {
-    /// Starts the actor on an arbiter of its own: it reads stores.
+    /// Starts the actor. It needs an arbiter of its own, because it blocks on store reads.
     ///
     /// # Errors
     /// [`StoreError`] if the rows of the shards cannot be read.
@@ -62,7 +63,7 @@ impl Entropy {
         for shard in ShardIndex::all() {
             let snapshot = parts.shards.store(shard).snapshot()?;
             let state = match snapshot.shard_meta(shard) {
-                // The shard has said so, and goes by it.
+                // The shard has logged the damage, and is recovering.
                 Err(StoreError::Corrupt { .. }) => Some(ShardState::Amnesiac),
                 meta => meta?.map(|meta| meta.state),
             };
@@ -102,11 +103,11 @@ impl Entropy {
     }
 }
 
-/// What came of something that is done beside the actor.
+/// The result of a background task.
 enum Outcome {
-    /// Another replica answered, a merge is through, or a shard's rows are gone.
+    /// A peer responded, a merge finished, or a shard was removed.
     Event(Box<Event>),
-    /// A shard heard the news.
+    /// A shard has received its updates.
     Told(ShardIndex),
 }
 
@@ -116,25 +117,25 @@ struct EntropyActor {
     replica: StoredReplica<Shards>,
     parts: EntropyParts,
     started: Instant,
-    /// Other nodes that wait.
+    /// Peers' requests that wait for a response.
     answers: BTreeMap<RequestId, oneshot::Sender<Answer>>,
     requests: Requests,
     telling: Telling,
-    /// Where it hears what came of what is done beside it.
+    /// Background tasks send their results here.
     outcomes: mpsc::UnboundedSender<Outcome>,
-    /// The nodes that a link leads to.
+    /// The peers whose link is up.
     links: BTreeSet<NodeId>,
-    /// The layout that the core was told last; not held, as others wait for its end.
+    /// The layout that the core received last. A weak reference, because a strong one would keep its version live.
     layout: Option<LayoutUse>,
     ticks: u64,
-    /// When it was looked last at what is due.
+    /// When the core received its last [`Event::Tick`].
     looked_ms: u64,
     progress: Arc<ArcSwap<Progress>>,
-    /// The rate that the core was told.
+    /// The rate that the core received last.
     rate: Rate,
-    /// The one that an operator wants.
+    /// The rate that an operator has set.
     wanted: Arc<ArcSwap<Rate>>,
-    /// What an operator does not want to wait for.
+    /// Comparisons that an operator has requested.
     hurries: Arc<Mutex<Vec<Hurry>>>,
 }
 
@@ -174,7 +175,7 @@ impl StreamHandler<Outcome> for EntropyActor {
     }
 
     fn finished(&mut self, _: &mut Context<Self>) {
-        // The actor holds a sender itself: the stream ends with the actor.
+        // The actor holds a sender, so the stream only ends with the actor.
     }
 }
 
@@ -189,7 +190,7 @@ impl EntropyActor {
         }
     }
 
-    /// Takes in what a round waited for, and lets others have its place.
+    /// Handles a result, then ticks early so that a queued round can take a slot that became free.
     fn go_on(&mut self, event: Event) {
         self.step(event);
         if self.now_ms() >= self.looked_ms + ENTROPY_BUSY_TICK_MS {
@@ -214,7 +215,7 @@ impl EntropyActor {
             progress.lines_since(&before).iter().for_each(|line| log::info!("{line}"));
             self.look_at_memory();
             self.report_synced();
-            // Nodes that hung up or whose deadline passed.
+            // Drop the requests of peers that disconnected or timed out.
             self.answers.retain(|_, answer| !answer.is_closed());
         }
     }
@@ -265,7 +266,7 @@ impl EntropyActor {
         }
     }
 
-    /// Tells the layout's trackers what it waits for and this node has.
+    /// Reports the shards that have caught up to the version that the layout waits for.
     fn report_synced(&self) {
         let layout = (self.parts.layout)();
         let Some(version) = layout.sync_version() else { return };
@@ -282,7 +283,7 @@ impl EntropyActor {
             Effect::Ask { ask, peer, question } => self.ask(ask, peer, &question),
             Effect::Reply { request, answer } => {
                 if let Some(asker) = self.answers.remove(&request) {
-                    // Whoever asked may have hung up.
+                    // The requester may have disconnected.
                     let _ = asker.send(answer);
                 }
             }
@@ -305,7 +306,8 @@ impl EntropyActor {
         }
     }
 
-    /// Has something done beside the actor, which polls all its futures whenever one is ready: thousands cost the square of their number.
+    /// Runs `work` as a task of its own. An actor polls all its futures whenever one is ready, so thousands of them
+    /// would take quadratic time.
     fn beside(&self, work: impl Future<Output = Outcome> + 'static) {
         let outcomes = self.outcomes.clone();
         actix::spawn(async move { _ = outcomes.send(work.await) }); // Unless the actor has ended.
@@ -348,7 +350,7 @@ impl EntropyActor {
     }
 }
 
-/// A shard that has stopped learns nothing.
+/// Delivers updates to a shard. Errors are ignored: they only mean that the shard has stopped.
 async fn tell(shards: &Shards, shard: ShardIndex, news: News) {
     for end in news.ends.into_values() {
         let _ = shards.round_is_stored(shard, end).await;
@@ -361,13 +363,13 @@ async fn tell(shards: &Shards, shard: ShardIndex, news: News) {
 /// Removes every row of a shard, in batches, and its clock last.
 async fn remove(shards: Shards, shard: ShardIndex) {
     let retry = Duration::from_millis(ENTROPY_RETRY_MS);
-    // A shard that has stopped removes nothing: the next start goes on.
+    // The shard has stopped. The removal resumes after the next start.
     if shards.set_state(shard, ShardState::Dropping).await.is_err() {
         return std::future::pending().await;
     }
-    // What was staged before then comes to the disk before anything is looked for: it would stay.
+    // An empty removal waits for all staged writes to commit. Otherwise the scan would miss their rows.
     while let Err(error) = shards.remove(shard, Removal::Dropped, Vec::new()).await {
-        log::warn!("shard {shard}: its rows cannot be removed yet: {error}");
+        log::warn!("shard {shard}: cannot remove its rows, retrying: {error}");
         tokio::time::sleep(retry).await;
     }
     loop {
@@ -381,7 +383,7 @@ async fn remove(shards: Shards, shard: ShardIndex) {
             Err(error) => Err(error.to_string()),
         };
         if let Err(error) = outcome {
-            log::warn!("shard {shard}: its rows cannot be removed yet: {error}");
+            log::warn!("shard {shard}: cannot remove its rows, retrying: {error}");
             tokio::time::sleep(retry).await;
         }
     }

@@ -1,4 +1,4 @@
-//! What a replica answers from its store: everything but merges and what follows from them.
+//! Responses that only read the local store.
 
 use super::message::{Answer, Part, Rows};
 use super::replica::{Found, Replica};
@@ -11,14 +11,14 @@ use crate::mutation::{Mutation, is_on};
 use crate::store::StoreError;
 use std::ops::ControlFlow;
 
-/// How much one answer holds. The simulator sets all of it so low that it is met.
+/// Size limits of one response. The simulator lowers them so that every run reaches them.
 #[derive(Clone, Copy, Debug)]
 pub struct AnswerLimits {
-    /// Items of a span that are listed one by one, and of each run where there are more.
+    /// The most items that are listed individually. A larger span is summarised in runs of this length.
     pub list_rows: usize,
-    /// Items that are read for one answer about spans.
+    /// Items that are scanned for one listing response.
     pub scan_rows: usize,
-    /// Keys that are listed in one answer about spans.
+    /// Keys that are returned in one listing response.
     pub look_rows: usize,
     /// Bytes of states in one message, unless a single one is larger.
     pub states_bytes: usize,
@@ -35,7 +35,7 @@ impl Default for AnswerLimits {
     }
 }
 
-/// Shows what lies in the first of the spans: as many as the limits allow, at least a part of one.
+/// Lists as many of the spans as the limits allow, in order, and at least a part of the first.
 pub(super) fn look(
     replica: &dyn Replica,
     shard: ShardIndex,
@@ -95,13 +95,13 @@ fn look_at(
     Ok(Part { rows: Rows::Runs(runs), through })
 }
 
-/// The last key of the items and the XOR of their digests; leaves no items behind.
+/// Drains `rows` into a run: the last key and the XOR of the digests.
 fn run_of(rows: &mut Vec<(ItemKey, u64)>) -> Option<(ItemKey, u64)> {
     let digest = rows.iter().fold(0, |digest, (_, item)| digest ^ item);
     rows.drain(..).next_back().map(|(last, _)| (last, digest))
 }
 
-/// States for another replica, with the clock that fills them.
+/// Reads states for a peer, with the clock that fills them.
 pub(super) fn states(
     replica: &dyn Replica,
     shard: ShardIndex,
@@ -115,7 +115,7 @@ pub(super) fn states(
     Ok(states)
 }
 
-/// The answer to a request for states.
+/// The response to [`Question::Fetch`].
 pub(super) fn fetched(actor: ActorId, states: Found) -> Answer {
     Answer::Fetched { actor, clock: states.clock, states: states.states }
 }

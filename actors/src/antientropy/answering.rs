@@ -12,7 +12,7 @@ use crate::limits::ENTROPY_PUSHES_MAX;
 use crate::store::StoreError;
 
 impl EntropyCore {
-    /// Another replica asks.
+    /// Handles a peer's request.
     pub(super) fn asked(
         &mut self,
         now_ms: u64,
@@ -44,14 +44,14 @@ impl EntropyCore {
             | Question::Digests(..)
             | Question::Fetch(..)) => {
                 let answer = self.show(from, &question, replica);
-                // What cannot be read is not equal to anything.
+                // A read error must not look like equal data.
                 answer.unwrap_or(Answer::Declined)
             }
         };
         effects.push(Effect::Reply { request, answer });
     }
 
-    /// States that another replica sent are stored, or were refused; or those of a round of this node.
+    /// Handles the outcome of a merge, either of a peer's push or of a local round.
     pub(super) fn merged(
         &mut self,
         now_ms: u64,
@@ -76,7 +76,8 @@ impl EntropyCore {
         effects.push(Effect::Reply { request, answer });
     }
 
-    /// The other side says that the round is over. It counts if this side is still who it was when it began.
+    /// The initiator reports that its round has finished. The round counts only if this replica's boot and actor id are
+    /// unchanged.
     fn finished(
         &mut self,
         now_ms: u64,
@@ -111,7 +112,7 @@ impl EntropyCore {
         })
     }
 
-    /// Whether the node that asks is a replica of a shard that is held here.
+    /// Whether this node serves `shard` and `from` is one of its replicas.
     fn serves(&self, shard: ShardIndex, from: NodeId) -> bool {
         let shard = self.shards.get(&shard);
         shard.is_some_and(|held| held.standing.is_open() && held.peers.contains(&from))

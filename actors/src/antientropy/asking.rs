@@ -16,10 +16,10 @@ use crate::mutation::{Mutation, is_on};
 use crate::store::StoreError;
 
 impl EntropyCore {
-    /// Time passed.
+    /// Starts the comparisons that are due and advances the rounds.
     pub(super) fn tick(&mut self, now_ms: u64, replica: &dyn Replica, effects: &mut Vec<Effect>) {
         self.give_up_the_lost(now_ms);
-        // A replica without room could not store what it is sent. The others ask it for what they lack.
+        // A replica with a full disk could not store what it fetches. Its peers still fetch from it.
         if self.has_room(now_ms, self.me) {
             self.compare_due(now_ms, replica, effects);
         }
@@ -27,7 +27,7 @@ impl EntropyCore {
         self.begin_rounds(now_ms, effects);
     }
 
-    /// Rounds that nothing came of in time, and those of shards that this node or the peer does not hold any more.
+    /// Aborts rounds that timed out, and those of shards that this node or the peer no longer holds.
     fn give_up_the_lost(&mut self, now_ms: u64) {
         let is_held = |pair: &Pair| {
             let shard = self.shards.get(&pair.shard);
@@ -51,17 +51,17 @@ impl EntropyCore {
         self.schedule.failed(pair, now_ms, &self.limits);
     }
 
-    /// Whether `node` is not known to be without room, or is to be tried again.
+    /// False while `node` is backed off because its disk was full.
     fn has_room(&self, now_ms: u64, node: NodeId) -> bool {
         self.full.get(&node).is_none_or(|retry_ms| *retry_ms <= now_ms)
     }
 
-    /// `node` stored nothing, as its disk is full. It is left alone for a while.
+    /// `node` refused states because its disk is full: backs off from it.
     pub(super) fn has_no_room(&mut self, now_ms: u64, node: NodeId) {
         self.full.insert(node, now_ms.saturating_add(self.limits.full_pause_ms));
     }
 
-    /// `node` stored something. If it had no room before, what it missed is compared now.
+    /// `node` stored states. If its disk was full before, the shards that it missed are compared now.
     pub(super) fn has_room_again(&mut self, node: NodeId) {
         if self.full.remove(&node).is_some() {
             let me = self.me;
@@ -76,7 +76,7 @@ impl EntropyCore {
             && self.has_room(now_ms, self.me)
         {
             let Some(begun) = self.rounds.next() else { return };
-            // A copy that is not complete lacks more than what is under way.
+            // An incomplete replica lacks more than writes in flight, so a recheck would only waste time.
             let Begun { pair, own, theirs, .. } = &begun;
             let pair = *pair;
             let is_patient = own.is_complete && theirs.is_complete;
@@ -84,7 +84,7 @@ impl EntropyCore {
             if !self.has_room(now_ms, pair.peer) {
                 round.keep_back();
             }
-            // Whether there is room by now, one round finds out.
+            // A single round probes whether the disk has space again.
             for node in [pair.peer, self.me] {
                 if self.full.contains_key(&node) && self.has_room(now_ms, node) {
                     self.has_no_room(now_ms, node);
@@ -99,13 +99,13 @@ impl EntropyCore {
         }
     }
 
-    /// Rounds that pause do nothing, and most of a small shard's round is its pause.
+    /// Whether another round may become active. Paused rounds do not count: a small shard's round is mostly its pause.
     fn has_room_at_work(&self) -> bool {
         let is_at_work = |running: &&Running| !matches!(running.waiting, Waiting::Pause { .. });
         self.rounds.running.values().filter(is_at_work).count() < self.limits.rounds_max
     }
 
-    /// Rounds whose pause is over or whose turn has come.
+    /// Resumes rounds whose pause is over or that are no longer throttled.
     fn resume(&mut self, now_ms: u64, replica: &dyn Replica, effects: &mut Vec<Effect>) {
         let pairs: Vec<Pair> = self.rounds.running.keys().copied().collect();
         for pair in pairs {
@@ -124,7 +124,7 @@ impl EntropyCore {
         }
     }
 
-    /// An answer, or the lack of one.
+    /// Handles a response, or the failure of a request.
     pub(super) fn answered(
         &mut self,
         now_ms: u64,
@@ -152,7 +152,7 @@ impl EntropyCore {
                         self.go_on(now_ms, pair, Input::Answered(answer), replica, effects);
                     }
                     None if is_awaited => self.give_up(now_ms, pair),
-                    // The round is over, or another one by now.
+                    // The round has ended, or a newer one has replaced it.
                     Some(_) | None => {}
                 }
             }
@@ -160,7 +160,7 @@ impl EntropyCore {
         }
     }
 
-    /// A merge of a round of this node is stored, or was refused.
+    /// Handles the outcome of a local round's merge.
     pub(super) fn round_merged(
         &mut self,
         now_ms: u64,
@@ -203,7 +203,7 @@ impl EntropyCore {
         match running.round.step(input, replica) {
             Ok(Output::Equal) => self.finish(now_ms, pair, replica, effects),
             Ok(output) => self.carry_on(now_ms, pair, output, effects),
-            // What cannot be read now may be readable later.
+            // The store may be readable at the next attempt.
             Err(StoreError::Unreadable(_) | StoreError::Corrupt { .. }) => self.give_up(now_ms, pair),
         }
     }
@@ -239,7 +239,7 @@ impl EntropyCore {
         }
     }
 
-    /// Nothing differs any more, and everything that did is stored on both sides.
+    /// Ends a round whose differences are all merged and durable.
     fn finish(&mut self, now_ms: u64, pair: Pair, replica: &dyn Replica, effects: &mut Vec<Effect>) {
         let Some(Running { mut begun, round, .. }) = self.rounds.running.remove(&pair) else { return };
         if is_on(Mutation::ClockRaisedToTheEndOfTheRound)
@@ -251,10 +251,10 @@ impl EntropyCore {
         self.progress.consecutive_failures = 0;
         self.progress.items += round.items;
         if round.is_one_sided() && !is_on(Mutation::FullReplicaTakenForEqual) {
-            // What it proves here holds all the same. The other replica proves nothing by it, and is not told.
+            // This replica has everything that the peer has. The reverse is not true, so the peer gets no `Finish`.
             return match self.compared(&begun.outcome(), replica, effects) {
                 Ok(false) => self.schedule.waits_for_room(pair, now_ms, &self.limits),
-                // This replica still waits for a comparison that counts.
+                // Retry soon: this replica still needs a comparison that counts.
                 Ok(true) | Err(_) => self.schedule.failed(pair, now_ms, &self.limits),
             };
         }
@@ -265,11 +265,11 @@ impl EntropyCore {
     }
 
     fn deadline_ms(&self, now_ms: u64) -> u64 {
-        // The question's own deadline comes first, unless the question itself had to wait.
+        // Twice the request timeout, so that the request normally times out first.
         now_ms.saturating_add(self.limits.ask_ms.saturating_mul(2))
     }
 
-    /// What is done and what is left.
+    /// A snapshot of the counters and queues.
     pub fn progress(&self, now_ms: u64) -> Progress {
         let count = |is: fn(&Shard) -> bool| self.shards.values().filter(|shard| is(shard)).count();
         let (never_compared, oldest) = self.schedule.ages();
@@ -290,7 +290,7 @@ impl EntropyCore {
     }
 }
 
-/// How many items an answer brought.
+/// The number of items in a response.
 fn items_of(answer: &Answer) -> u64 {
     match answer {
         Answer::Fetched { states, .. } => states.len() as u64,

@@ -1,4 +1,4 @@
-//! How much anti-entropy does at a time, and how often.
+//! Concurrency and timing limits of anti-entropy.
 
 use super::answer::AnswerLimits;
 use super::pace::Rate;
@@ -7,26 +7,26 @@ use crate::limits::{
     ENTROPY_ROUNDS_BEGUN_MAX, ENTROPY_ROUNDS_MAX,
 };
 
-/// The bounds of anti-entropy. The simulator sets all of them so low that they are met.
+/// The limits of anti-entropy. The simulator lowers them so that every run reaches them.
 #[derive(Clone, Copy, Debug)]
 pub struct EntropyLimits {
     /// How often two replicas compare a shard.
     pub interval_ms: u64,
-    /// How soon a failed comparison is tried again.
+    /// How soon a failed comparison is retried.
     pub retry_ms: u64,
-    /// How long a difference must last.
+    /// How long a difference must persist before it is repaired.
     pub recheck_ms: u64,
-    /// For how long a replica without room is sent nothing.
+    /// How long a replica with a full disk is sent nothing.
     pub full_pause_ms: u64,
-    /// How long an answer may take.
+    /// The timeout of a request.
     pub ask_ms: u64,
-    /// Shards that are repaired at the same time.
+    /// Rounds that are active at the same time.
     pub rounds_max: usize,
-    /// The same with those of which the second look is awaited.
+    /// Rounds that are active or paused for a recheck.
     pub begun_max: usize,
-    /// How much one message holds.
+    /// Size limits of one message.
     pub answers: AnswerLimits,
-    /// How fast it goes.
+    /// The initial rate limit.
     pub rate: Rate,
 }
 

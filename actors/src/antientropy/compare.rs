@@ -13,7 +13,7 @@ use crate::mutation::{Mutation, is_on};
 use crate::store::StoreError;
 
 impl EntropyCore {
-    /// Asks every other replica that may be asked for the shards that are due.
+    /// Sends each available peer the digests of the shards that are due.
     pub(super) fn compare_due(&mut self, now_ms: u64, replica: &dyn Replica, effects: &mut Vec<Effect>) {
         let shards = &self.shards;
         let due = self.schedule.due(now_ms, |shard| urgency(shards.get(&shard)));
@@ -22,7 +22,7 @@ impl EntropyCore {
             for shard in due {
                 match self.asking_side(shard, replica) {
                     Ok(Some(side)) => sides.push((shard, side)),
-                    // A shard that cannot be read now may be readable later.
+                    // The shard may be readable at the next attempt.
                     Ok(None) | Err(_) => self.schedule.failed(Pair { shard, peer }, now_ms, &self.limits),
                 }
             }
@@ -37,7 +37,7 @@ impl EntropyCore {
         }
     }
 
-    /// This node's side of a comparison that it asks for.
+    /// This node's side of a comparison that it initiates.
     fn asking_side(&self, shard: ShardIndex, replica: &dyn Replica) -> Result<Option<Side>, StoreError> {
         let Some(side) = self.side(shard, replica)? else { return Ok(None) };
         let is_any_away = self.shards.get(&shard).is_some_and(|held| self.schedule.is_any_away(&held.peers));
@@ -45,7 +45,7 @@ impl EntropyCore {
         Ok(Some(Side { wants_clock, ..side }))
     }
 
-    /// The other replica showed its sides, or did not answer.
+    /// Handles the response to a [`Question::Compare`], or its failure.
     pub(super) fn compared_with(
         &mut self,
         now_ms: u64,
@@ -86,14 +86,14 @@ impl EntropyCore {
     fn differs(&mut self, now_ms: u64, begun: Begun, replica: &dyn Replica, effects: &mut Vec<Effect>) {
         if self.schedule.differs(begun.pair, now_ms, &self.limits) {
             if is_on(Mutation::ClockRaisedBeforeTheRound) {
-                // A store that cannot be read now is read again in the next comparison.
+                // A read error is retried by the next comparison.
                 let _ = self.compared(&begun.outcome(), replica, effects);
             }
             self.rounds.wait(urgency(self.shards.get(&begun.pair.shard)), begun);
         }
     }
 
-    /// Notes that the two replicas hold the same, and that everything that took is stored.
+    /// Records that both replicas hold the same durable data, and schedules their next comparison.
     pub(super) fn is_equal(
         &mut self,
         now_ms: u64,
@@ -114,7 +114,7 @@ impl EntropyCore {
         }
     }
 
-    /// Answers another replica that compares, and learns from what it shows.
+    /// Responds to a peer's [`Question::Compare`], and records the shards that are equal.
     pub(super) fn show_sides(
         &mut self,
         now_ms: u64,
@@ -135,7 +135,7 @@ impl EntropyCore {
             let Some(own) = own else { continue };
             let pair = Pair { shard, peer: from };
             if own.digest == theirs.digest {
-                // Both see the same live dots: each knows what the other one has committed.
+                // Both hold the same live dots, so each has every dot that the other has committed.
                 let outcome = Outcome { shard, peer: from, own, theirs, began: moment, is_answer: false };
                 self.is_equal(now_ms, &outcome, replica, effects);
             } else if own.is_complete && !self.full.contains_key(&from) {
@@ -146,7 +146,7 @@ impl EntropyCore {
     }
 }
 
-/// How urgent a shard's comparisons are.
+/// The priority of a shard's comparisons.
 pub(super) fn urgency(shard: Option<&Shard>) -> Urgency {
     let Some(standing) = shard.map(|shard| &shard.standing) else { return Urgency::Turn };
     match standing.held {

@@ -15,26 +15,26 @@ use crate::shard::{PeerSide, RoundEnd};
 use crate::store::StoreError;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The decisions of anti-entropy.
+/// The state machine of anti-entropy on one node.
 pub struct EntropyCore {
     pub(super) me: NodeId,
     pub(super) boot: u64,
     pub(super) limits: EntropyLimits,
-    /// Counts what this node learned: comparisons that began before a moment prove nothing about what came after it.
+    /// A logical clock that counts events. A comparison proves nothing about events after its start.
     pub(super) moment: u64,
     pub(super) shards: BTreeMap<ShardIndex, Shard>,
     pub(super) schedule: Schedule,
     pub(super) rounds: Rounds,
     pub(super) pace: Pace,
-    /// States that others sent, on their way to the disk.
+    /// Peers' pushes that are being merged.
     pub(super) pushes: BTreeMap<MergeId, (RequestId, ShardIndex)>,
     pub(super) next_id: u64,
     pub(super) progress: Progress,
-    /// Replicas without room, this one among them, and when they are tried again.
+    /// Nodes with a full disk (possibly this one), and when each is tried again.
     pub(super) full: BTreeMap<NodeId, u64>,
-    /// Since when everybody writes by a version.
+    /// For each layout version, the moment since which all nodes write by it.
     acked_at: BTreeMap<u64, u64>,
-    /// Since when peers know of this node's last loss of memory, and count nothing that it acknowledged before.
+    /// For each peer, the moment since which it has voided the acknowledgements from before this node's last data loss.
     voided_at: BTreeMap<NodeId, u64>,
 }
 
@@ -66,7 +66,7 @@ impl EntropyCore {
         }
     }
 
-    /// Handles one event. `now_ms` is a monotone clock of the caller's.
+    /// Handles one event. `now_ms` is the caller's monotonic clock.
     pub fn step(&mut self, now_ms: u64, event: Event, replica: &dyn Replica) -> Vec<Effect> {
         self.moment += 1;
         let mut effects = Vec::new();
@@ -141,7 +141,7 @@ impl EntropyCore {
             if shard.standing.laid_out(self.me, &shard.view) {
                 effects.push(Effect::Hold { shard: *index, held: shard.standing.held });
             }
-            // A removal that a restart interrupted goes on.
+            // This also resumes a removal that a restart interrupted.
             if shard.standing.held == Held::Dropping && !shard.is_being_removed {
                 shard.is_being_removed = true;
                 effects.push(Effect::Remove { shard: *index });
@@ -149,7 +149,7 @@ impl EntropyCore {
         }
         self.schedule.laid_out(&self.shards);
         if is_acked_anew {
-            // From now on comparisons count for who gained a shard.
+            // Comparisons now count for gained shards.
             self.schedule.hurry(|shard| {
                 self.shards.get(&shard).is_some_and(|held| held.standing.gained_with().is_some())
             });
@@ -158,7 +158,7 @@ impl EntropyCore {
 
     fn hurry(&mut self, what: Hurry) {
         if what == Hurry::Anew {
-            // The next look gives them up, as it does with those that take too long.
+            // The next tick aborts them as timed out.
             self.rounds.running.values_mut().for_each(|round| round.deadline_ms = 0);
         }
         let is_complete = |shard| self.shards.get(&shard).is_some_and(|held| held.standing.is_complete());
@@ -169,7 +169,7 @@ impl EntropyCore {
         let Some(shard) = self.shards.get_mut(&index) else { return };
         shard.standing.removed();
         shard.is_being_removed = false;
-        // It may have come back meanwhile.
+        // The layout may have assigned the shard to this node again.
         if shard.standing.laid_out(self.me, &shard.view) {
             effects.push(Effect::Hold { shard: index, held: shard.standing.held });
         }
@@ -194,7 +194,7 @@ impl EntropyCore {
         }
     }
 
-    /// How a comparison with another replica begins on this side.
+    /// This replica's side at the start of a comparison; `None` if the shard is not served.
     pub(super) fn side(&self, shard: ShardIndex, replica: &dyn Replica) -> Result<Option<Side>, StoreError> {
         let Some(held) = self.shards.get(&shard).filter(|shard| shard.standing.is_open()) else {
             return Ok(None);
@@ -212,8 +212,8 @@ impl EntropyCore {
         }))
     }
 
-    /// Takes note of a comparison whose every difference is merged and stored here. `true`: this copy still waits for one with the
-    /// same replica, which may soon count.
+    /// Records a comparison whose differences are all merged and durable here. Returns whether this replica still needs
+    /// a comparison with the same peer, which may count soon.
     pub(super) fn compared(
         &mut self,
         outcome: &Outcome,
@@ -248,7 +248,7 @@ impl EntropyCore {
                 clock: theirs.clock.clone().unwrap_or_default(),
             },
         });
-        // Who lacks something asks for the clock, too: nobody tells it of deletions that were forgotten.
+        // An incomplete replica also needs the peer's clock: only the clock covers collected tombstones.
         let counts_since = since.filter(|_| *is_answer && (own.is_complete || theirs.clock.is_some()));
         let with = Counterpart { peer, is_whole: theirs.is_complete, began };
         if shard.standing.compared(with, self.me, &shard.view, counts_since) {

@@ -1,4 +1,4 @@
-//! Where two replicas differ within spans: what the other one shows, laid beside what is stored here.
+//! Finds differences by comparing a peer's listing of spans with the local rows.
 
 use super::answer::AnswerLimits;
 use super::message::{Part, Rows};
@@ -10,16 +10,16 @@ use crate::store::StoreError;
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
 
-/// What came out of a look.
+/// The differences found in one listing.
 #[derive(Debug, Default)]
 pub(super) struct Differing {
     /// Items that differ.
     pub(super) suspects: Vec<Suspect>,
-    /// What must be looked at again: runs that differ, and what was not reached.
+    /// Spans to list next: runs that differ, and the remainder that was not reached.
     pub(super) spans: Vec<Span>,
 }
 
-/// Lays the parts of the asked spans beside the own items. `None`: the parts do not lie in the spans.
+/// Compares the peer's listings with the local items. Returns `None` if a listing lies outside its requested span.
 pub(super) fn differing(
     replica: &dyn Replica,
     shard: ShardIndex,
@@ -52,7 +52,7 @@ pub(super) fn differing(
     Ok(Some(found))
 }
 
-/// Own items that are laid beside one list: more than the other replica's, as this one may hold what it lacks.
+/// The most local items compared with one listing. It exceeds the listing's length, because the peer may lack items.
 fn own_rows_max(limits: AnswerLimits) -> usize {
     limits.look_rows
 }
@@ -103,7 +103,7 @@ fn compare_runs(
     limits: AnswerLimits,
     found: &mut Differing,
 ) -> Result<(), StoreError> {
-    // Behind the last run there is nothing there, up to the end of the span.
+    // The peer has no items between its last run and the end of the span.
     let ends = runs.iter().map(|(last, digest)| (Some(last.clone()), *digest));
     let mut after = span.after.clone();
     for (last, digest) in ends.chain([(None, 0)]) {
@@ -123,7 +123,7 @@ fn compare_runs(
     Ok(())
 }
 
-/// The digest of the own items in the span; `None` if they are so many that they can only differ from a run.
+/// The digest of the local items in the span; `None` if there are too many to equal any run.
 fn own_digest(
     replica: &dyn Replica,
     shard: ShardIndex,

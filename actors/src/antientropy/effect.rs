@@ -4,40 +4,41 @@ use super::standing::Held;
 use crate::ids::{NodeId, ShardIndex};
 use crate::shard::{RoundEnd, States};
 
-/// What anti-entropy wants done, in this order.
+/// What the shell must do, in this order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect {
-    /// Ask another replica over the bulk link.
+    /// Send a request to a peer over the bulk link.
     Ask {
-        /// Comes back in [`super::Event::Answered`], in any case and within [`super::EntropyLimits::ask_ms`].
+        /// Must be returned in [`Event::Answered`] within [`crate::antientropy::EntropyLimits::ask_ms`], even on
+        /// failure.
         ask: AskId,
-        /// Whom.
+        /// The recipient.
         peer: NodeId,
-        /// What.
+        /// The request.
         question: Question,
     },
-    /// Answer another replica.
+    /// Respond to a peer.
     Reply {
-        /// Whose question.
+        /// The id from [`Event::Asked`].
         request: RequestId,
-        /// What.
+        /// The response.
         answer: Answer,
     },
-    /// Merge states through the shard; [`super::Event::Merged`] tells when they are durable.
+    /// Merge states through the shard, then report [`Event::Merged`].
     Merge {
-        /// Comes back.
+        /// Returned in [`Event::Merged`].
         merge: MergeId,
-        /// Which shard.
+        /// The shard.
         shard: ShardIndex,
-        /// Who holds the states.
+        /// The peer that sent the states.
         from: NodeId,
         /// The states.
         states: States,
     },
-    /// Tell the shard that all differences from another replica are stored here: its clock is raised by what was
-    /// committed there when the comparison began, and it may close actors that have ended.
+    /// Notify the shard that all differences from a peer are stored here. The shard raises its clock to what the peer
+    /// had committed when the comparison began, and may close actors that have ended.
     RoundStored {
-        /// Which shard.
+        /// The shard.
         shard: ShardIndex,
         /// What the comparison proves.
         end: RoundEnd,
@@ -49,10 +50,10 @@ pub enum Effect {
         /// How.
         held: Held,
     },
-    /// Remove every row of the shard in bounded batches, its clock last. [`super::Event::Removed`] tells when it is done. Only said
-    /// once no live layout version names this node.
+    /// Remove every row of the shard in bounded batches, its clock last, then report [`Event::Removed`]. Only emitted
+    /// once no live layout version assigns the shard to this node.
     Remove {
-        /// Which shard.
+        /// The shard.
         shard: ShardIndex,
     },
 }

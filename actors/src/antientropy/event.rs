@@ -6,26 +6,26 @@ use crate::layout::Layout;
 use crate::shard::WriteError;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A question that waits for its answer, unique within one run of a node.
+/// Identifies an outgoing request within one run of a node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct AskId(pub u64);
 
-/// Another replica's question that waits for its answer: the caller's number.
+/// Identifies an incoming request. The shell chooses it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct RequestId(pub u64);
 
-/// A merge that is on its way to the disk, unique within one run of a node.
+/// Identifies a merge within one run of a node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct MergeId(pub u64);
 
-/// What became of states that were to be merged here.
+/// The outcome of a local merge.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MergeOutcome {
-    /// They are durable.
+    /// The states are durable.
     Stored,
-    /// Nothing was merged: the disk has no room.
+    /// Nothing was merged, because the disk is full.
     NoRoom,
-    /// They are not known to be durable, for another reason.
+    /// Any other failure. The states may not be durable.
     Failed,
 }
 
@@ -39,84 +39,84 @@ impl From<Result<(), WriteError>> for MergeOutcome {
     }
 }
 
-/// What happens to anti-entropy.
+/// The inputs of [`super::EntropyCore`].
 #[derive(Debug)]
 pub enum Event {
-    /// Time passes: every [`crate::limits::ENTROPY_TICK_MS`].
+    /// Sent every [`crate::limits::ENTROPY_TICK_MS`].
     Tick,
     /// The live layout versions changed.
     Layout(EntropyView),
-    /// A link came or went.
+    /// A link went up or down.
     Link {
-        /// To which node.
+        /// The peer.
         peer: NodeId,
-        /// Whether it is there now.
+        /// The link's new state.
         is_up: bool,
     },
-    /// The end of [`super::Effect::Ask`].
+    /// The result of [`Effect::Ask`].
     Answered {
-        /// Which question.
+        /// The id of the request.
         ask: AskId,
-        /// What came back; `None` if nothing did.
+        /// The response; `None` if the request failed.
         answer: Option<Answer>,
-        /// Bytes of question and answer.
+        /// Bytes of request and response together.
         bytes: u64,
     },
-    /// Another replica asks.
+    /// A peer sent a request.
     Asked {
-        /// Comes back in [`super::Effect::Reply`].
+        /// Returned in [`Effect::Reply`].
         request: RequestId,
-        /// Who asks.
+        /// The sender.
         from: NodeId,
-        /// What.
+        /// The request.
         question: Question,
     },
-    /// The end of [`super::Effect::Merge`].
+    /// The result of [`Effect::Merge`].
     Merged {
-        /// Which one.
+        /// The id of the merge.
         merge: MergeId,
-        /// What became of it.
+        /// Its outcome.
         outcome: MergeOutcome,
     },
-    /// The end of [`super::Effect::Remove`]: nothing is left of the shard, its clock included.
+    /// The result of [`Effect::Remove`]: the shard's rows and clock are gone.
     Removed(ShardIndex),
     /// This node lost its memory of these shards: peers heard of commits that its store does not have.
     LostMemory(BTreeSet<ShardIndex>),
-    /// A peer voided what this node acknowledged before it lost its memory: comparisons with it count from now on.
+    /// A peer has voided the acknowledgements from before this node's data loss. Comparisons with it count from now on.
     Voided {
-        /// Which one.
+        /// The peer.
         peer: NodeId,
     },
-    /// An operator wants it faster or slower.
+    /// An operator changed the rate limit.
     Rate(Rate),
-    /// An operator does not want to wait for the turn of shards.
+    /// An operator requested comparisons ahead of schedule.
     Hurry(Hurry),
     /// Of these shards nothing is waited for any more: an operator said so, or the shard saw itself that it is complete.
     MemoryIsBack(BTreeSet<ShardIndex>),
 }
 
-/// What is to be compared now.
+/// Which shards to compare ahead of schedule.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Hurry {
     /// Every shard.
     All,
-    /// Those that are on their way here, or came back after a loss.
+    /// Shards that are being received or are recovering.
     Incomplete,
-    /// Every shard, anew: rounds under way are given up.
+    /// Every shard, after aborting the running rounds.
     Anew,
 }
 
-/// What anti-entropy needs to know of the layout.
+/// The part of the layout that anti-entropy needs.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct EntropyView {
-    /// The shards that any live version gives this node, and their replicas. The others are not listed.
+    /// The shards that any live version assigns to this node, with their replicas.
     pub shards: BTreeMap<ShardIndex, ShardView>,
-    /// The newest version of which every node acknowledged that none of its writes uses only older ones.
+    /// The newest version that all nodes acknowledged: none of their writes uses only older versions.
     pub acked: u64,
 }
 
 impl EntropyView {
-    /// What `layout` says about those of `shards` that `node` holds.
+    /// The view of `layout` for those of `shards` that `node` holds.
     pub fn of(layout: &Layout, node: NodeId, shards: impl IntoIterator<Item = ShardIndex>) -> EntropyView {
         let common = ShardView {
             sets: Vec::new(),

@@ -1,7 +1,4 @@
-//! Forgetting deletions: which rows may go by now, found a page at a time.
-//!
-//! A pass goes over the partitions of a shard, and through those that hold tombstones. What has been old enough since an
-//! earlier pass goes now; of the rest the shard is told that it may go after the next one ([`crate::shard::Event::Forget`]).
+//! Finds the tombstones that may be collected, a page at a time.
 
 pub mod actor;
 
@@ -15,16 +12,16 @@ use arc_swap::ArcSwap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-/// What one look came across.
+/// The result of one step of a [`Sweep`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Found {
-    /// Rows that go now.
+    /// Rows to remove now.
     pub rows: Vec<(Partition, SortKey)>,
-    /// When the newest of those changed that may go after the next pass; zero if there are none.
+    /// The newest position among the tombstones that the next pass may collect; zero if there are none.
     pub next: Position,
-    /// Rows that hold nothing but tombstones and stay for now.
+    /// The number of tombstone rows that may not be collected yet.
     pub kept: u64,
-    /// Whether the pass has come to its end.
+    /// Whether the sweep has finished.
     pub is_last: bool,
 }
 
@@ -32,17 +29,17 @@ pub struct Found {
 #[derive(Clone, Debug)]
 pub struct Sweep {
     shard: ShardIndex,
-    /// What may go: rows up to the first position now, and up to the second one after the next pass.
+    /// Rows that changed up to this position are collected now; those up to `upto` in the next pass.
     ripe: Position,
     upto: Position,
-    /// The last partition that is done.
+    /// The last partition that was visited.
     after: Option<PartitionHash>,
-    /// The one under way, and what is left of it.
+    /// The current partition and its remaining range.
     within: Option<(Partition, KeyRange)>,
 }
 
 impl Sweep {
-    /// A pass over `shard` for rows that changed up to `upto`, of which the shard may have been told before.
+    /// A pass over `shard` for tombstones that changed up to `upto`.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -52,7 +49,7 @@ impl Sweep {
         Ok(Sweep { shard, ripe: told.min(upto), upto, after: None, within: None })
     }
 
-    /// The next [`FORGETTING_LOOK_ROWS`] rows, of partitions or items.
+    /// Scans the next [`FORGETTING_LOOK_ROWS`] partition or item rows.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -71,7 +68,7 @@ impl Sweep {
             let mut last = None;
             view.snapshot.scan_items(partition.hash, rest, &mut |name, shown| {
                 rows_left -= 1;
-                // A damaged row stays until it is healed.
+                // A damaged row stays until it is replaced.
                 if let (Ok(stored), Ok(sort_key)) = (shown, SortKey::new(name))
                     && stored.item.is_tombstone()
                 {
@@ -95,7 +92,7 @@ impl Sweep {
         Ok(found)
     }
 
-    /// The next partition with rows that hold no value.
+    /// Advances to the next partition that has rows without a value.
     fn next_partition(&mut self, snapshot: &impl Snapshot, rows_left: &mut usize) -> Result<(), StoreError> {
         snapshot.scan_shard_partitions(self.shard, self.after, &mut |stored| {
             *rows_left -= 1;
@@ -109,27 +106,27 @@ impl Sweep {
     }
 }
 
-/// How far forgetting is.
+/// Counters of tombstone collection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ForgettingProgress {
-    /// Deletions that were forgotten since the start.
+    /// Tombstones collected since the start.
     pub forgotten: u64,
-    /// Deletions that the last pass left, as they are too young, or not known to all replicas yet.
+    /// Tombstones that the last pass kept: they are too young, or not known to have reached all replicas.
     pub kept: u64,
     /// Passes over all shards since the start.
     pub passes: u64,
-    /// Shards of the pass under way that are done; `None` between two passes.
+    /// Shards finished in the current pass; `None` between passes.
     pub shards: Option<usize>,
 }
 
-/// Forgetting of a running node. Cheap to clone.
+/// A handle to the tombstone collection of a running node. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct Forgetting {
     progress: Arc<ArcSwap<ForgettingProgress>>,
 }
 
 impl Forgetting {
-    /// How far it has come.
+    /// The current counters.
     pub fn progress(&self) -> ForgettingProgress {
         **self.progress.load()
     }

@@ -1,4 +1,4 @@
-//! What the rest of a node holds of anti-entropy.
+//! The node's handle to the anti-entropy actor, and the service that receives peers' requests.
 
 use super::event::{Hurry, RequestId};
 use super::message::{Answer, Question};
@@ -13,13 +13,13 @@ use futures_util::future::BoxFuture;
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::{mpsc, oneshot};
 
-/// What comes in from other threads.
+/// Messages from other threads.
 pub(super) enum Input {
-    /// Another replica asks.
+    /// A peer's request, with the channel for its response.
     Asked { from: NodeId, question: Question, answer: oneshot::Sender<Answer> },
 }
 
-/// Anti-entropy of a running node. Cheap to clone.
+/// A handle to the anti-entropy actor. Cheap to clone.
 #[derive(Clone)]
 pub struct Entropy {
     pub(super) progress: Arc<ArcSwap<Progress>>,
@@ -28,12 +28,12 @@ pub struct Entropy {
 }
 
 impl Entropy {
-    /// How far it has come, as of the last second.
+    /// The counters, at most a second old.
     pub fn progress(&self) -> Arc<Progress> {
         self.progress.load_full()
     }
 
-    /// Has shards compared at the next look at what is due.
+    /// Requests comparisons at the next tick.
     pub fn hurry(&self, what: Hurry) {
         let mut hurries = self.hurries.lock().unwrap_or_else(PoisonError::into_inner);
         if !hurries.contains(&what) {
@@ -41,29 +41,29 @@ impl Entropy {
         }
     }
 
-    /// How fast it may go.
+    /// The rate limit.
     pub fn rate(&self) -> Rate {
         **self.rate.load()
     }
 
-    /// Has it go at another rate, within one look at what is due.
+    /// Changes the rate limit, from the next tick on.
     pub fn set_rate(&self, rate: Rate) {
         self.rate.store(Arc::new(rate));
     }
 }
 
-/// Where what other nodes ask waits for the actor: made before the transport that brings it.
+/// The queue of peers' requests. It is created before the transport, and the actor is started later.
 pub struct EntropyInbox {
     pub(super) inputs: mpsc::Receiver<Input>,
 }
 
-/// What the transport is given to deliver to.
+/// The service that the transport delivers requests to.
 #[derive(Clone)]
 pub struct EntropyService {
     inputs: mpsc::Sender<Input>,
 }
 
-/// Both ends of what waits for the actor.
+/// Creates both ends of the request queue.
 pub fn inbox() -> (EntropyService, EntropyInbox) {
     let (sender, inputs) = mpsc::channel(ENTROPY_INBOX_MAX);
     (EntropyService { inputs: sender }, EntropyInbox { inputs })
@@ -76,22 +76,22 @@ impl Serve for EntropyService {
             let question = Question::decode(&body).map_err(|_| Refusal::Malformed)?;
             let (answer, answered) = oneshot::channel();
             inputs.try_send(Input::Asked { from, question, answer }).map_err(|_| Refusal::Busy)?;
-            // The actor drops what it cannot answer any more.
+            // The sender is dropped when the actor stops.
             let answer = answered.await.map_err(|_| Refusal::Stopping)?;
             Ok(answer.encode().into())
         })
     }
 
     fn told(&self, _: NodeId, _: Bytes) {
-        // Whatever is asked is answered: nothing is told one way.
+        // The protocol has no one-way messages.
     }
 
     fn link(&self, _: NodeId, _: bool) {
-        // The actor looks at the links itself, as one that came or went must not be missed.
+        // The actor reads the link table at each tick, so that it cannot miss a change.
     }
 }
 
-/// Numbers the questions of other nodes.
+/// Allocates ids for incoming requests.
 #[derive(Debug, Default)]
 pub(super) struct Requests {
     next: u64,

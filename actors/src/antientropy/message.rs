@@ -1,15 +1,14 @@
-//! What replicas ask each other to find out where they differ, and how they mend it.
+//! The messages with which replicas find and repair their differences.
 //!
 //! ```text
-//! body   = postcard(Question)               the subsystem's byte precedes it
-//! answer = postcard(Answer)
+//! body     = postcard(EntropyRequest), after the subsystem's byte
+//! response = postcard(EntropyResponse)
 //!
 //! shard  varint     key    (hash[16], len ‖ UTF-8)     clock  [(actor varint, time varint)], ascending by actor
 //! state  (bucket[32], len ‖ partition key, len ‖ sort key, len ‖ Item::encode), stripped by the message's clock
 //! ```
 //!
-//! Variants are only ever appended: their order is the wire. What is read is checked against its bounds here, so that
-//! inside nothing is checked twice.
+//! The order of the variants is the wire format: only append. Decoding checks all bounds, so later code need not.
 
 use super::span::Span;
 use crate::causality::Context;
@@ -22,105 +21,104 @@ use crate::shard::{ItemState, Moment, States};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// What one replica says of a shard at the start of a round.
+/// One replica's summary of a shard at the start of a comparison.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Side {
-    /// Who mints its dots: another one than before means that it may have forgotten something.
+    /// Its current actor id. If the id changes, the replica may have lost data.
     pub actor: ActorId,
     /// The newest time of `actor` that was committed when the round began.
     pub committed: u64,
-    /// Whether it holds whatever it ever acknowledged: it is neither receiving the shard nor did it lose its memory.
+    /// Whether the replica is complete: it is neither being received nor recovering.
     pub is_complete: bool,
     /// The shard's digest, read after `committed`.
     pub digest: u64,
-    /// What the replica had learned, by its own count: it comes back with [`Question::Finish`].
+    /// The logical time of the replica's shard clock. Returned in [`Question::Finish`].
     pub learned: Moment,
-    /// Of these actors `digest` lacks values that are on their way to a store, here or elsewhere.
+    /// Actors with values in flight, here or elsewhere, that `digest` does not include.
     pub under_way: BTreeSet<ActorId>,
-    /// Whether it asks for the other replica's clock: that tells of deletions that are forgotten, and stands for replicas that are away.
+    /// Whether it wants the peer's clock, which covers collected tombstones and the actors of unreachable replicas.
     pub wants_clock: bool,
-    /// Its clock, read before `digest`, if it was asked for.
+    /// Its clock, read before `digest`, if the peer requested it.
     pub clock: Option<Context>,
 }
 
-/// When a round began, by the responder's own count: it comes back with [`Question::Finish`].
+/// The start of a round in the responder's logical time. Returned in [`Question::Finish`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct Began {
-    /// Which run of the responder's process counted.
+    /// The run of the responder's process.
     pub boot: u64,
-    /// Grows with everything that the responder learns.
+    /// The number of events that the responder had handled.
     pub moment: u64,
 }
 
-/// What the one that began a round asks the other replica.
+/// A request from the initiator of a comparison or round.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Question {
-    /// How do your shards look? Both learn which are equal.
+    /// Exchanges shard summaries. Both replicas learn which shards are equal.
     Compare(Vec<(ShardIndex, Side)>),
     /// The digests of a shard's segments.
     Segments(ShardIndex),
-    /// What lies in these spans: keys where there are few, digests of runs of items where there are many.
+    /// Lists these spans: item by item if they are small, otherwise as digests of runs.
     Look(ShardIndex, Vec<Span>),
-    /// The digests of these items, now.
+    /// The current digests of these items.
     Digests(ShardIndex, Vec<ItemKey>),
     /// The states of these items.
     Fetch(ShardIndex, Vec<ItemKey>),
-    /// Merge these states, and answer once they are stored.
+    /// Merges these states. The response follows once they are durable.
     Push(ShardIndex, States),
-    /// Everything that differed was merged on both sides, and is stored.
+    /// All differences are merged and durable on both sides.
     Finish {
-        /// Of which shard.
+        /// The shard.
         shard: ShardIndex,
         /// When the round began.
         began: Began,
-        /// How the one that asks began the round.
+        /// The initiator's side at the start of the round.
         asker: Side,
-        /// How the one that is asked began it.
+        /// The responder's side at the start of the round.
         asked: Side,
     },
 }
 
-/// The answers, one for each kind of question.
+/// The response to a [`Question`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Answer {
     /// To [`Question::Compare`]: the same shards; `None` for one that this node does not hold.
     Compared(Began, Vec<Option<Side>>),
     /// To [`Question::Segments`].
     Segments(ActorId, Vec<u64>),
-    /// To [`Question::Look`]: of the spans from the first on, as many as one answer takes; at least a part of one.
+    /// To [`Question::Look`]: as many spans as fit, in order, and at least a part of the first.
     Looked(ActorId, Vec<Part>),
     /// To [`Question::Digests`]; `None` for an item that holds neither a value nor a tombstone.
     Digests(ActorId, Vec<Option<u64>>),
-    /// To [`Question::Fetch`]: of the keys from the first on, as many as one answer takes, at least one; `None` for an
-    /// item without a row.
+    /// To [`Question::Fetch`]: as many states as fit, in order, and at least one.
     Fetched {
-        /// Who mints the responder's dots.
+        /// The responder's actor id.
         actor: ActorId,
         /// The responder's clock, not newer than the states.
         clock: Context,
-        /// Stripped by it.
+        /// The states, stripped by `clock`; `None` for an item without a row.
         states: Vec<Option<ItemState>>,
     },
     /// To [`Question::Push`].
     Pushed(ActorId),
     /// To [`Question::Finish`].
     Finished,
-    /// The shard is not held here, could not be read, or did not store what it was sent. The round ends.
+    /// The shard is not held here or could not be read, or a merge failed. The round ends.
     Declined,
-    /// To [`Question::Push`]: nothing was stored, as there is no room.
+    /// To [`Question::Push`]: nothing was stored, because the disk is full.
     NoRoom(ActorId),
 }
 
-/// What lies in a span, or in the beginning of it.
+/// The contents of a span, or of a prefix of it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Part {
     /// The items.
     pub rows: Rows,
-    /// How far the part reaches; `None` for the whole span.
+    /// The last key covered; `None` if the whole span is.
     pub through: Option<ItemKey>,
 }
 
-/// The items of a part.
+/// The items of a listing.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Rows {
     /// Each item with its digest, ascending.
@@ -137,13 +135,13 @@ impl Rows {
     }
 }
 
-/// Bytes that are no message, or a message beyond its bounds.
+/// A message that cannot be decoded or exceeds its bounds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the message is malformed or exceeds its bounds")]
 pub struct MalformedMessage;
 
 impl Question {
-    /// The bytes that are sent.
+    /// Encodes the request.
     pub fn encode(&self) -> Vec<u8> {
         postcard::to_allocvec(self).expect("sequences know their lengths, and a vector grows")
     }
@@ -157,7 +155,7 @@ impl Question {
         if rest.is_empty() && question.is_within_bounds() { Ok(question) } else { Err(MalformedMessage) }
     }
 
-    /// The shard that it is about; `None` if it is about several.
+    /// The shard that the request is about; `None` if it covers several.
     pub fn shard(&self) -> Option<ShardIndex> {
         match self {
             Question::Compare(_) => None,
@@ -198,7 +196,7 @@ impl Question {
 }
 
 impl Answer {
-    /// The bytes that are sent.
+    /// Encodes the response.
     pub fn encode(&self) -> Vec<u8> {
         postcard::to_allocvec(self).expect("sequences know their lengths, and a vector grows")
     }
@@ -212,7 +210,7 @@ impl Answer {
         if rest.is_empty() && answer.is_within_bounds() { Ok(answer) } else { Err(MalformedMessage) }
     }
 
-    /// Who minted the responder's dots in the shard when it answered, where the answer says so.
+    /// The responder's actor id in the shard, if the response includes it.
     pub fn actor(&self) -> Option<ActorId> {
         match self {
             Answer::Segments(actor, _)

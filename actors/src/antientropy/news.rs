@@ -1,9 +1,11 @@
-//! What shards are told of rounds that ended and of how they are held, in one message after the other.
+//! Delivers anti-entropy's results to each shard in order, one batch at a time.
 //!
-//! Telling a shard takes time, and what is told later may arrive earlier: a shard that hears "live" before "receiving" would stay
-//! without a vote for good, and one that hears it before the round that completed it votes by a clock that lacks forgotten deletions.
-//! What comes meanwhile waits here, and takes the place of what it makes obsolete: a shard that is busy for long costs no more memory
-//! than one that is not.
+//! Concurrent deliveries could overtake each other. A shard that received "live" before "receiving" would never vote
+//! again. One that received "live" before the round that completed it would vote with a clock that lacks collected
+//! tombstones.
+//!
+//! Updates that arrive during a delivery wait here and replace those that they make obsolete, so a busy shard needs no
+//! more memory than an idle one.
 
 use crate::ids::{NodeId, ShardIndex};
 use crate::shard::RoundEnd;
@@ -11,43 +13,43 @@ use crate::store::ShardState;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-/// What a shard hears at once: the rounds first.
+/// One batch of updates. The shard receives the rounds first.
 #[derive(Debug, Default)]
 pub(super) struct News {
-    /// The last round with each other replica.
+    /// The last round with each peer.
     pub(super) ends: BTreeMap<NodeId, RoundEnd>,
     /// How it is held from now on, if that changed. That it was received in between is told first: it mints under another actor then.
     pub(super) states: Vec<ShardState>,
 }
 
-/// What is to be done now.
+/// What the shell must do next for a shard.
 #[derive(Debug)]
 pub(super) enum Next {
-    /// Tell the shard this, then say that it was [`Telling::told`].
+    /// Deliver these updates, then call [`Telling::told`].
     Tell(News),
-    /// Remove its rows.
+    /// Remove the shard's rows.
     Remove,
 }
 
-/// The shards that are being told something.
+/// The shards with a delivery in flight.
 #[derive(Debug, Default)]
 pub(super) struct Telling {
     shards: BTreeMap<ShardIndex, Told>,
 }
 
-/// A shard that is being told something.
+/// A delivery in flight, and what follows it.
 #[derive(Debug, Default)]
 struct Told {
     /// The state that is on its way.
     state: Option<ShardState>,
-    /// What follows.
+    /// The next batch.
     next: News,
-    /// Its rows are to be removed once it has heard everything.
+    /// Whether the shard is to be removed after the last batch.
     is_leaving: bool,
 }
 
 impl Telling {
-    /// Everything that a round brought is stored.
+    /// Queues the result of a round whose merges are durable.
     pub(super) fn round_ended(&mut self, shard: ShardIndex, end: RoundEnd) -> Option<Next> {
         self.add(shard, |next| match next.ends.entry(end.side.peer) {
             Entry::Vacant(place) => _ = place.insert(end),
@@ -66,7 +68,7 @@ impl Telling {
         })
     }
 
-    /// The shard's rows are to be removed.
+    /// Queues the removal of the shard.
     pub(super) fn removed(&mut self, shard: ShardIndex) -> Option<Next> {
         match self.shards.get_mut(&shard) {
             Some(told) => {
@@ -77,7 +79,7 @@ impl Telling {
         }
     }
 
-    /// The shard has heard what it was told.
+    /// The shard has received the batch in flight.
     pub(super) fn told(&mut self, shard: ShardIndex) -> Option<Next> {
         let told = self.shards.get_mut(&shard)?;
         if told.next.ends.is_empty() && told.next.states.is_empty() {
@@ -114,7 +116,8 @@ impl Told {
     }
 }
 
-/// Two rounds with the same replica as one. What either brought is here; what came with a question says less than an answer.
+/// Combines two rounds with the same peer. The clocks are joined. A round that this node initiated is preferred,
+/// because only it can close actors.
 fn merged(earlier: &RoundEnd, later: RoundEnd) -> RoundEnd {
     let mut clock = later.clock.clone();
     clock.join(&earlier.clock);
@@ -163,7 +166,7 @@ mod tests {
         assert_eq!(told(telling.held(shard(), ShardState::Receiving)).states, [ShardState::Receiving]);
     }
 
-    /// It would go on under the actor that it had, which others may have closed.
+    /// Otherwise it would keep its actor id, which other replicas may have closed.
     #[test]
     fn a_busy_shard_hears_that_it_was_received() {
         let mut telling = Telling::default();

@@ -1,13 +1,13 @@
-//! How fast anti-entropy goes: a debt that is paid off at a fixed rate.
+//! The rate limit of anti-entropy: traffic is a debt that is paid off at a fixed rate.
 
 use crate::limits::{ENTROPY_BYTES_PER_S, ENTROPY_ITEMS_PER_S};
 
-/// What may be spent in a second. A rate of zero counts as one.
+/// A rate limit. A rate of zero counts as one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Rate {
-    /// Bytes of messages in a second.
+    /// Message bytes per second.
     pub bytes_per_s: u64,
-    /// Items in a second.
+    /// Items per second.
     pub items_per_s: u64,
 }
 
@@ -17,11 +17,11 @@ impl Default for Rate {
     }
 }
 
-/// Says when the next question may be asked.
+/// Decides when the next request may be sent.
 #[derive(Debug)]
 pub(super) struct Pace {
     rate: Rate,
-    /// When everything that was spent is paid for, in microseconds of the caller's clock.
+    /// When the debt is paid off, in microseconds of the caller's clock.
     paid_us: u64,
 }
 
@@ -30,24 +30,24 @@ impl Pace {
         Pace { rate, paid_us: 0 }
     }
 
-    /// Takes note of what was sent or received; whichever of the two rates is slower counts.
+    /// Records traffic. The slower of the two rates applies.
     pub(super) fn spend(&mut self, now_ms: u64, bytes: u64, items: u64) {
         let time_us = |amount: u64, per_s: u64| amount.saturating_mul(1_000_000) / per_s.max(1);
         let cost = time_us(bytes, self.rate.bytes_per_s).max(time_us(items, self.rate.items_per_s));
         self.paid_us = self.paid_us.max(now_ms.saturating_mul(1000)).saturating_add(cost);
     }
 
-    /// Goes on at another rate at once: what is owed at the old one, perhaps hours, is forgotten.
+    /// Changes the rate and cancels the debt, which may be hours at the old rate.
     pub(super) fn set_rate(&mut self, rate: Rate) {
         *self = Pace::new(rate);
     }
 
-    /// How long it takes until everything is paid for, in milliseconds.
+    /// Milliseconds until the debt is paid off.
     pub(super) fn owed_ms(&self, now_ms: u64) -> u64 {
         self.paid_us.saturating_sub(now_ms.saturating_mul(1000)).div_ceil(1000)
     }
 
-    /// Whether nothing is left to be paid for.
+    /// Whether the debt is paid off.
     pub(super) fn is_free(&self, now_ms: u64) -> bool {
         self.paid_us <= now_ms.saturating_mul(1000)
     }

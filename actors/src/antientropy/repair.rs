@@ -1,4 +1,4 @@
-//! States that one replica merges so that it equals the other.
+//! Builds the states that each side merges to repair differing items.
 
 use super::replica::{Found, Replica};
 use crate::ids::{ItemKey, Partition, ShardIndex};
@@ -9,22 +9,22 @@ use std::collections::VecDeque;
 /// An item that differs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Suspect {
-    /// Which item.
+    /// The item.
     pub(super) key: ItemKey,
-    /// The other replica's digest of it, as it was shown last.
+    /// The peer's most recent digest of it.
     pub(super) theirs: Option<u64>,
-    /// The partition's names, if the other replica told them.
+    /// The partition's names, if the peer has sent them.
     pub(super) partition: Option<Partition>,
 }
 
 impl Suspect {
-    /// An item that the other replica shows as `theirs`.
+    /// An item whose digest at the peer is `theirs`.
     pub(super) fn new(key: ItemKey, theirs: Option<u64>) -> Suspect {
         Suspect { key, theirs, partition: None }
     }
 }
 
-/// Items that are being merged here.
+/// Items that are being merged locally.
 pub(super) struct Page {
     /// What to merge; `None` if neither replica holds any of the items.
     pub(super) merge: Option<States>,
@@ -32,8 +32,8 @@ pub(super) struct Page {
     pub(super) suspects: Vec<Suspect>,
 }
 
-/// What this replica merges of what the other one showed: its states, and of items that it does not hold the empty one,
-/// which its clock fills. `None`: a state is not of the item that was asked for.
+/// Builds the local merge from the peer's states. An item that the peer lacks is merged as an empty state, which the
+/// peer's clock fills. Returns `None` if a state does not belong to the requested key.
 pub(super) fn merge_here(
     replica: &dyn Replica,
     shard: ShardIndex,
@@ -56,7 +56,7 @@ pub(super) fn merge_here(
     }
     let mut lacking = lacking.as_slice();
     while !lacking.is_empty() {
-        // The other replica does not know the names of what it lacks; an item that is lacking on both sides is equal.
+        // The peer cannot name the items that it lacks, so the names come from here. An item that both lack is equal.
         let own = replica.states(shard, lacking, bytes_max)?.states;
         lacking = lacking.get(own.len().max(1)..).unwrap_or_default();
         let empty = own.into_iter().flatten().map(|own| ItemState::lacking(own.partition, own.sort_key));
@@ -66,8 +66,8 @@ pub(super) fn merge_here(
     Ok(Some(Page { merge, suspects }))
 }
 
-/// Takes items from the front of `merged` that the other replica may lack, `page` or as many as one message holds. `None`: there is
-/// nothing to send about those that were taken.
+/// Builds a push from the front of `merged`: at most `page` items, and no more than fit in one message. Returns `None`
+/// if the peer needs none of the items taken.
 pub(super) fn merge_there(
     replica: &dyn Replica,
     shard: ShardIndex,
@@ -78,7 +78,7 @@ pub(super) fn merge_there(
     let page: Vec<Suspect> = merged.drain(..merged.len().min(page)).collect();
     let keys: Vec<ItemKey> = page.iter().map(|suspect| suspect.key.clone()).collect();
     let own = replica.digests(shard, &keys)?;
-    // Equal now: the other replica was ahead.
+    // Skip items that are equal now: the peer was ahead.
     let behind = page.into_iter().zip(own).filter(|(suspect, own)| suspect.theirs != *own);
     let mut behind: Vec<Suspect> = behind.map(|(suspect, _)| suspect).collect();
     if behind.is_empty() {

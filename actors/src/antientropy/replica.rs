@@ -1,4 +1,4 @@
-//! What anti-entropy reads of this node's store. Every call sees one snapshot.
+//! The local replica as anti-entropy reads it. Each call sees one snapshot.
 
 use super::span::Span;
 use crate::causality::Context;
@@ -8,36 +8,36 @@ use crate::store::StoreError;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
-/// How far a shard has come, and what it holds.
+/// A shard's commit position and digest.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ShardSummary {
-    /// Who mints its dots at present.
+    /// Its current actor id.
     pub actor: ActorId,
     /// Every dot of `actor` up to this time is in the snapshot or was overwritten: what was committed before the
     /// snapshot was taken, not what was minted.
     pub committed: u64,
-    /// What the shard has learned so far: what it learns later did not happen before a round that begins now.
+    /// The logical time of the shard clock. A round that begins now proves nothing about later events.
     pub learned: Moment,
-    /// Whether nothing else than comparisons holds its votes back.
+    /// Whether the replica counts towards read quorums.
     pub may_vote: bool,
     /// XOR of the digests of all items that hold a value or a tombstone.
     pub digest: u64,
-    /// Of these actors the digest lacks values that are on their way to a store, here or elsewhere.
+    /// Actors with values in flight, here or elsewhere, that the digest does not include.
     pub under_way: BTreeSet<ActorId>,
 }
 
-/// States of items that were asked for, and the clock that tells what those without a row have discarded.
+/// Requested states, with the clock that fills them.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Found {
     /// The shard's clock: the one that belongs to the snapshot.
     pub clock: Context,
-    /// For each of the keys that were asked for, from the first on, as many as fit; `None` where there is no row.
+    /// The states of as many requested keys as fit, in order; `None` where there is no row.
     pub states: Vec<Option<ItemState>>,
 }
 
-/// The store of one replica.
+/// Read access to this node's shards.
 pub trait Replica {
-    /// What a shard has committed, and its digest; the former is read first.
+    /// A shard's summary. The commit position is read before the digest.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -49,7 +49,8 @@ pub trait Replica {
     /// [`StoreError`].
     fn segments(&self, shard: ShardIndex) -> Result<Vec<u64>, StoreError>;
 
-    /// Shows key and digest of every item in the span that holds a value or a tombstone, ascending, until `visit` breaks.
+    /// Visits the key and digest of each item in the span that holds a value or a tombstone, ascending, until `visit`
+    /// breaks.
     ///
     /// # Errors
     /// [`StoreError`].

@@ -1,13 +1,13 @@
-//! One shard, one other replica: find where they differ, and merge it on both sides.
+//! The state machine of a round, on the initiator's side.
 //!
 //! ```text
-//! Segments ─▶ Look (again into runs of items that differ) ─▶ a pause ─▶ Digests ─▶ Fetch ─▶ merge here
+//! Segments ─▶ List (again into runs of items that differ) ─▶ a pause ─▶ Digests ─▶ Fetch ─▶ merge here
 //!                ▲                                                                            │
 //!                └──────────────── the next spans ◀─────────── Push ◀──────────────────────────┘
 //! ```
 //!
-//! The one that asks keeps all the state of a round; the other one only answers. A replica that changes its actor id in
-//! between may have forgotten what it showed before: the round is given up.
+//! The initiator keeps all state; the responder keeps none. If the responder's actor id changes, it may have lost data
+//! that it reported earlier, so the round is aborted.
 
 use super::answer::{AnswerLimits, states};
 use super::differing::{Differing, differing};
@@ -21,29 +21,29 @@ use crate::shard::States;
 use crate::store::StoreError;
 use std::collections::VecDeque;
 
-/// What happens to a round.
+/// The inputs of a round.
 #[derive(Debug)]
 pub(super) enum Input {
-    /// The other replica answered the question.
+    /// The peer responded.
     Answered(Answer),
     /// The pause is over.
     Paused,
-    /// What was handed to [`Output::Merge`] is stored.
+    /// The states of [`Output::Merge`] are durable.
     Merged,
 }
 
-/// What a round wants next: always exactly one thing.
+/// The next step of a round. There is always exactly one.
 #[derive(Debug)]
 pub(super) enum Output {
-    /// Ask the other replica.
+    /// Send a request to the peer.
     Ask(Question),
-    /// Wait a moment, so that writes under way arrive.
+    /// Pause, so that writes in flight can arrive.
     Pause,
-    /// Merge into this node's shard, and come back once it is stored.
+    /// Merge into the local shard, then report [`Input::Merged`].
     Merge(States),
-    /// Nothing is left that differed.
+    /// No differences are left.
     Equal,
-    /// The round cannot go on: the other replica changed or does not follow the protocol.
+    /// Abort: the peer's actor id changed, or it broke the protocol.
     GiveUp,
 }
 
@@ -57,31 +57,31 @@ enum Phase {
     Push,
 }
 
-/// A round at work, at the side that began it.
+/// A running round.
 pub(super) struct Round {
     shard: ShardIndex,
-    /// Who minted the other replica's dots when the round began.
+    /// The peer's actor id when the round began.
     theirs: ActorId,
     limits: AnswerLimits,
-    /// Whether writes under way are to be told from differences.
+    /// Whether differences are rechecked after a pause, to skip writes in flight.
     is_patient: bool,
     phase: Phase,
     spans: VecDeque<Span>,
-    /// Differed at the first look.
+    /// Items that differed in a listing.
     suspects: Vec<Suspect>,
-    /// Differed at the second look, too.
+    /// Items that still differed at the recheck.
     differing: VecDeque<Suspect>,
-    /// Merged here; the other replica may lack it.
+    /// Items that were merged here and that the peer may lack.
     to_push: VecDeque<Suspect>,
-    /// The other replica has no room: it is asked for what it has, and sent nothing.
+    /// The peer's disk is full: the round fetches and does not push.
     is_one_sided: bool,
-    /// Items that are fetched and sent at a time.
+    /// The most items per fetch or push.
     page: usize,
     pub(super) items: u64,
 }
 
 impl Round {
-    /// A round of `shard` with a replica whose dots `theirs` mints. A patient round looks at every difference twice.
+    /// A round for `shard` with a peer whose actor id is `theirs`.
     pub(super) fn new(shard: ShardIndex, theirs: ActorId, limits: AnswerLimits, is_patient: bool) -> Round {
         Round {
             shard,
@@ -99,27 +99,27 @@ impl Round {
         }
     }
 
-    /// Sends nothing from now on.
+    /// Stops pushing for the rest of the round.
     pub(super) fn keep_back(&mut self) {
         self.is_one_sided = true;
     }
 
-    /// Begins with a single item: one of the two replicas had no room lately.
+    /// Starts with a single item, because one of the two disks was full recently.
     pub(super) fn begin_with_one(&mut self) {
         self.page = 1;
     }
 
-    /// Whether the other replica may lack something when the round ends. This one lacks nothing that the other has.
+    /// Whether the peer may still lack items when the round ends. This replica has all of the peer's.
     pub(super) fn is_one_sided(&self) -> bool {
         self.is_one_sided
     }
 
-    /// The first thing to do.
+    /// The first step.
     pub(super) fn begin(&self) -> Output {
         Output::Ask(Question::Segments(self.shard))
     }
 
-    /// Goes on.
+    /// Handles one input and returns the next step.
     pub(super) fn step(&mut self, input: Input, replica: &dyn Replica) -> Result<Output, StoreError> {
         let phase = std::mem::replace(&mut self.phase, Phase::Push);
         match (input, phase) {
@@ -199,7 +199,7 @@ impl Round {
         }
     }
 
-    /// Keeps what still differs.
+    /// Keeps the items that still differ.
     fn looked_twice(
         &mut self,
         suspects: Vec<Suspect>,
@@ -244,7 +244,7 @@ impl Round {
         Output::Ask(Question::Digests(self.shard, keys))
     }
 
-    /// What is to be done next, the last steps of a repair first: so that little is held in memory.
+    /// Chooses the next step. Later stages come first, so that little is held in memory.
     fn next(&mut self, replica: &dyn Replica) -> Result<Output, StoreError> {
         if self.is_one_sided {
             self.to_push.clear();

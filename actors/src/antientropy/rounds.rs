@@ -1,4 +1,4 @@
-//! The rounds of this node: which wait, which run, and what each of them waits for.
+//! The queued and running rounds of this node, and what each waits for.
 
 use super::event::{AskId, MergeId};
 use super::message::{Began, Question, Side};
@@ -7,37 +7,37 @@ use super::schedule::{Pair, Urgency};
 use crate::ids::{NodeId, ShardIndex};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A comparison that is over: everything that it brought is stored on the side that takes note of it.
+/// A finished comparison: all its merges are durable on the side that records it.
 pub(super) struct Outcome {
     pub(super) shard: ShardIndex,
     pub(super) peer: NodeId,
     pub(super) own: Side,
     pub(super) theirs: Side,
-    /// When it began, by this node's count of moments.
+    /// When it began, in this node's logical time.
     pub(super) began: u64,
-    /// Whether this node asked and the other one answered.
+    /// Whether this node initiated it.
     pub(super) is_answer: bool,
 }
 
-/// A difference that waits for its round.
+/// The two sides at the start of a comparison.
 #[derive(Clone, Debug)]
 pub(super) struct Begun {
     pub(super) pair: Pair,
     pub(super) own: Side,
     pub(super) theirs: Side,
-    /// When the comparison began here, and there.
+    /// When the comparison began, in the logical time of each side.
     pub(super) own_moment: u64,
     pub(super) their_moment: Began,
 }
 
 impl Begun {
-    /// What this side takes note of when the round is over.
+    /// What this side records when the round has finished.
     pub(super) fn outcome(&self) -> Outcome {
         let Begun { pair, own, theirs, own_moment, .. } = self.clone();
         Outcome { shard: pair.shard, peer: pair.peer, own, theirs, began: own_moment, is_answer: true }
     }
 
-    /// What the other side is told then.
+    /// The request that reports the end of the round to the peer.
     pub(super) fn finish(&self) -> Question {
         let Begun { pair, own, theirs, their_moment, .. } = self.clone();
         let asked = Side { clock: None, ..theirs };
@@ -48,9 +48,9 @@ impl Begun {
 /// What a round waits for.
 #[derive(Debug)]
 pub(super) enum Waiting {
-    /// An answer.
+    /// A response.
     Answer(AskId),
-    /// Its turn to ask, as the rate is bounded.
+    /// The rate limit, before it sends this request.
     Turn(Question),
     /// The end of a pause.
     Pause {
@@ -61,16 +61,16 @@ pub(super) enum Waiting {
     Merge(MergeId),
 }
 
-/// A round at work.
+/// A running round.
 pub(super) struct Running {
     pub(super) begun: Begun,
     pub(super) round: Round,
     pub(super) waiting: Waiting,
-    /// When it is given up, whatever it waits for.
+    /// When the round is aborted unless it has advanced.
     pub(super) deadline_ms: u64,
 }
 
-/// All rounds.
+/// The queued and running rounds, with their outstanding requests and merges.
 #[derive(Default)]
 pub(super) struct Rounds {
     queue: BTreeSet<(Urgency, u64, Pair)>,
@@ -80,7 +80,7 @@ pub(super) struct Rounds {
     pub(super) merges: BTreeMap<MergeId, Pair>,
 }
 
-/// A comparison on its way.
+/// A [`Question::Compare`] in flight.
 #[derive(Debug)]
 pub(super) struct Sent {
     pub(super) peer: NodeId,
@@ -88,19 +88,19 @@ pub(super) struct Sent {
     pub(super) moment: u64,
 }
 
-/// What an answer belongs to.
+/// The purpose of an outstanding request.
 #[derive(Debug)]
 pub(super) enum Asked {
     /// A comparison of digests.
     Compare(Sent),
     /// A round.
     Round(Pair),
-    /// The last message of a round, which nobody waits for.
+    /// The last message of a round. Its response is ignored.
     Finish,
 }
 
 impl Rounds {
-    /// Lets a difference wait for its round.
+    /// Queues a round.
     pub(super) fn wait(&mut self, urgency: Urgency, begun: Begun) {
         let (pair, moment) = (begun.pair, begun.own_moment);
         if self.begun.insert(pair, begun).is_none() {
@@ -112,7 +112,7 @@ impl Rounds {
         self.queue.len()
     }
 
-    /// The most urgent difference of a shard that is in no other round.
+    /// Takes the most urgent queued round of a shard that has no running round.
     pub(super) fn next(&mut self) -> Option<Begun> {
         let is_free = |pair: &Pair| !self.running.keys().any(|running| running.shard == pair.shard);
         let entry = self.queue.iter().find(|(_, _, pair)| is_free(pair)).copied()?;
@@ -120,7 +120,7 @@ impl Rounds {
         self.begun.remove(&entry.2)
     }
 
-    /// Forgets the waiting ones for which `keep` is not true, and returns them.
+    /// Removes and returns the queued pairs for which `keep` is false.
     pub(super) fn drop_waiting(&mut self, keep: impl Fn(&Pair) -> bool) -> Vec<Pair> {
         let dropped: Vec<Pair> = self.begun.keys().filter(|pair| !keep(pair)).copied().collect();
         self.queue.retain(|(_, _, pair)| keep(pair));

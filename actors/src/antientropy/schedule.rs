@@ -1,4 +1,4 @@
-//! Which shards are compared with which replica next.
+//! Schedules the comparisons of each shard with each of its other replicas.
 
 use super::bounds::EntropyLimits;
 use super::progress::PeerProgress;
@@ -11,9 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) enum Urgency {
     /// This node gained the shard.
     Receiving,
-    /// This node lost its memory.
+    /// The shard is recovering from data loss.
     Amnesiac,
-    /// The turn of the shard, the one that was compared longest ago first.
+    /// A periodic comparison. The shard that was compared longest ago comes first.
     Turn,
 }
 
@@ -26,24 +26,24 @@ pub(super) struct Pair {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Comparison {
-    /// Not before this time.
+    /// When the next comparison is due.
     due_ms: u64,
     /// When the two were found equal or made equal.
     compared_ms: Option<u64>,
-    /// Whether they differed at the last look.
+    /// Whether they differed at the last comparison.
     is_suspect: bool,
-    /// Whether it waits for a round or is in one.
+    /// Whether a round is queued or running.
     is_in_round: bool,
 }
 
 #[derive(Debug, Default)]
 struct Peer {
     is_up: bool,
-    /// Whether a question about digests waits for its answer.
+    /// Whether a digest request is outstanding.
     is_asked: bool,
 }
 
-/// The comparisons that are due.
+/// When each pair is due, and which peers are available.
 #[derive(Debug, Default)]
 pub(super) struct Schedule {
     peers: BTreeMap<NodeId, Peer>,
@@ -51,7 +51,7 @@ pub(super) struct Schedule {
 }
 
 impl Schedule {
-    /// A link came: what may have been missed is compared at once. Or it went.
+    /// Records a link change. When a link comes up, all comparisons with the peer become due.
     pub(super) fn link(&mut self, peer: NodeId, is_up: bool) {
         self.peers.entry(peer).or_default().is_up = is_up;
         if is_up {
@@ -60,24 +60,24 @@ impl Schedule {
         }
     }
 
-    /// Whether one of these nodes cannot be asked.
+    /// Whether any of these peers is unreachable.
     pub(super) fn is_any_away(&self, peers: &BTreeSet<NodeId>) -> bool {
         !peers.iter().all(|peer| self.peers.get(peer).is_some_and(|peer| peer.is_up))
     }
 
-    /// All comparisons of these shards are due.
+    /// Makes all comparisons of the selected shards due.
     pub(super) fn hurry(&mut self, of: impl Fn(ShardIndex) -> bool) {
         let due = self.comparisons.iter_mut().filter(|(pair, _)| of(pair.shard));
         due.for_each(|(_, comparison)| comparison.due_ms = 0);
     }
 
-    /// All comparisons with these nodes are due.
+    /// Makes all comparisons with the selected peers due.
     pub(super) fn hurry_with(&mut self, of: impl Fn(NodeId) -> bool) {
         let due = self.comparisons.iter_mut().filter(|(pair, _)| of(pair.peer));
         due.for_each(|(_, comparison)| comparison.due_ms = 0);
     }
 
-    /// Keeps a comparison for each replica of each shard.
+    /// Adds and removes pairs to match the layout.
     pub(super) fn laid_out(&mut self, shards: &BTreeMap<ShardIndex, Shard>) {
         let pairs: BTreeSet<Pair> = shards
             .iter()
@@ -90,7 +90,7 @@ impl Schedule {
         }
     }
 
-    /// The nodes that may be asked now, and the shards that are due with each, the most urgent first.
+    /// The available peers, each with its due shards, the most urgent first.
     pub(super) fn due(
         &mut self,
         now_ms: u64,
@@ -111,12 +111,12 @@ impl Schedule {
         due.into_iter().map(ordered).collect()
     }
 
-    /// Digests were asked for, or the answer is here.
+    /// Records whether a digest request to `peer` is outstanding.
     pub(super) fn asked(&mut self, peer: NodeId, is_asked: bool) {
         self.peers.entry(peer).or_default().is_asked = is_asked;
     }
 
-    /// The two are equal.
+    /// Records that the pair is equal.
     pub(super) fn is_equal(&mut self, pair: Pair, now_ms: u64, limits: &EntropyLimits) {
         if let Some(comparison) = self.comparisons.get_mut(&pair) {
             *comparison = Comparison {
@@ -127,7 +127,7 @@ impl Schedule {
         }
     }
 
-    /// The two differ. `true`: they differed before, too, so that a round is to begin.
+    /// Records that the pair differs. Returns `true` if it also differed last time, so that a round must begin.
     pub(super) fn differs(&mut self, pair: Pair, now_ms: u64, limits: &EntropyLimits) -> bool {
         let Some(comparison) = self.comparisons.get_mut(&pair) else { return false };
         let differed_before = std::mem::replace(&mut comparison.is_suspect, true);
@@ -136,17 +136,17 @@ impl Schedule {
         differed_before
     }
 
-    /// Nothing came of it: later again.
+    /// Schedules a retry.
     pub(super) fn failed(&mut self, pair: Pair, now_ms: u64, limits: &EntropyLimits) {
         self.postpone(pair, now_ms.saturating_add(limits.retry_ms));
     }
 
-    /// The other replica has no room for what it lacks: it is tried again later.
+    /// Postpones a pair whose peer has a full disk.
     pub(super) fn waits_for_room(&mut self, pair: Pair, now_ms: u64, limits: &EntropyLimits) {
         self.postpone(pair, now_ms.saturating_add(limits.full_pause_ms));
     }
 
-    /// The other side repairs it.
+    /// Postpones a pair that the peer is going to repair.
     pub(super) fn left_to_peer(&mut self, pair: Pair, now_ms: u64, limits: &EntropyLimits) {
         if self.comparisons.get(&pair).is_some_and(|comparison| !comparison.is_in_round) {
             self.postpone(pair, now_ms.saturating_add(limits.interval_ms));
@@ -160,7 +160,7 @@ impl Schedule {
         }
     }
 
-    /// How it is with each node.
+    /// The progress with each peer.
     pub(super) fn by_peer(&self, now_ms: u64) -> BTreeMap<NodeId, PeerProgress> {
         let mut peers: BTreeMap<NodeId, PeerProgress> = BTreeMap::new();
         for (pair, comparison) in &self.comparisons {
@@ -177,7 +177,7 @@ impl Schedule {
         peers
     }
 
-    /// How many pairs were never compared, and the oldest comparison of the others.
+    /// The number of pairs that were never compared, and the time of the oldest comparison among the others.
     pub(super) fn ages(&self) -> (usize, Option<u64>) {
         let never = self.comparisons.values().filter(|comparison| comparison.compared_ms.is_none()).count();
         (never, self.comparisons.values().filter_map(|comparison| comparison.compared_ms).min())

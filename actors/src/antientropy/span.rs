@@ -1,4 +1,4 @@
-//! Runs of a shard's items, in the order of their rows.
+//! Key ranges within a segment of a shard.
 
 use crate::ids::{ItemKey, ShardIndex};
 use crate::store::segments::Segment;
@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 pub struct Span {
     /// Which segment of the shard.
     pub segment: u8,
-    /// Leaves out everything up to this item, itself included.
+    /// The exclusive lower bound.
     pub after: Option<ItemKey>,
-    /// The last item, if it is there; `None` for the end of the segment.
+    /// The inclusive upper bound; `None` for the end of the segment.
     pub last: Option<ItemKey>,
 }
 
@@ -28,7 +28,7 @@ impl Span {
             && self.last.as_ref().is_none_or(|last| key <= last)
     }
 
-    /// What is left of the span behind `key`.
+    /// The rest of the span after `key`.
     pub fn behind(&self, key: ItemKey) -> Span {
         Span { segment: self.segment, after: Some(key), last: self.last.clone() }
     }

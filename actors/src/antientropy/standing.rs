@@ -62,13 +62,13 @@ impl Held {
 /// The replicas of one shard in the live layout versions.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ShardView {
-    /// The version's number and its replicas, the oldest first.
+    /// Each version's number and replicas, the oldest first.
     pub sets: Vec<(u64, BTreeSet<NodeId>)>,
-    /// The versions for which those compare, too, that had the shard before: [`crate::layout::Layout::comparing_all`].
+    /// The versions to which existing replicas must catch up, too: [`crate::layout::Layout::comparing_all`].
     pub comparing_all: BTreeSet<u64>,
-    /// The versions that hold no acknowledged write alone: [`crate::layout::Layout::never_read`].
+    /// The versions that are never the only holders of an acknowledged write: [`crate::layout::Layout::never_read`].
     pub never_read: BTreeSet<u64>,
-    /// What operators decided about nodes that are dead.
+    /// The dead nodes that an operator has skipped.
     pub skipped: BTreeMap<NodeId, Skipped>,
 }
 
@@ -82,12 +82,13 @@ impl ShardView {
         self.sets.last().map_or(0, |(version, _)| *version)
     }
 
-    /// The oldest live version that names the node.
+    /// The oldest live version that includes the node.
     fn first_with(&self, me: NodeId) -> Option<&(u64, BTreeSet<NodeId>)> {
         self.sets.iter().find(|(_, nodes)| nodes.contains(&me))
     }
 
-    /// The version from which on every one names the node, and none begins anew; `None` if the newest does not name it.
+    /// The first version of the unbroken run that includes the node and ends at the newest version. A version in
+    /// `comparing_all` starts a new run. `None` if the newest version excludes the node.
     fn last_run(&self, me: NodeId) -> Option<u64> {
         let named = self.sets.iter().rev().take_while(|(_, nodes)| nodes.contains(&me));
         let mut run = None;
@@ -100,9 +101,9 @@ impl ShardView {
         run
     }
 
-    /// The newest version as of which a copy is complete that was complete as of `since`: it stays so as long as each version
-    /// names the node that the one before named, and none begins anew. `None` if that version retired, and the oldest live one does
-    /// not name the node.
+    /// The newest version that a replica has caught up to, given that it had caught up to `since`. This carries over to
+    /// each next version that includes the node and is not in `comparing_all`. `None` if `since` has retired and the
+    /// oldest live version excludes the node.
     fn complete_as_of(&self, me: NodeId, since: u64) -> Option<u64> {
         let (oldest, nodes) = self.sets.first()?;
         if since < *oldest && !nodes.contains(&me) {
@@ -116,9 +117,9 @@ impl ShardView {
         Some(newer.take_while(stays).last().map_or(since, |(version, _)| *version))
     }
 
-    /// The replicas of versions before `version`; of all, if there are none. Dead nodes are left out where the operator said
-    /// so and the others hold every acknowledged write, or where the operator accepted that something is lost. This node's own copy
-    /// is one of them in the versions up to `complete_as_of`.
+    /// The replicas to compare with for `version`: those of the older versions, or all peers if there are none. A
+    /// skipped node is left out if the others hold every acknowledged write, or if the operator accepted data loss.
+    /// This node counts as a holder in the versions up to `complete_as_of`.
     fn sources(&self, me: NodeId, version: u64, complete_as_of: Option<u64>) -> BTreeSet<NodeId> {
         let (mut sources, mut has_older) = (BTreeSet::new(), false);
         for (older, nodes) in self.sets.iter().filter(|(older, _)| *older < version) {
@@ -127,7 +128,7 @@ impl ShardView {
                 others.partition(|node| self.skipped.get(node).is_some_and(|said| said.acked > *older));
             has_older |= !(dead.is_empty() && alive.is_empty());
             let is_mine = nodes.contains(&me) && complete_as_of.is_some_and(|since| *older <= since);
-            // So many replicas share one with every write quorum.
+            // This many replicas intersect every write quorum.
             let are_enough = alive.len() + usize::from(is_mine) >= nodes.len().div_ceil(2);
             let are_needed = !are_enough && !self.never_read.contains(older);
             let may_miss = |node: &NodeId| self.skipped.get(node).is_some_and(|said| said.synced > *older);
@@ -137,7 +138,7 @@ impl ShardView {
         if has_older { sources } else { self.peers(me) }
     }
 
-    /// Whom a replica that lost its memory has to ask: a write may have been acknowledged by it and any one of these.
+    /// The replicas to compare with after data loss: this node and any one of them may have acknowledged a write.
     fn witnesses(&self, me: NodeId) -> BTreeSet<NodeId> {
         let others = self.first_with(me).into_iter().flat_map(|(_, nodes)| nodes);
         others.copied().filter(|node| *node != me).collect()

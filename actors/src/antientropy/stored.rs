@@ -12,7 +12,7 @@ use crate::store::{Shown, Snapshot, Store, StoreError, StoreSnapshot};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
-/// The shards of a node, and the stores that they lie in.
+/// A node's shards and their stores.
 pub trait StoredShards {
     /// The store that holds a shard.
     fn store(&self, shard: ShardIndex) -> &dyn Store;
@@ -23,16 +23,16 @@ pub trait StoredShards {
     /// [`StoreError`] if no snapshot can be taken.
     fn view(&self, shard: ShardIndex) -> Result<View<StoreSnapshot<'_>>, StoreError>;
 
-    /// What the shard has learned.
+    /// The logical time of the shard clock.
     fn moment(&self, shard: ShardIndex) -> Moment;
 
     /// Whether the shard's answers count towards a read's quorum.
     fn may_vote(&self, shard: ShardIndex) -> bool;
 
-    /// Whether the shard's rows do not say what they had overwritten.
+    /// Whether the shard lost its clock, so that its rows no longer record what they overwrote.
     fn is_clockless(&self, shard: ShardIndex) -> bool;
 
-    /// The actors of which values are on their way to a store, from here or to here.
+    /// The actors with values in flight to or from this replica.
     fn under_way(&self, shard: ShardIndex) -> BTreeSet<ActorId>;
 }
 
@@ -62,23 +62,24 @@ impl StoredShards for Shards {
     }
 }
 
-/// A replica that lies in stores.
+/// The [`Replica`] of a node with real stores.
 pub struct StoredReplica<S> {
     /// Its shards.
     pub shards: S,
 }
 
-/// What a row that cannot be read counts as: it differs from whatever other replicas hold, so that it is noticed.
+/// The digest of an unreadable row. It differs from other replicas' digests, so that the damage is noticed.
 const DAMAGED: u64 = 1;
 
-/// The digest of an item that a scan came across.
+/// The digest of a scanned item.
 fn digest_of(partition: PartitionHash, sort_key: &str, shown: &Shown<'_>) -> u64 {
     shown.as_ref().map_or(DAMAGED, |stored| item_digest(partition, sort_key, &stored.item))
 }
 
 impl<S: StoredShards> StoredReplica<S> {
-    /// A digest as other replicas are shown it, of an item or the XOR of many. Rows of a shard that lost its clock differ from equal ones
-    /// elsewhere: another replica may know of an older value that they have overwritten, and a third one still show it.
+    /// A digest (of one item, or the XOR of many) as it is reported to peers. A shard that lost its clock reports
+    /// different digests for equal rows. That forces a merge: a peer may know that the rows overwrote an older value,
+    /// which a third replica still holds.
     fn shown(&self, shard: ShardIndex, digest: u64) -> u64 {
         let differs = self.shards.is_clockless(shard) && !is_on(Mutation::ClocklessRowsTakenForEqual);
         digest.rotate_left(u32::from(differs))
@@ -88,11 +89,12 @@ impl<S: StoredShards> StoredReplica<S> {
 impl<S: StoredShards> Replica for StoredReplica<S> {
     fn summary(&self, shard: ShardIndex) -> Result<ShardSummary, StoreError> {
         let learned = self.shards.moment(shard);
-        // What is not under way any more is in the view. What an actor that the view does not name left behind is seen afterwards.
+        // Read before and after the view. A value that is no longer in flight is in the view, and the second read finds
+        // the values of an actor that ended meanwhile.
         let mut under_way = self.shards.under_way(shard);
         let view = self.shards.view(shard)?;
         let (actor, committed) = (view.actor, view.committed);
-        // Read last: a commit is in the digests before the shard hears of it.
+        // Read last: a commit updates the digests before the shard learns of it.
         let digest = self.shown(shard, self.shards.store(shard).digests().shard(shard));
         let may_vote = self.shards.may_vote(shard);
         under_way.append(&mut self.shards.under_way(shard));
@@ -113,13 +115,13 @@ impl<S: StoredShards> Replica for StoredReplica<S> {
         let snapshot = self.shards.store(shard).snapshot()?;
         let segment = Segment { shard, index: span.segment };
         snapshot.scan_segment(segment, span.after.as_ref(), &mut |partition, name, shown| {
-            // What is stored was checked when it came in.
+            // Stored keys were validated when they were written.
             let Ok(sort_key) = SortKey::new(name) else { return ControlFlow::Continue(()) };
             let key = ItemKey { partition, sort_key };
             if span.last.as_ref().is_some_and(|last| key > *last) {
                 return ControlFlow::Break(());
             }
-            // A damaged key makes a row into one of a partition that never was. No other replica will ever hold it.
+            // A damaged key moves a row into a partition that never existed. No other replica will ever hold it.
             let is_stray = shown.is_err() && snapshot.partition(partition).is_ok_and(|found| found.is_none());
             if is_stray {
                 return ControlFlow::Continue(());
@@ -167,7 +169,7 @@ impl<S: StoredShards> Replica for StoredReplica<S> {
     }
 }
 
-/// The first rows of a shard, [`ENTROPY_REMOVED_ROWS`] or fewer; none if nothing is left of it.
+/// The first [`ENTROPY_REMOVED_ROWS`] rows of a shard, or fewer. Empty if no row is left.
 ///
 /// # Errors
 /// [`StoreError`].
@@ -183,7 +185,7 @@ pub fn rows_of(
         keys.extend(SortKey::new(name).map(|sort_key| ItemKey { partition, sort_key }));
         if keys.len() < ENTROPY_REMOVED_ROWS { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     };
-    // Slices that surely hold something come first: a look at everything goes over what was removed and is not off the disk yet, too.
+    // Segments with a non-zero digest come first: a full scan also walks rows whose removal is not checkpointed yet.
     for segment in Segment::all_of(shard).filter(|segment| digests[usize::from(segment.index)] != 0) {
         snapshot.scan_segment(segment, None, &mut |partition, name, _| take(&mut keys, partition, name))?;
         if keys.len() >= ENTROPY_REMOVED_ROWS {

@@ -1,4 +1,4 @@
-//! The shell: the file, the clock, and what peers are told.
+//! The shell of [`IncarnationCore`]: the file, the timer, and messages to peers.
 
 use super::core::{Effect, Event, IncarnationCore};
 use super::handle::{Incarnation, IncarnationInbox, Remembering, Shown};
@@ -22,43 +22,43 @@ const FILE: &str = "incarnation";
 
 const TICK: Duration = Duration::from_secs(1);
 
-/// How a node wraps what it tells a peer: the subsystem belongs to membership.
+/// Encodes a message for the membership subsystem, which carries it.
 pub type Wrap = fn(super::Message) -> Bytes;
 
-/// What the actor stands on.
+/// What the incarnation actor depends on.
 pub struct IncarnationParts {
-    /// The way to the peers.
+    /// The transport to the peers.
     pub peers: Peers,
-    /// How a message becomes a body.
+    /// The message encoder.
     pub wrap: Wrap,
-    /// This node's stores and their newest durable commits, at any moment.
+    /// Returns this node's stores with their newest durable commits.
     pub stores: Arc<dyn Fn() -> Vec<Environment> + Send + Sync>,
     /// The shards.
     pub remembering: Arc<dyn Remembering>,
 }
 
-/// The file cannot be read, understood or written.
+/// The incarnation file cannot be read, decoded or written.
 #[derive(Debug, thiserror::Error)]
 pub enum IncarnationError {
-    /// The system refuses.
+    /// An IO operation failed.
     #[error("{}: {source}", path.display())]
     Io {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The cause.
         source: io::Error,
     },
-    /// It is not what this program writes.
+    /// The contents are invalid.
     #[error("{}: {source}", path.display())]
     State {
         /// The file.
         path: PathBuf,
-        /// What is wrong.
+        /// The cause.
         source: StateError,
     },
 }
 
-/// A node that knows what it has to ask, and has written down that it does. Made before anything is committed.
+/// A core whose file durably records that the node is verifying its data. Must be created before any commit.
 #[derive(Debug)]
 pub struct Opened {
     core: IncarnationCore,
@@ -66,7 +66,8 @@ pub struct Opened {
 }
 
 impl Opened {
-    /// Reads the file in `home`, and writes down that the node asks. `boot` is the number of this start, `fresh_id` random.
+    /// Reads the file in `home` and records that the node is verifying. `boot` numbers this start; `fresh_id` is
+    /// random.
     ///
     /// # Errors
     /// [`IncarnationError`]; the node must not start then.
@@ -89,7 +90,7 @@ impl Opened {
         Ok(Opened { core, home: home.to_owned() })
     }
 
-    /// The id of this node's life, which a loss that peers tell of ends.
+    /// The id of this node's incarnation, which changes when data loss is detected.
     pub fn life(&self) -> u64 {
         self.core.state().life.id
     }
@@ -148,7 +149,7 @@ impl IncarnationActor {
         self.run(Event::Tick, context);
     }
 
-    /// A link that came or went while there was no room in the inbox is found here.
+    /// Finds link changes that were dropped because the inbox was full.
     fn look_at_links(&mut self, context: &mut Context<Self>) {
         for (peer, link) in self.parts.peers.links().iter() {
             if link.is_up != self.core.is_linked(*peer) {
@@ -162,7 +163,7 @@ impl IncarnationActor {
         for effect in effects {
             match effect {
                 Effect::Tell { to, message } => {
-                    // What is lost is asked or told again.
+                    // Lost messages are resent at the next tick.
                     let body = (self.parts.wrap)(message);
                     let _ = self.parts.peers.tell(to, crate::transport::Subsystem::Membership, body);
                 }
@@ -210,7 +211,7 @@ impl IncarnationActor {
         context.spawn(written.into_actor(self).map(|outcome, actor, context| match outcome {
             Ok(()) => actor.run(Event::Saved, context),
             Err(error) => {
-                log::error!("what this node knows of its memory cannot be saved, it tries again: {error}");
+                log::error!("cannot save the incarnation file, retrying: {error}");
                 let state = actor.core.state().clone();
                 context.run_later(TICK, move |actor, context| actor.save(state, context));
             }
@@ -227,14 +228,14 @@ fn log_standing(before: Standing, now: Standing) {
     match (before, now) {
         (_, Standing::Lost(_)) => log::warn!("this node {now}; until then it votes in no read"),
         (Standing::Lost(_), Standing::Whole) => {
-            log::info!("what this node lost was merged from its peers: it votes in reads again");
+            log::info!("this node has recovered its lost data from its peers: it votes in reads again");
         }
         // Every start passes through these.
         (_, Standing::Asking | Standing::Whole) => log::debug!("this node's data: {now}"),
     }
 }
 
-/// Replaces the file as a whole, durably.
+/// Replaces the file atomically and durably.
 fn write(home: &Path, state: &State) -> Result<(), IncarnationError> {
     whole_file::replace(home, FILE, &state.encode())
         .map_err(|source| IncarnationError::Io { path: home.join(FILE), source })

@@ -9,95 +9,97 @@ use crate::transport::Environment;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What happens.
+/// The inputs of [`IncarnationCore`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
-    /// The live layout versions give this node other shards than before, or other peers: for each shard that differs, the other
-    /// replicas. One that nobody else holds is an empty set; a node without shards has no sets.
+    /// This node's shards or their replicas changed. Holds each distinct set of other replicas: an empty set for a
+    /// shard that this node holds alone, and no sets if it holds no shards.
     Replicas(BTreeSet<BTreeSet<NodeId>>),
     /// A link to a peer came up.
     LinkUp(NodeId),
     /// The last link to a peer went down.
     LinkDown(NodeId),
-    /// A peer told something.
+    /// A peer sent a message.
     Told {
-        /// Who, as the link proves.
+        /// The sender, authenticated by the link.
         from: NodeId,
-        /// What.
+        /// The message.
         message: Message,
     },
-    /// The effects of an [`Effect::Reborn`] are through.
+    /// An [`Effect::Reborn`] has finished.
     RebornTold(NodeId),
     /// The last [`Effect::Save`] is durable.
     Saved,
     /// A second has passed.
     Tick,
-    /// Every shard here was compared with every other replica since the last [`Effect::LostMemory`].
+    /// Every local shard has recovered since the last [`Effect::LostMemory`].
     Complete,
-    /// An operator, told what may be missing, says not to wait any longer.
+    /// An operator accepted the possible data loss.
     Trusted,
 }
 
-/// What the shell has to do, in order.
+/// What the shell must do, in order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect {
-    /// Tell a peer something. It may be lost.
+    /// Send a message, which may be lost.
     Tell {
-        /// Whom.
+        /// The recipient.
         to: NodeId,
-        /// What.
+        /// The message.
         message: Message,
     },
-    /// Make this durable in the place of what was saved before, then report [`Event::Saved`]. Until then there is no other.
+    /// Durably replace the saved record, then report [`Event::Saved`]. At most one save is in flight.
     Save(State),
-    /// Let every shard know that what `peer` acknowledged of writes that are not answered yet is void; then report
-    /// [`Event::RebornTold`]. The peer is not answered before.
+    /// Make every shard void `peer`'s acknowledgements of unanswered writes, then report [`Event::RebornTold`]. The
+    /// peer's query is answered only after that.
     Reborn(NodeId),
-    /// Have every shard compared anew with all other replicas; then report [`Event::Complete`]. A comparison with a peer
-    /// counts if it began after the peer was in [`IncarnationCore::answered`]. That the memory was lost is durable.
+    /// Make every shard recover from its other replicas, then report [`Event::Complete`]. A comparison counts if it
+    /// began after its peer appeared in [`IncarnationCore::answered`]. Only emitted once the loss is durably recorded.
     LostMemory,
-    /// Stop waiting for comparisons: an operator said so.
+    /// End the recovery of all shards, because an operator accepted the loss.
     StopWaiting,
-    /// Let this decide from now on who counts. Where a node may vote no longer it comes before anything else.
+    /// Publish the new state, which decides whether the node votes. If it ends voting, it precedes the other effects.
     Show(Standing),
 }
 
-/// The watch over one node's memory.
+/// Detects whether this node has lost data.
 #[derive(Debug)]
 pub struct IncarnationCore {
     boot: u64,
-    /// The id of the next life.
+    /// The seed of the next incarnation's id.
     fresh_id: u64,
     state: State,
     stores: Vec<Environment>,
     replicas: BTreeSet<BTreeSet<NodeId>>,
     linked: BTreeSet<NodeId>,
-    /// Peers whose link went down since this start, or up twice: what they acknowledged may be of another start of theirs.
+    /// Peers whose link went down or was replaced since this start. Their acknowledgements may come from an earlier
+    /// boot.
     parted: BTreeSet<NodeId>,
-    /// Who answered since this start, and whether the answer counts.
+    /// The peers that replied since this start, and whether each reply counts.
     answered: BTreeMap<NodeId, bool>,
-    /// Starts of peers that shards know of.
+    /// The boot of each peer that the shards know of.
     boots: BTreeMap<NodeId, u64>,
-    /// Whose question waits until shards know of its present start.
+    /// Peers whose query waits until the shards know of their current boot.
     reborn: BTreeMap<NodeId, u64>,
     is_saving: bool,
-    /// The standing changed while something was being saved.
+    /// The state changed during a save.
     has_more_to_save: bool,
-    /// What peers are told of is durable: else this node might start as one that asks since long ago, and take it for lost.
+    /// Heartbeats wait for this. Otherwise a restart would resume verifying from an old position, and take the commits
+    /// reported since for lost.
     is_standing_durable: bool,
-    /// Peers said something new, which may wait.
+    /// Peers' reports changed. Saving them is not urgent.
     has_heard_more: bool,
     ticks: u32,
-    /// For how many more ticks a majority does not suffice: the one that knows of a later commit may answer last.
+    /// Ticks left before a majority suffices. The peer that knows of a later commit may reply last.
     patience: u32,
     /// [`Effect::LostMemory`] waits until the loss is durable.
     is_loss_unsaid: bool,
 }
 
 impl IncarnationCore {
-    /// A node that starts for the `boot`-th time with these stores. `kept` is what it saved; `fresh_id` a random number.
+    /// The core for a node's `boot`-th start. `kept` is its saved record, and `fresh_id` is random.
     ///
-    /// What [`IncarnationCore::state`] says then has to be durable before anything is committed to the stores.
+    /// [`IncarnationCore::state`] must be made durable before anything is committed to the stores.
     pub fn new(kept: Option<State>, stores: Vec<Environment>, boot: u64, fresh_id: u64) -> IncarnationCore {
         let has_nothing = stores.iter().all(|store| store.sequence == 0);
         let mut state = kept.map_or_else(
@@ -132,12 +134,12 @@ impl IncarnationCore {
         }
     }
 
-    /// What is to be kept.
+    /// The record to save.
     pub fn state(&self) -> &State {
         &self.state
     }
 
-    /// Whether this node counts.
+    /// Whether this node's data is known to be intact.
     pub fn standing(&self) -> Standing {
         match &self.state.saved {
             Saved::Asking { .. } => Standing::Asking,
@@ -146,24 +148,25 @@ impl IncarnationCore {
         }
     }
 
-    /// The peers that answered since this start: they have voided what an earlier life of this node acknowledged.
+    /// The peers that replied since this start. They have voided the acknowledgements of this node's earlier
+    /// incarnations.
     pub fn answered(&self) -> impl Iterator<Item = NodeId> {
         self.answered.keys().copied()
     }
 
-    /// Whether the core takes the link to `peer` for up.
+    /// Whether the core considers the link to `peer` up.
     pub(super) fn is_linked(&self, peer: NodeId) -> bool {
         self.linked.contains(&peer)
     }
 
-    /// Takes one event in. `stores` are this node's with their newest durable commits at this moment.
+    /// Handles one event. `stores` are this node's stores with their newest durable commits.
     pub fn step(&mut self, stores: &[Environment], event: Event) -> Vec<Effect> {
         self.stores = stores.to_vec();
         let mut effects = Vec::new();
         match event {
             Event::Replicas(replicas) => {
                 self.replicas = replicas;
-                // Shards that it is given now, or learns of, are no better than those that it knew when it heard of the loss.
+                // The loss also affects shards that the node learns of only now.
                 self.is_loss_unsaid |= matches!(self.state.saved, Saved::Lost(_));
                 self.decide(&mut effects);
             }
@@ -199,7 +202,7 @@ impl IncarnationCore {
         effects
     }
 
-    /// What a peer that asks may rely on is what the disk here held when this node began to ask.
+    /// This node's report. While verifying, it reports the commits that it had when verification began.
     fn memory(&self) -> Memory {
         let stores = match &self.state.saved {
             Saved::Asking { since, .. } => since.clone(),
@@ -210,7 +213,8 @@ impl IncarnationCore {
 
     fn asked(&mut self, from: NodeId, memory: &Memory, effects: &mut Vec<Effect>) {
         let shares_shards = self.replicas.iter().any(|others| others.contains(&from));
-        // What it has acknowledged came over this link. Voiding it would fail writes that are under way.
+        // The peer's acknowledgements all came over this link, so they are of this boot. Voiding them would fail writes
+        // in flight.
         if !self.parted.contains(&from) {
             self.boots.entry(from).or_insert(memory.boot);
         }
@@ -224,7 +228,7 @@ impl IncarnationCore {
 
     fn answer(&self, to: NodeId, effects: &mut Vec<Effect>) {
         let heard = self.state.heard.get(&to).cloned();
-        // What a node has heard since its loss it knows as well as anybody: two replicas can tell each other.
+        // Reports received since the loss are reliable, so two replicas can verify each other.
         let is_lost = matches!(self.state.saved, Saved::Lost(_)) && heard.is_none();
         effects.push(Effect::Tell { to, message: Message::Answer(Answer { heard, is_lost }) });
     }
@@ -236,11 +240,12 @@ impl IncarnationCore {
         }
     }
 
-    /// `false`: what a peer heard says that something was lost here.
+    /// Checks a peer's record of this node. Returns `false` if it proves data loss.
     fn compare(&mut self, heard: &Memory, effects: &mut Vec<Effect>) -> bool {
         let memory = self.memory();
         let agrees = !heard.contradicts(memory.life, &memory.stores) || is_on(Mutation::LaterCommitIgnored);
-        // A copy of this disk ran as this node. It may have acknowledged what is not here, however much was committed here since.
+        // An unknown boot means that a copy of this disk ran as this node. It may have acknowledged writes that are
+        // missing here, whatever the commit numbers are.
         let is_own = heard.life != memory.life || self.state.has_started_as(heard.boot);
         let agrees = agrees && (is_own || is_on(Mutation::RunOfACopyIgnored));
         if !agrees {
@@ -269,7 +274,7 @@ impl IncarnationCore {
         }
     }
 
-    /// Whole, if a majority suffices by now or nobody is left to answer.
+    /// Declares the data intact if a majority has replied, and either all peers have or the wait is over.
     fn decide(&mut self, effects: &mut Vec<Effect>) {
         let have_all = self.replicas.iter().flatten().all(|peer| self.answered.contains_key(peer));
         if self.has_majority() && (have_all || self.patience == 0) {
@@ -277,7 +282,7 @@ impl IncarnationCore {
         }
     }
 
-    /// Whether this node asks, and of every shard's replicas so many answered that together with it they are a majority.
+    /// Whether this node is verifying and, for every shard, forms a majority with the peers that replied.
     fn has_majority(&self) -> bool {
         let is_enough = |others: &BTreeSet<NodeId>| {
             let answered = others.iter().filter(|peer| self.answered.get(peer) == Some(&true)).count();
@@ -303,7 +308,7 @@ impl IncarnationCore {
             false => Loss::Copied,
         };
         self.next_life(heard.life.number);
-        // It may be as old as the disk.
+        // The peers' reports may be as old as the disk.
         self.state.heard.clear();
         self.state.saved = Saved::Lost(loss);
         (self.is_loss_unsaid, self.is_standing_durable) = (true, false);
@@ -312,7 +317,7 @@ impl IncarnationCore {
     }
 
     fn trusted(&mut self, effects: &mut Vec<Effect>) {
-        // Single shards of a node that is whole may wait, too: for rows that the disk hides.
+        // Shards of an intact node may be recovering, too, if rows were missing.
         effects.push(Effect::StopWaiting);
         if matches!(self.state.saved, Saved::Whole { .. }) {
             return;
@@ -343,7 +348,7 @@ impl IncarnationCore {
             return;
         }
         self.is_standing_durable = true;
-        // An empty disk has no layout either: until others told it, there is no shard to compare, and nothing would seem to be lost.
+        // An empty disk has no layout. Until the node receives one it has no shards, and recovery would end at once.
         if !self.replicas.is_empty() && std::mem::take(&mut self.is_loss_unsaid) {
             effects.push(Effect::LostMemory);
         }
@@ -361,7 +366,7 @@ impl IncarnationCore {
         if self.has_heard_more && !self.is_saving && self.ticks.is_multiple_of(HEARD_SAVE_TICKS) {
             self.save(effects);
         }
-        // Until enough have answered, and until all have that a lost node is to be compared with.
+        // Repeat the query until each peer's reply counts: recovery needs all of them.
         let is_open = |peer: &&NodeId| self.answered.get(peer) != Some(&true);
         for peer in self.linked.iter().filter(is_open) {
             effects.push(Effect::Tell { to: *peer, message: Message::Question(self.memory()) });
@@ -375,7 +380,7 @@ impl IncarnationCore {
     }
 }
 
-/// What a kept state is at the next start: whoever was whole asks whether it still is.
+/// The record at the next start. A node that was intact must verify its data again.
 fn resumed(kept: State, stores: &[Environment]) -> State {
     let saved = match kept.saved {
         Saved::Lost(_) if is_on(Mutation::LossForgottenByRestart) => {
@@ -385,7 +390,7 @@ fn resumed(kept: State, stores: &[Environment]) -> State {
         Saved::Asking { since, is_new } if !is_on(Mutation::AskingSinceTheLastStart) => {
             let has = |had: &Environment| stores.iter().any(|store| store.id == had.id);
             let is_new = is_new || !since.iter().all(has);
-            // One of the stores may have been put back since.
+            // A store may have been rolled back since.
             let earlier = |store: &Environment| {
                 let had = since.iter().find(|had| had.id == store.id).map_or(0, |had| had.sequence);
                 Environment { id: store.id, sequence: store.sequence.min(had) }
@@ -401,7 +406,7 @@ fn resumed(kept: State, stores: &[Environment]) -> State {
     State { saved, ..kept }
 }
 
-/// Names the store that is farthest behind.
+/// Describes the rollback by the store that is farthest behind.
 fn rolled_back(heard: &Memory, stores: &[Environment]) -> Loss {
     let mine = |id| stores.iter().find(|own| own.id == id).map_or(0, |own| own.sequence);
     let pairs = heard.stores.iter().map(|store| (store.sequence, mine(store.id)));

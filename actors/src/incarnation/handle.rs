@@ -9,19 +9,19 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
-/// What is known of this node's memory at one moment.
+/// A snapshot of what the incarnation actor knows.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Shown {
-    /// Whether the node counts.
+    /// Whether the node's data is intact.
     pub standing: Standing,
-    /// The id of its life: what other nodes bind to that holds only as long as it has its memory.
+    /// The id of the incarnation. Anything bound to it becomes invalid when the node loses data.
     pub life: u64,
-    /// The peers that answered since this start. A comparison with one of them counts towards the end of a loss if it began
-    /// afterwards: they have voided what an earlier life of this node acknowledged.
+    /// The peers that replied since this start, and so have voided the acknowledgements of earlier incarnations. A
+    /// comparison counts towards recovery only if it began after that.
     pub answered: BTreeSet<NodeId>,
 }
 
-/// The watch over this node's memory, for the rest of the node. Cheap to clone.
+/// A handle to the incarnation actor. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Incarnation {
     pub(super) shown: Arc<ArcSwap<Shown>>,
@@ -29,7 +29,7 @@ pub struct Incarnation {
 }
 
 impl Incarnation {
-    /// What is known as of now.
+    /// The current status.
     pub fn shown(&self) -> Arc<Shown> {
         self.shown.load_full()
     }
@@ -41,48 +41,48 @@ impl Incarnation {
 
     /// The live layout versions changed: see [`Event::Replicas`].
     pub async fn set_replicas(&self, replicas: BTreeSet<BTreeSet<NodeId>>) {
-        // Without an actor the node is stopping.
+        // An error only means that the node is stopping.
         let _ = self.events.send(Event::Replicas(replicas)).await;
     }
 
-    /// An operator, told what may be missing, says not to wait any longer.
+    /// Ends verification and recovery, because an operator accepted the possible data loss.
     pub async fn trust(&self) {
         let _ = self.events.send(Event::Trusted).await;
     }
 }
 
-/// What came and was not taken in yet.
+/// The receiving end of the actor's queue.
 #[derive(Debug)]
 pub struct IncarnationInbox {
     pub(super) events: mpsc::Receiver<Event>,
     pub(super) sender: mpsc::Sender<Event>,
 }
 
-/// Where what peers say is put, made before the transport that brings it.
+/// The sending end of the actor's queue. It is created before the transport.
 #[derive(Clone, Debug)]
 pub struct IncarnationPort(mpsc::Sender<Event>);
 
-/// Both ends of what waits for the actor.
+/// Creates both ends of the actor's queue.
 pub fn inbox() -> (IncarnationPort, IncarnationInbox) {
     let (sender, events) = mpsc::channel(MEMBERSHIP_INBOX_MAX);
     (IncarnationPort(sender.clone()), IncarnationInbox { events, sender })
 }
 
 impl IncarnationPort {
-    /// A peer told something. Without room it is lost: it asks again.
+    /// Delivers a peer's message. If the queue is full the message is dropped, and the peer resends it.
     pub fn told(&self, from: NodeId, message: Message) {
         let _ = self.0.try_send(Event::Told { from, message });
     }
 
-    /// A link came or went. Without room it is found a second later.
+    /// Reports a link change. If the queue is full, the next tick finds the change.
     pub fn link(&self, peer: NodeId, is_up: bool) {
         let _ = self.0.try_send(if is_up { Event::LinkUp(peer) } else { Event::LinkDown(peer) });
     }
 }
 
-/// What the shards and their comparisons have to know of lost memories.
+/// The local shards, as the incarnation actor uses them.
 pub trait Remembering: Send + Sync + 'static {
-    /// `peer` may have lost its memory: what it acknowledged of writes that are not answered yet is void once this returns.
+    /// `peer` has restarted and may have lost data. Resolves once its acknowledgements of unanswered writes are void.
     fn peer_is_reborn(&self, peer: NodeId) -> BoxFuture<'static, ()>;
 
     /// This node lost its memory: every shard has to be compared with all other replicas, by comparisons that begin after this

@@ -1,28 +1,28 @@
 use crate::transport::Environment;
 use serde::{Deserialize, Serialize};
 
-/// A node with one memory: whatever it stored in a life it has for all of it. A new one begins when something was lost.
+/// Identifies an incarnation: a period in which a node keeps everything that it stores. Data loss starts a new one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct Life {
-    /// Ascends with each life that peers may have heard of.
+    /// Higher than that of any earlier incarnation that peers may know.
     pub number: u64,
-    /// Random: an empty disk begins with a number that was used before.
+    /// Random, because an empty disk reuses a number.
     pub id: u64,
 }
 
-/// What a node has, in its own words or as a peer remembers them.
+/// A node's report of its commits, as it sends it or as a peer recorded it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Memory {
-    /// Its life.
+    /// Its incarnation.
     pub life: Life,
-    /// The number of its start.
+    /// Its boot number.
     pub boot: u64,
     /// Its stores with their newest durable commits, by lane.
     pub stores: Vec<Environment>,
 }
 
 impl Memory {
-    /// Whether a node that was heard saying this has lost something, if it has `life` and `stores` now.
+    /// Whether a node that sent this report has lost data, given that it has `life` and `stores` now.
     pub(super) fn contradicts(&self, life: Life, stores: &[Environment]) -> bool {
         if self.life != life {
             return self.life.number >= life.number;

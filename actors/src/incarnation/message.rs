@@ -1,44 +1,44 @@
-//! What a node asks and tells of memories. It travels in [`membership::Message`](crate::membership::Message).
+//! The messages of data loss detection. They travel in [`membership::Message`](crate::membership::Message).
 //!
 //! ```text
 //! variant varint ‖ its fields, as postcard writes them
-//!   0 Question  memory
-//!   1 Answer    0, or 1 ‖ memory ‖ lost u8
-//!   2 Pulse     memory
-//!   3 Contradiction  memory
-//! memory = life number varint ‖ life id varint ‖ boot varint ‖ count varint ‖ count × (store id varint ‖ sequence varint)
+//!   0 Query          report
+//!   1 Reply          0, or 1 ‖ report ‖ lost u8
+//!   2 Heartbeat      report
+//!   3 Contradiction  report
+//! report = incarnation number varint ‖ its id varint ‖ boot varint ‖ count varint ‖ count × (store id varint ‖ sequence varint)
 //! ```
 //!
-//! The order of the variants is what is sent: append only.
+//! The order of the variants is the wire format: only append.
 
 use super::life::Memory;
 use crate::limits::MEMORY_STORES_MAX;
 use serde::{Deserialize, Serialize};
 
-/// One message.
+/// A message between incarnation actors.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Message {
-    /// "This is what I have. What did you hear of me?"
+    /// Sends the node's report and requests the peer's record of it.
     Question(Memory),
-    /// To a question.
+    /// The reply to a query.
     Answer(Answer),
-    /// "This is what I have", every second, from nodes that need not ask.
+    /// The node's report, sent every second once verification has ended.
     Pulse(Memory),
-    /// To a pulse: "I heard this of you, and both cannot be true."
+    /// The reply to a heartbeat that contradicts this recorded report.
     Contradiction(Memory),
 }
 
-/// What a peer heard.
+/// A peer's record of the querying node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Answer {
-    /// The newest that it heard of the one who asks; `None` if it never heard of it.
+    /// The newest report that the peer has of the node, if any.
     pub heard: Option<Memory>,
-    /// It lost its own memory, and has not heard of the one who asks since: its answer alone settles nothing.
+    /// The peer lost data and has had no report from the node since, so this reply does not count towards a majority.
     pub is_lost: bool,
 }
 
 impl Message {
-    /// Whether it names no more stores than a node can have.
+    /// Whether the message lists no more stores than a node can have.
     pub fn is_short(&self) -> bool {
         let memory = match self {
             Message::Question(memory) | Message::Pulse(memory) | Message::Contradiction(memory) => {

@@ -1,26 +1,25 @@
-//! Whether this node still has everything that it ever stored. It cannot know by itself: an older image of a disk looks like a
-//! disk that nobody wrote to. Its peers can: they remember the newest commit of its stores that they heard of.
+//! Detects whether this node has lost data. A node cannot tell by itself, because a restored disk image looks like a
+//! disk without recent writes. Its peers can: they record the newest commit that it reported.
 //!
 //! ```text
-//!            start            enough peers answered, nobody contradicts
-//!  ──────▶ Asking ───────────────────────────────────────────────▶ Whole ◀── compared with every other replica ──┐
-//!             │                                                      │                                            │
-//!             └── somebody heard of a later commit, or another life ─┴──▶ Lost (older image, or an empty disk) ───┘
+//!  start ─▶ Verifying ── enough peers replied, none contradicts ──▶ Intact ◀── every shard has recovered ──┐
+//!               │                                                     │                                    │
+//!               └── a peer recorded a later commit or incarnation ────┴──▶ Lost (old image, empty disk) ───┘
 //! ```
 //!
-//! Laws:
+//! Rules:
 //!
-//! * **Only a whole node votes.** One that asks, or lost something, stores and acknowledges writes, but its answers count
-//!   towards no read quorum: a write may have been acknowledged by it and any one other replica.
-//! * **A restart forgets nothing of this.** What a node compares is what it had when it began to ask, even if it has committed
-//!   more since; and one that lost something is lost until it was compared with every other replica. Both are durable
-//!   before they matter.
-//! * **A loss begins a new life**, with a higher number. Peers void what the earlier life acknowledged of writes that are not
-//!   answered yet, and only then answer.
-//! * **Everybody answers, always**, so that a cluster that starts as a whole after a power cut does not wait for itself.
+//! * **Only an intact node votes.** A verifying or lost node stores and acknowledges writes, but counts towards no read
+//!   quorum: a write may have been acknowledged by only this node and one other replica.
+//! * **The state survives restarts.** A node verifies the commits that it had when verification began, even if it has
+//!   committed more since. A lost node stays lost until its shards have recovered. Both facts are durable before they
+//!   matter.
+//! * **Data loss starts a new incarnation**, with a higher number. Peers void the old incarnation's acknowledgements of
+//!   unanswered writes before they reply.
+//! * **Every node replies in every state**, so that a cluster that restarts after a power cut does not wait for itself.
 //!
-//! What holds this: the later commit is remembered by so many of the other replicas that every set of peers whose answers
-//! suffice contains one of them. Peers hear of commits every second, and keep what they heard on disk a moment later.
+//! Detection assumes that enough replicas recorded the later commit for every majority of replies to include one of
+//! them. Peers receive a report every second, and save it shortly afterwards.
 
 pub mod actor;
 mod core;

@@ -2,17 +2,17 @@ use crate::mutation::{Mutation, is_on};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// What a node lost.
+/// How a node lost data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Loss {
-    /// A store is an older image: a peer heard of a later commit.
+    /// A store is an older image: a peer recorded a later commit.
     RolledBack {
-        /// The commit that a peer heard of.
+        /// The commit that a peer recorded.
         heard: u64,
-        /// The newest one here.
+        /// The newest local commit.
         mine: u64,
     },
-    /// The stores are new, and a peer has heard of this node before.
+    /// The stores are new, but a peer has a record of this node.
     Wiped,
     /// Another process ran as this node, on a copy of its disk.
     Copied,
@@ -24,7 +24,7 @@ impl fmt::Display for Loss {
             Loss::RolledBack { heard, mine } => {
                 write!(
                     f,
-                    "the store is an older image: it ends at commit {mine}, and a peer heard of commit {heard}"
+                    "the store is an older image: it ends at commit {mine}, and a peer recorded commit {heard}"
                 )
             }
             Loss::Copied => f.write_str(
@@ -35,12 +35,12 @@ impl fmt::Display for Loss {
     }
 }
 
-/// Whether this node's answers count.
+/// Whether this node still has everything that it acknowledged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Standing {
-    /// It does not know yet: too few of its peers have answered.
+    /// Unknown: too few peers have replied.
     Asking,
-    /// It lost something, and was not compared with every other replica since.
+    /// It lost data, and its shards have not all recovered.
     Lost(Loss),
     /// It has everything that it ever acknowledged.
     Whole,

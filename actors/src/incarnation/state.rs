@@ -1,11 +1,11 @@
-//! What a node keeps of its own life and of its peers', in the file `incarnation`. It is replaced as a whole.
+//! The file `incarnation`: a node's own state and its peers' reports. It is replaced atomically.
 //!
 //! ```text
-//! "TRPI" ‖ format u8 ‖ life ‖ saved ‖ starts ‖ count varint ‖ count × (node [32] ‖ memory) ‖ CRC32C of all before, u32 BE
+//! "TRPI" ‖ format u8 ‖ incarnation ‖ saved ‖ starts ‖ count varint ‖ count × (node [32] ‖ report) ‖ CRC32C of all before, u32 BE
 //!
-//! saved = 0 ‖ stores ‖ is_new u8   asking since it had these stores
-//!       | 1 ‖ loss                 lost something, and is not complete again
-//!       | 2 ‖ stores               whole, with these stores
+//! saved = 0 ‖ stores ‖ is_new u8   verifying, since it had these stores
+//!       | 1 ‖ loss                 lost data, and has not recovered
+//!       | 2 ‖ stores               intact, with these stores
 //! starts = count varint ‖ count × boot varint   the latest, the present one last
 //! ```
 
@@ -20,39 +20,39 @@ use std::collections::BTreeMap;
 const MAGIC: &[u8; 4] = b"TRPI";
 const FORMAT: u8 = 1;
 
-/// How far a node was when it last wrote this down.
+/// A node's state when it last saved the file.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Saved {
-    /// It asked, or was about to.
+    /// It was verifying its data.
     Asking {
-        /// What it had when it began.
+        /// Its commits when verification began.
         since: Vec<Environment>,
-        /// Whether that was nothing at all.
+        /// Whether its stores were empty then.
         is_new: bool,
     },
-    /// It had lost something.
+    /// It had lost data.
     Lost(Loss),
-    /// It had everything.
+    /// Its data was intact.
     Whole {
-        /// At least this.
+        /// A lower bound of its commits.
         stores: Vec<Environment>,
     },
 }
 
-/// What is kept.
+/// The contents of the file.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct State {
-    /// Its life.
+    /// The node's incarnation.
     pub life: Life,
-    /// How far it was.
+    /// Its state.
     pub saved: Saved,
-    /// The numbers of its latest starts, this one last.
+    /// Its latest boot numbers, the current one last.
     pub starts: Vec<u64>,
-    /// What it heard of others.
+    /// The newest report from each peer.
     pub heard: BTreeMap<NodeId, Memory>,
 }
 
-/// The file cannot be understood.
+/// The file cannot be decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum StateError {
     /// It is damaged.
@@ -66,14 +66,14 @@ pub enum StateError {
 }
 
 impl State {
-    /// Notes another start.
+    /// Records a boot.
     pub(super) fn started(&mut self, boot: u64) {
         self.starts.push(boot);
         let too_many = self.starts.len().saturating_sub(STARTS_REMEMBERED_MAX);
         self.starts.drain(..too_many);
     }
 
-    /// Whether the start of this number was one of this disk's, as far as it remembers.
+    /// Whether `boot` ran on this disk. Boots older than the recorded ones are assumed to have.
     pub(super) fn has_started_as(&self, boot: u64) -> bool {
         let is_forgotten = self.starts.len() == STARTS_REMEMBERED_MAX
             && self.starts.iter().min().is_some_and(|oldest| boot < *oldest);

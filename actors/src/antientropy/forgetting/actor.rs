@@ -1,4 +1,4 @@
-//! The shell: passes at intervals, and what they find goes through the shards.
+//! The shell: runs a pass at intervals, and removes the rows that it finds through the shards.
 
 use super::{Forgetting, ForgettingProgress, Sweep};
 use crate::antientropy::actor::CurrentLayout;
@@ -11,24 +11,24 @@ use actix::prelude::*;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What forgetting stands on.
+/// What the tombstone collector depends on.
 pub struct ForgettingParts {
     /// This node.
     pub node: NodeId,
     /// Its shards.
     pub shards: Shards,
-    /// The layout.
+    /// The source of the current layout.
     pub layout: CurrentLayout,
-    /// How long deletions are kept.
+    /// The minimum age of a collected tombstone.
     pub delay: Duration,
 }
 
 impl Forgetting {
-    /// Starts the actor on an arbiter: it reads stores.
+    /// Starts the actor on `arbiter`, which it blocks with store reads.
     pub fn start(parts: ForgettingParts, arbiter: &ArbiterHandle) -> Forgetting {
         let handle = Forgetting::default();
         let seen = handle.clone();
-        // Nobody speaks to it.
+        // The actor receives no messages, so its address is not needed.
         drop(ForgettingActor::start_in_arbiter(arbiter, move |_| ForgettingActor {
             parts: Arc::new(parts),
             seen,
@@ -73,7 +73,7 @@ async fn pass(parts: &ForgettingParts, seen: &Forgetting) {
         let is_sole_replica = layout.is_sole_holder(parts.node, shard);
         drop(layout);
         if let Err(error) = sweep(parts, shard, is_sole_replica, &mut progress).await {
-            log::warn!("shard {shard}: its deletions are not forgotten yet: {error}");
+            log::warn!("shard {shard}: cannot collect its tombstones in this pass: {error}");
         }
     }
     progress.shards = None;
@@ -107,7 +107,7 @@ async fn sweep(
         tokio::time::sleep(began.elapsed() * FORGETTING_REST_FACTOR).await;
     }
     if next > Position(0) || is_sole_replica {
-        // A shard that has stopped forgets nothing.
+        // An error only means that the shard has stopped.
         let _ = parts.shards.forget(shard, next, is_sole_replica).await;
     }
     Ok(())

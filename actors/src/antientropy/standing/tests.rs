@@ -59,7 +59,7 @@ fn a_gained_shard_is_complete_once_compared_with_all_older_replicas() {
     assert!(standing.is_complete());
 }
 
-/// A gained shard once waited for dead replicas for ever, whatever the operator said.
+/// Regression: a gained shard waited for dead replicas for ever, even after the operator had skipped them.
 #[test]
 fn a_dead_source_is_left_out_if_the_others_hold_every_acknowledged_write() {
     let check = |dead: &[u8], may_miss_data: bool, compared: &[u8], expected: Held| {

@@ -1,4 +1,4 @@
-//! Clients of the tests' nodes, and what they were promised.
+//! Simulated clients, and the promises made to them.
 //!
 //! * An acknowledged value that no write's token covered is in every later quorum read.
 //! * One that an acknowledged write covered is in none.
@@ -10,7 +10,7 @@ use crate::ids::{ActorId, ItemKey, Partition};
 use rand::RngExt;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// One write and what became of it.
+/// One write and its outcome.
 pub(super) struct Written {
     item: usize,
     is_value: bool,
@@ -24,7 +24,7 @@ pub(super) struct Written {
     is_given_up: bool,
 }
 
-/// A read that has its first answer.
+/// A read that has its first response.
 struct Reading {
     began: u64,
     item: usize,
@@ -32,7 +32,7 @@ struct Reading {
     second: usize,
 }
 
-/// What a read showed: the token and the writes.
+/// The result of a read: the token and the visible writes.
 struct Shown {
     item: usize,
     token: Context,
@@ -117,7 +117,7 @@ impl Clients {
         world.send_write(node, number, &state);
     }
 
-    /// Takes in the acks that arrived.
+    /// Processes the acks that have arrived.
     pub(super) fn hear(&mut self, world: &mut World) {
         for (number, node, incarnation) in std::mem::take(&mut world.arrived) {
             self.tick += 1;
@@ -136,14 +136,14 @@ impl Clients {
         }
     }
 
-    /// The acks of a node that lost its memory are void.
+    /// Voids the acks of a node that lost data.
     pub(super) fn void_acks(&mut self, node: usize) {
         for write in self.writes.values_mut().filter(|write| write.acked.is_none()) {
             write.acks.remove(&node);
         }
     }
 
-    /// The newest version by which every write goes that is not over.
+    /// The newest version that every unfinished write uses.
     pub(super) fn all_write_by(&self, world: &World) -> u64 {
         let is_over = |write: &&Written| {
             write.acked.is_some()
@@ -163,7 +163,7 @@ impl Clients {
         }
     }
 
-    /// Asks the first of two replicas.
+    /// Reads the first of two replicas.
     pub(super) fn begin_read(&mut self, world: &mut World) {
         let oldest = &world.versions[0].1;
         let mut voters: Vec<usize> = oldest.iter().copied().filter(|node| world.counts(*node)).collect();
@@ -186,7 +186,7 @@ impl Clients {
         state
     }
 
-    /// Asks the second replica, and holds what comes out against what was promised.
+    /// Reads the second replica, and checks the result against the promises.
     fn end_read(&mut self, world: &mut World) -> Result<Option<Shown>, String> {
         let Reading { began, item, first, second } =
             self.reads.swap_remove(world.rng.random_range(0..self.reads.len()));
@@ -219,7 +219,7 @@ impl Clients {
         Ok(())
     }
 
-    /// What every replica must hold once all is calm.
+    /// Checks what every replica must hold after the faults have ended.
     pub(super) fn check_rest(&self, world: &World) -> Result<(), String> {
         for item in 0..self.items.len() {
             for node in &world.versions[0].1 {

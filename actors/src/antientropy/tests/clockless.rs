@@ -44,7 +44,7 @@ impl<'s> StoredShards for Held<'s> {
     }
 }
 
-/// What other replicas are shown of a shard: its digest, those of its segments, and those of its items.
+/// The digests that peers see: of the shard, its segments and its items.
 #[derive(PartialEq, Eq, Debug)]
 struct Digests(u64, Vec<u64>, Vec<u64>);
 

@@ -1,4 +1,4 @@
-//! What happens to the tests' nodes and disks.
+//! Faults of the test nodes and their disks.
 
 use super::replica::{Disk, Row, TestReplica, shard};
 use super::world::{DELAY_MS, World, id};
@@ -8,7 +8,7 @@ use crate::shard::may_forget;
 use crate::store::Position;
 
 impl World {
-    /// Ends a node's process, which starts again at once or later; `disk` takes the place of its disk.
+    /// Crashes a node and restarts it after `down_ms`. `disk`, if given, replaces its disk.
     pub(super) fn crash(&mut self, node: usize, disk: Option<Disk>, down_ms: u64) {
         self.links_of(node, false);
         self.next_actor += 1;
@@ -45,7 +45,7 @@ impl World {
         }
     }
 
-    /// A shard that is on its way out loses a row at a time, its clock last.
+    /// Removes one row of a dropped shard, or its clock if no row is left.
     pub(super) fn remove_rows(&mut self, node: usize) {
         if !self.nodes[node].is_being_removed {
             return;
@@ -63,7 +63,7 @@ impl World {
         }
     }
 
-    /// Drops the tombstones that may go, and has the core look out for actors that only items name.
+    /// Collects the eligible tombstones, and tracks the actors that only items name.
     pub(super) fn forget(&mut self, node: usize) {
         if self.nodes[node].held == Held::Dropping {
             return;
@@ -74,7 +74,7 @@ impl World {
         self.nodes[node].replica.forget(may_go);
     }
 
-    /// Keeps a copy of a node's disk, which may be put back later.
+    /// Takes a disk image, which may be restored later.
     pub(super) fn take_image(&mut self, node: usize) {
         let own = &mut self.nodes[node];
         if own.image.is_none() && own.held != Held::Dropping {

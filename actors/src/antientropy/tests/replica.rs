@@ -1,4 +1,4 @@
-//! A replica of the tests: items on a disk that keeps what was committed, and what is on its way there.
+//! A test replica: committed items on a disk, and a queue of uncommitted changes.
 
 use crate::antientropy::{Found, Replica, ShardSummary, Span};
 use crate::causality::{Context, Dot, Item, Value};
@@ -16,7 +16,7 @@ use std::ops::ControlFlow;
 pub(super) struct Disk {
     pub(super) rows: BTreeMap<ItemKey, Row>,
     clock: Context,
-    /// Who minted here, the latest last.
+    /// The actor ids used here, the latest last.
     actors: Vec<ActorId>,
 }
 
@@ -27,7 +27,7 @@ pub(super) struct Row {
     pub(super) changed_ms: u64,
 }
 
-/// What goes to the disk in one transaction.
+/// One transaction.
 pub(super) enum Change {
     Item { key: ItemKey, partition: Partition, item: Item<'static>, own: u64 },
     Clock(Context),
@@ -68,7 +68,7 @@ impl TestReplica {
         TestReplica::open(Disk::default(), actor)
     }
 
-    /// Goes on with what a disk holds, under another actor.
+    /// Opens a disk under a new actor id.
     pub(super) fn open(mut disk: Disk, actor: u64) -> TestReplica {
         let actor = ActorId(actor);
         let clock = ShardClock::open(disk.clock.clone(), actor, 0, &disk.actors);
@@ -140,7 +140,7 @@ impl TestReplica {
         }
     }
 
-    /// Drops the tombstones that may go.
+    /// Collects the eligible tombstones.
     pub(super) fn forget(&mut self, may_go: impl Fn(&Row, &Context) -> bool) {
         let named = self.disk.rows.values().flat_map(|row| row.item.branches());
         let named: Vec<ActorId> = named.map(|branch| branch.actor).collect();

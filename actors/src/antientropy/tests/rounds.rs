@@ -8,7 +8,7 @@ use crate::ids::{ActorId, SortKey};
 use crate::mutation::{Mutation, turn_on};
 use crate::shard::{ItemState, States};
 
-/// Worlds of two nodes whose limits are those of production, but for the time between comparisons.
+/// Two nodes with production limits, except for the comparison interval.
 fn two_nodes() -> World {
     World::new(1, 2, EntropyLimits { interval_ms: 1_000, ..EntropyLimits::default() })
 }
@@ -78,8 +78,8 @@ fn an_item_that_one_replica_knows_to_be_dead_dies_at_the_other() {
     }
 }
 
-/// One of two replicas knows more of the third one than the other does, and tells it with the deletion. The third one could confirm
-/// it; so does the first. What neither of them has seen whole has to wait.
+/// One replica knows more about the absent third than the other does, and passes that on with the deletion. The first
+/// can confirm it in place of the third. A tombstone that neither clock covers has to wait.
 #[test]
 fn deletions_are_forgotten_while_a_replica_is_away() {
     for seed in 0..30 {
@@ -191,7 +191,7 @@ fn replicas_that_one_version_swaps_and_the_next_one_swaps_back_do_not_wait_for_e
     }
 }
 
-/// A disk was full for hours, and the others sent the same repairs again and again.
+/// Regression: a disk was full for hours, and its peers kept resending the same repairs.
 #[test]
 fn a_replica_without_room_is_sent_next_to_nothing_and_everything_once_it_has_room() {
     let mut world = two_nodes();
@@ -203,7 +203,7 @@ fn a_replica_without_room_is_sent_next_to_nothing_and_everything_once_it_has_roo
     let before = world.bytes;
     world.pass(300_000);
     let bytes = world.bytes - before;
-    // The 200 values are sent once. Then one of them finds out, now and then, whether there is room.
+    // The 200 values are sent once. After that, a single value occasionally probes for free space.
     assert!(bytes < 3 * 220_000, "{bytes} bytes in five minutes");
     assert!(world.nodes[1].replica.live().is_empty());
     world.nodes[1].is_full = false;
@@ -211,7 +211,7 @@ fn a_replica_without_room_is_sent_next_to_nothing_and_everything_once_it_has_roo
     check_equal(&world);
 }
 
-/// The way out of a full disk is to give its shards to another node.
+/// Moving shards to another node is how an operator relieves a full disk.
 #[test]
 fn shards_leave_a_replica_without_room_although_it_lacks_what_others_have() {
     let mut world = World::new(1, 3, EntropyLimits { interval_ms: 1_000, ..EntropyLimits::default() });
@@ -232,7 +232,7 @@ fn shards_leave_a_replica_without_room_although_it_lacks_what_others_have() {
     }
 }
 
-/// Whether a value outlives that the other replica had no room for it when the two were compared.
+/// Whether a value survives a comparison with a replica whose disk was too full to store it.
 fn outlives_a_full_disk_with(mutation: Option<Mutation>) -> bool {
     turn_on(mutation);
     let mut world = two_nodes();

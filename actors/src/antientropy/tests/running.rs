@@ -24,7 +24,7 @@ const NODES: usize = 3;
 
 const ITEMS: usize = 300;
 
-/// Longer than any of it takes on a busy machine.
+/// A timeout that is long enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 struct Running {
@@ -33,7 +33,7 @@ struct Running {
     entropy: Entropy,
 }
 
-/// Where the nodes look up who holds what.
+/// The layout that all nodes share.
 type Shared = Arc<RwLock<Layout>>;
 
 /// `nodes` hold every shard.
@@ -112,7 +112,7 @@ async fn write_all(node: &Running, plan: &WritePlan) {
     }
 }
 
-/// Looks again and again, as what happens is spread over several nodes.
+/// Polls a condition, because it depends on several nodes.
 async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
     let looking = async {
         while !is_so() {
@@ -192,7 +192,8 @@ fn a_shard_that_the_layout_takes_away_is_removed_whole_and_begins_anew() {
     });
 }
 
-/// Every comparison once left a message with the shard: those of a busy node came faster than they went, until it did nothing else.
+/// Regression: every comparison queued a message for the shard. On a busy node they arrived faster than it handled
+/// them.
 #[test]
 fn shards_that_are_busy_for_long_hear_of_the_last_comparison_alone() {
     System::new().block_on(async {

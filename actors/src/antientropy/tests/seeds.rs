@@ -1,5 +1,5 @@
-//! Three of four nodes hold a shard; messages are late, lost and doubled, nodes crash, lose their disks or get old ones
-//! back, the layout changes. The same seed gives the same run.
+//! Three of four nodes hold a shard. Messages are delayed, lost and duplicated; nodes crash; disks are wiped or rolled
+//! back; the layout changes. The same seed gives the same run.
 
 use super::clients::Clients;
 use super::replica::shard;
@@ -10,14 +10,14 @@ use crate::mutation::{Mutation, turn_on};
 use rand::RngExt;
 use std::collections::BTreeSet;
 
-/// How many layout versions follow each other before the first of them has retired.
+/// The most layout versions that are live at once.
 const LIVE_VERSIONS_MAX: usize = 4;
 
-/// What a run goes through, drawn from its seed.
+/// One run, with fault rates drawn from its seed.
 struct Run {
     world: World,
     clients: Clients,
-    /// Of a thousand steps.
+    /// Per thousand steps.
     faults: u32,
     losses: u32,
     changes: u32,
@@ -75,7 +75,7 @@ impl Run {
         members[self.world.rng.random_range(0..members.len())]
     }
 
-    /// One disk at a time may forget: a second one could take the last copy.
+    /// Only one disk at a time may lose data: a second one could take the last copy.
     fn lose_memory(&mut self) {
         let node = self.any_member();
         if self.world.is_receiving(node) || self.world.any_lost_memory() || !self.world.accepts(node) {
@@ -104,7 +104,7 @@ impl Run {
         self.world.lay_out();
     }
 
-    /// What the layout's trackers do.
+    /// Imitates the layout's trackers.
     fn advance_layout(&mut self) {
         let newest = self.world.versions.last().unwrap().0;
         if self.world.acked < newest {
@@ -132,7 +132,7 @@ impl Run {
         }
     }
 
-    /// No fault any more: replicas become equal, and nothing is left of what was deleted.
+    /// Ends the faults. The replicas must converge and collect all tombstones.
     fn rest(&mut self) -> Result<(), String> {
         self.world.lost = 0;
         for _ in 0..200 {
@@ -184,7 +184,7 @@ impl Run {
     }
 }
 
-/// The promise that a run broke, with the end of its story.
+/// Returns the promise that a run broke, with the end of its log.
 fn run(seed: u64, steps: usize) -> Result<(), String> {
     let mut run = Run::new(seed);
     let outcome = (0..steps).try_for_each(|_| run.step()).and_then(|()| run.rest());
@@ -216,7 +216,7 @@ fn the_same_seed_gives_the_same_run() {
     assert_eq!(trace(5), trace(5));
 }
 
-/// Mistakes that take hundreds of runs, each with a seed that finds it: the search begins there.
+/// Mutations that take hundreds of runs to catch, each with the seed at which the search begins.
 const RARE: [(Mutation, u64); 3] = [
     (Mutation::ClockRaisedToTheEndOfTheRound, 268),
     (Mutation::UnknownTombstoneDropped, 292),
@@ -225,7 +225,7 @@ const RARE: [(Mutation, u64); 3] = [
 
 #[test]
 fn every_mistake_of_anti_entropy_is_caught() {
-    // It takes states that a run comes across too rarely: `rounds.rs` has them.
+    // Runs rarely reach the states that it needs; `rounds.rs` covers it.
     let is_rare = |mutation: &&Mutation| **mutation == Mutation::ContextTakenForState;
     for mutation in Mutation::OF_ANTI_ENTROPY.iter().filter(|mutation| !is_rare(mutation)) {
         turn_on(Some(*mutation));

@@ -1,4 +1,4 @@
-//! Nodes with one shard each, the links between them, and the disks that may lose what they held.
+//! Nodes with one shard each, lossy links, and disks that may lose data.
 
 use super::replica::{Disk, TestReplica, shard};
 use crate::antientropy::{
@@ -39,16 +39,16 @@ pub(super) struct Node {
     pub(super) replica: TestReplica,
     pub(super) held: Held,
     pub(super) boot: u64,
-    /// Changes with every loss of memory: acks of an earlier one are void.
+    /// Incremented at each data loss, which voids earlier acks.
     pub(super) incarnation: u64,
     pub(super) image: Option<Disk>,
     pub(super) down_until_ms: u64,
     next_tick_ms: u64,
     pub(super) merges: Vec<(u64, MergeId)>,
-    /// What is told to the coordinator of a write once a batch is stored.
+    /// Acks to send to coordinators once their batch is stored.
     pub(super) acks: Vec<(u64, usize)>,
     pub(super) is_being_removed: bool,
-    /// Its disk has no room: it merges nothing.
+    /// Its disk is full, so it merges nothing.
     pub(super) is_full: bool,
 }
 
@@ -62,13 +62,13 @@ enum Letter {
 struct Envelope {
     from: usize,
     to: usize,
-    /// Which run of the sender and of the receiver: a link does not outlive either.
+    /// The boots of sender and receiver. A link does not outlive either.
     boots: (u64, u64),
     due_ms: u64,
     letter: Letter,
 }
 
-/// Who asked, and when the one that was asked must have answered.
+/// Outstanding requests: the requester, its id for the request, and the responder.
 type Requests = BTreeMap<RequestId, (usize, AskId, usize)>;
 
 pub(super) struct World {
@@ -77,7 +77,7 @@ pub(super) struct World {
     pub(super) nodes: Vec<Node>,
     pub(super) versions: Vec<(u64, BTreeSet<usize>)>,
     pub(super) acked: u64,
-    /// Of a hundred messages.
+    /// The percentage of messages that are lost.
     pub(super) lost: u32,
     post: Vec<Envelope>,
     requests: Requests,
@@ -171,7 +171,7 @@ impl World {
         self.is_up(node) && held != Held::Dropping && self.members().contains(&node)
     }
 
-    /// Tells every node the live versions.
+    /// Sends the live versions to every node.
     pub(super) fn lay_out(&mut self) {
         for node in 0..self.nodes.len() {
             let view = self.view(node);
@@ -262,12 +262,12 @@ impl World {
         }
     }
 
-    /// Has the coordinator's own commit count for a write.
+    /// Counts the coordinator's own commit as an ack.
     pub(super) fn ack_own(&mut self, node: usize, batch: u64, write: usize) {
         self.nodes[node].acks.push((batch, write));
     }
 
-    /// Lets time pass: what is due happens.
+    /// Advances time and runs everything that is due.
     pub(super) fn pass(&mut self, ms: u64) {
         for _ in 0..ms.div_ceil(5) {
             self.now_ms += 5;
@@ -303,7 +303,7 @@ impl World {
                 let question = Question::decode(&question).expect("what a core asks can be read");
                 self.step(to, Event::Asked { request, from: id(from), question });
             }
-            // The link tells that it is down, or the deadline passes.
+            // The link fails, or the request times out.
             Letter::Question { ask, .. } => {
                 self.send(to, from, Letter::Answer { ask, answer: None });
             }
@@ -317,7 +317,7 @@ impl World {
                 }
             }
             Letter::Write { write, clock, state } => {
-                // Late and doubled messages of older links are the worst that can happen to a merge.
+                // Late and duplicated messages from older links are the worst case for a merge.
                 if self.accepts(to) && !is_lost && !self.nodes[to].is_full {
                     let states = States { clock: clock.clone(), items: vec![state.clone()] };
                     let batch = self.nodes[to].replica.merge(&states);
@@ -372,7 +372,7 @@ impl World {
     }
 
     fn coordinator_of(&self, write: usize) -> usize {
-        // Writes are numbered so that their coordinator can be told.
+        // A write's number encodes its coordinator.
         write % self.nodes.len()
     }
 }

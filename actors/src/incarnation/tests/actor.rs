@@ -14,7 +14,7 @@ use std::time::Duration;
 const A: NodeId = NodeId([1; 32]);
 const B: NodeId = NodeId([2; 32]);
 
-/// Shards that are compared as soon as they are asked.
+/// Shards that recover at once.
 #[derive(Default)]
 struct Shards {
     reborn: AtomicUsize,
@@ -105,7 +105,7 @@ async fn an_older_image_of_a_running_node_is_noticed_and_is_whole_once_it_was_co
     until(&b, |standing| standing == Standing::Whole).await;
     let life = b.incarnation.shown().life;
     b.sequence.store(9, Ordering::SeqCst);
-    // A hears of it, and B is put back.
+    // A records B's commit; then B is rolled back.
     tokio::time::sleep(Duration::from_millis(2500)).await;
     network.stop(B);
     drop(b);

@@ -19,7 +19,7 @@ fn memory(life: Life, sequence: u64) -> Memory {
     Memory { life, boot: 1, stores: stores(sequence) }
 }
 
-/// A node that was whole, starts at this commit, and shares its shards with B and C.
+/// A node that was intact, starts at this commit, and shares its shards with B and C.
 fn started(sequence: u64) -> IncarnationCore {
     let saved = Saved::Whole { stores: stores(1) };
     let kept = State { life: LIFE, saved, starts: vec![1], heard: BTreeMap::new() };
@@ -36,16 +36,17 @@ fn answer(from: NodeId, heard: Option<Memory>) -> Event {
     Event::Told { from, message: Message::Answer(Answer { heard, is_lost: false }) }
 }
 
-/// As long as a node waits for peers that say nothing.
+/// Ticks for as long as a node waits for silent peers.
 fn wait(core: &mut IncarnationCore, sequence: u64) -> Vec<Effect> {
     (0..ANSWERS_AWAITED_TICKS).flat_map(|_| core.step(&stores(sequence), Event::Tick)).collect()
 }
 
-/// Node B was cut off, and knew nothing of what the older image lacks. It answered first, and the node voted until C did.
+/// Regression: B had been cut off and did not know the lost commit. It replied first, and the node voted until C
+/// replied.
 #[test]
 fn who_may_know_more_is_waited_for() {
     let mut core = started(10);
-    // However long it was cut off itself.
+    // The wait only begins once a majority has replied.
     wait(&mut core, 10);
     core.step(&stores(10), answer(B, Some(memory(LIFE, 9))));
     assert_eq!(core.standing(), Standing::Asking);
@@ -183,7 +184,7 @@ fn a_peer_in_another_start_is_answered_once_shards_know() {
     let told = Effect::Tell { to: B, message: Message::Answer(Answer { heard: None, is_lost: false }) };
     let question =
         |boot| Event::Told { from: B, message: Message::Question(Memory { boot, ..memory(LIFE, 3) }) };
-    // What it acknowledged in its earlier start is void, whether or not it had asked in that one.
+    // The acknowledgements of its earlier boot are void, whether or not that boot sent a query.
     for has_asked in [true, false] {
         let mut core = started(10);
         if has_asked {
@@ -241,15 +242,15 @@ fn a_loss_outlives_a_restart() {
     assert!(again.step(&stores(60), Event::Tick).contains(&Effect::LostMemory));
 }
 
-/// The folder of a stopped node was copied, the copy ran for a while, and the original was started again. It had more commits than the
-/// copy ever had.
+/// A stopped node's folder was copied, the copy ran for a while, and the original was started again. The original had
+/// more commits than the copy ever had.
 #[test]
 fn a_node_as_which_a_copy_of_it_ran_has_to_be_compared() {
     let heard = |life, boot| answer(B, Some(Memory { boot, ..memory(life, 5) }));
     let mut core = started(10);
     core.step(&stores(10), heard(LIFE, 7));
     assert_eq!(core.standing(), Standing::Lost(Loss::Copied));
-    // B has heard nothing of the new life yet.
+    // B does not know of the new incarnation yet.
     core.step(&stores(10), Event::Saved);
     core.step(&stores(10), Event::Complete);
     core.step(&stores(10), heard(LIFE, 7));

@@ -5,7 +5,7 @@ const EVENTS: usize = 1500;
 const SEEDS: u64 = 2000;
 const MUTATION_SEEDS_MAX: u64 = 20_000;
 
-/// Runs a cluster; how many disks it lost, or what broke.
+/// Runs a cluster. Returns the number of lost disks, or the broken promise.
 fn run(seed: u64) -> Result<usize, (String, Vec<String>)> {
     let mut world = World::new(seed);
     let outcome = (0..EVENTS).try_for_each(|_| world.happen()).and_then(|()| world.calm());

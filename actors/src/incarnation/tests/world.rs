@@ -1,4 +1,4 @@
-//! A cluster whose nodes hold one shard of plain values: what they commit, acknowledge, lose, and merge again.
+//! A model cluster with one shard of plain values, which nodes commit, acknowledge, lose and recover.
 
 use super::chance::Chance;
 use crate::ids::NodeId;
@@ -6,7 +6,7 @@ use crate::incarnation::{Effect, Event, IncarnationCore, Memory, Message, Standi
 use crate::transport::Environment;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A disk. What is on it was synced.
+/// The synced contents of a disk.
 #[derive(Clone)]
 struct Disk {
     environment: u64,
@@ -20,17 +20,17 @@ struct Node {
     disk: Disk,
     images: Vec<Disk>,
     boot: u64,
-    /// Values on their way to the disk, and whom to tell then.
+    /// Uncommitted values, each with the node to acknowledge it to.
     pending: Vec<(u64, usize)>,
-    /// Which of the values that this node coordinates are not answered yet, and who acknowledged them.
+    /// The unanswered writes that this node coordinates, with the nodes that acknowledged them.
     open: BTreeMap<u64, BTreeSet<usize>>,
-    /// Its disk lacks something that it once had, and it was not compared with every other node since.
+    /// Its disk lost data, and it has not been compared with every other node since.
     is_hollow: bool,
     has_begun: bool,
     compared: BTreeSet<usize>,
 }
 
-/// What is on its way.
+/// A message in flight.
 enum Envelope {
     Memory(Message),
     Merge(u64),
@@ -59,7 +59,7 @@ pub(super) struct World {
     sent: Vec<Sent>,
     acknowledged: BTreeSet<u64>,
     next_value: u64,
-    /// Of a hundred messages between nodes, so many are lost.
+    /// The percentage of messages that are lost.
     lost_percent: u64,
     pub(super) disks_lost: usize,
     pub(super) story: Vec<String>,
@@ -100,7 +100,7 @@ impl World {
         world
     }
 
-    /// Something happens, or nothing.
+    /// Takes one random step.
     pub(super) fn happen(&mut self) -> Result<(), String> {
         let node = self.chance.below(self.nodes.len());
         match self.chance.below(100) {
@@ -122,7 +122,7 @@ impl World {
         self.check()
     }
 
-    /// Everybody runs, and nothing is lost any more: all have to be whole in the end.
+    /// Ends the faults. Every node must become intact.
     pub(super) fn calm(&mut self) -> Result<(), String> {
         self.lost_percent = 0;
         for node in 0..self.nodes.len() {
@@ -151,7 +151,7 @@ impl World {
         self.nodes[node].core.as_ref().map(IncarnationCore::standing)
     }
 
-    /// A hollow node does not vote, and no quorum of voters lacks an acknowledged value.
+    /// Checks that a node that lacks data does not vote, and that every quorum of voters has every acknowledged value.
     fn check(&self) -> Result<(), String> {
         let may_vote = |node: &usize| self.standing(*node).is_some_and(Standing::may_vote);
         let voters: Vec<_> = (0..self.nodes.len()).filter(may_vote).collect();
@@ -212,8 +212,7 @@ impl World {
         (0..self.nodes.len()).for_each(|peer| self.give(peer, Event::LinkDown(id(node))));
     }
 
-    /// Puts an older image back, or a new disk in: where so many peers remember a later commit that some of them is among
-    /// any that suffice.
+    /// Rolls a disk back or wipes it, but only if every majority of peers includes one that recorded a later commit.
     fn lose_disk(&mut self, node: usize) {
         if self.is_up(node) || self.nodes.iter().any(|other| other.is_hollow) {
             return;
@@ -225,9 +224,9 @@ impl World {
             _ if pick == 0 => fresh,
             count => {
                 let image = self.nodes[node].images[self.chance.below(count)].clone();
-                // The store alone, or everything.
+                // Restore the store alone, or the incarnation file as well.
                 let file = if pick == 1 { self.nodes[node].disk.file.clone() } else { image.file };
-                // A disk that went on by itself while a copy of it ran as this node has more commits than anybody heard of.
+                // A disk that ran on while a copy of it acted as this node has more commits than any peer recorded.
                 let ahead = if pick == 2 { self.nodes[node].disk.sequence + 10 } else { 0 };
                 Disk { file, sequence: image.sequence.max(ahead), ..image }
             }
@@ -324,7 +323,7 @@ impl World {
             return;
         }
         let Sent { from, to, boots, envelope } = self.sent.remove(self.chance.below(self.sent.len()));
-        // What came over an old link is not taken in.
+        // Messages from an old link are dropped.
         if (self.nodes[from].boot, self.nodes[to].boot) != boots || !self.is_up(from) || !self.is_up(to) {
             return;
         }
@@ -349,7 +348,7 @@ impl World {
         let state = &mut self.nodes[node];
         state.disk.values.extend(values);
         state.disk.sequence += 1;
-        // A comparison that began before the loss was known is of the time before.
+        // A comparison that began before the loss was known does not count.
         if counts && state.has_begun && state.compared.insert(peer) && state.compared.len() == others {
             state.is_hollow = false;
             self.say(format!("node {node} is complete"));
