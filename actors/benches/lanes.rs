@@ -1,4 +1,4 @@
-//! What a lane makes of the disk: durable puts per second by writes in flight and number of lanes.
+//! Lane throughput: durable puts per second by writes in flight and number of lanes.
 //!
 //! One lane commits all that is in flight as one group; two lanes commit half of it each, at the same time.
 //!
@@ -8,11 +8,12 @@
 //! cargo bench -p troupe-actors --bench lanes -- --partitions 1000000 [FOLDER]
 //! ```
 //!
-//! With `--partitions` a store of so many partitions, of one item each, is opened: the digests of its segments are made.
+//! `--partitions` measures opening a store with this many partitions of one item each, which rebuilds the segment
+//! digests.
 //!
-//! With `--sizes` one store grows to each of these numbers of items, and is measured there for ten seconds with groups of
-//! 64 puts without order: how the cost grows with the size of the store. Checkpoints run as in a node; the processor's
-//! time includes bringing everything into the tree at the end.
+//! `--sizes` measures how cost grows with size. One store grows to each of these numbers of items and then runs groups
+//! of 64 random puts for ten seconds. Checkpoints run as in a node, and the processor time includes the final
+//! checkpoint.
 //!
 //! Values have 256 bytes, every commit is synced, and each line runs for about a second in a fresh environment below
 //! FOLDER (default: the system's folder for temporary files, which should be on the disk that is to be measured).
@@ -89,7 +90,7 @@ fn processor_seconds() -> f64 {
     fields.skip(11).take(2).filter_map(|ticks| ticks.parse::<f64>().ok()).sum::<f64>() / 100.0
 }
 
-/// Of all lanes together: puts per second, microseconds per commit, and microseconds of processor time per put.
+/// Returns puts per second, microseconds per commit, and processor microseconds per put, over all lanes.
 fn measure(dir: &Path, lanes: u16, group: u64, spread: Spread) -> [f64; 3] {
     let dir = tempfile::tempdir_in(dir).unwrap();
     let set = open(dir.path(), lanes);
@@ -121,7 +122,7 @@ fn measure(dir: &Path, lanes: u16, group: u64, spread: Spread) -> [f64; 3] {
     [puts / seconds, seconds * f64::from(lanes) * 1e6 / groups as f64, processor_us / puts]
 }
 
-/// MiB of journal that an opening finds after the process was killed, and how many milliseconds it takes.
+/// Returns the MiB of journal replayed after a kill, and the milliseconds that opening takes.
 fn measure_recovery(dir: &Path) -> (u64, f64) {
     let dir = tempfile::tempdir_in(dir).unwrap();
     let set = open(dir.path(), 1);
@@ -155,7 +156,7 @@ fn measure_sizes(dir: &Path, sizes: &[u64]) {
     );
     let mut stored = 0;
     let mut commit = |group: u64| {
-        // Multiplied by an odd number, the numbers come in no order and none comes twice.
+        // Multiplying by an odd number scrambles the numbers without collisions.
         let numbers = (stored..stored + group).map(|n| n.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 16);
         let writes: Vec<_> = numbers.map(|number| put(number, Spread::Partitions, &set, 0)).collect();
         let began = now();

@@ -1,5 +1,5 @@
-//! What a tenant that hammers its largest items costs its neighbour: the waits of small writes, alone and beside 32
-//! writers that fill items of 4 MiB, through the shards, a lane and the disk.
+//! Noisy neighbours: the latency of small writes, alone and next to 32 writers that fill items of 4 MiB. It runs the
+//! shards, a lane and a node's store with its checkpoints.
 //!
 //! ```text
 //! cargo bench -p troupe-actors --bench neighbours [-- FOLDER]
@@ -46,7 +46,7 @@ async fn put(shards: &Shards, partition: &str, key: &str, bytes: usize) -> Resul
     shards.write(write.partition.shard(), Arc::new(vec![write]), WritePlan::sole_replica(NODE)).await
 }
 
-/// Writes 1 MiB beside 1 MiB until the item is full, then goes on to the next one.
+/// Adds siblings of 1 MiB until the item is full, then continues with the next item.
 async fn hammer(shards: Shards, partition: usize, writer: usize, is_over: Rc<Cell<bool>>) {
     let partition = format!("hammered-{partition}");
     for number in 0.. {
@@ -61,7 +61,7 @@ async fn hammer(shards: Shards, partition: usize, writer: usize, is_over: Rc<Cel
     }
 }
 
-/// Microseconds that each small write waited, ascending.
+/// The latency of each small write in microseconds, ascending.
 async fn small_writes(shards: &Shards, partition: &str) -> Vec<u128> {
     let mut waits = Vec::with_capacity(SMALL_WRITES);
     for number in 0..SMALL_WRITES {

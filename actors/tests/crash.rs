@@ -1,5 +1,5 @@
-//! Crashes of the journalled store at every moment, in a test program of their own: a process that another test starts
-//! holds the locked files of this one from its fork until it runs its program.
+//! Crash tests of the store. They are a separate program because a process forked by another test would hold their file
+//! locks until it calls `exec`.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 

@@ -1,7 +1,7 @@
-//! A process is killed after a shard sent a batch on its way and before the batch was committed: the dots in it may have
-//! been seen elsewhere, and are forgotten here. Nothing minted afterwards may be taken for them.
+//! A process is killed after a shard sent a batch and before the batch was committed. Other replicas may have its dots,
+//! so they must never be minted again.
 //!
-//! A test program of its own: the process that it starts inherits what files the others have open.
+//! This is a separate program because the child process would inherit the open files of other tests.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
@@ -92,7 +92,7 @@ fn write(value: &'static [u8]) -> ItemWrite {
     }
 }
 
-/// Has one write acknowledged and another one sent to the lane, until somebody kills this process.
+/// Has one write acknowledged and sends another to the lane, then waits to be killed.
 fn run_until_killed(dir: &Path) {
     System::new().block_on(async {
         let store = Arc::new(Stalling { inner: open(dir, 1), commits: AtomicUsize::new(0) });
@@ -109,7 +109,7 @@ fn run_until_killed(dir: &Path) {
     });
 }
 
-/// Runs the test below once more as the process that is killed; what it had sent and not committed.
+/// Runs the test below in a child process, kills it, and returns the item that it sent but did not commit.
 fn kill_between_send_and_commit(dir: &Path) -> Item<'static> {
     let test = "a_process_killed_between_send_and_commit_mints_under_a_new_actor_afterwards";
     let mut command = Command::new(std::env::current_exe().unwrap());
@@ -162,7 +162,7 @@ fn a_process_killed_between_send_and_commit_mints_under_a_new_actor_afterwards()
     let newest = afterwards.siblings().find(|(_, value)| value.bytes() == Some(b"afterwards")).unwrap().0;
     assert_ne!(newest.actor, old_actor);
 
-    // A replica that got what was sent keeps it beside what came afterwards.
+    // A replica that received the lost write keeps it as a sibling of the new one.
     afterwards.merge(&sent);
     assert_eq!(values(&afterwards).len(), 3);
 }

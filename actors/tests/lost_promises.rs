@@ -1,5 +1,5 @@
-//! A node that lost its disk, or got an older copy of it back, has forgotten what it promised about the next decree. It
-//! votes again once a majority of the others told it what they know, and not before.
+//! A node with a lost or restored disk no longer knows its promises for the next decree. It votes again only after a
+//! majority of the other nodes has reported their state to it.
 
 use std::collections::{BTreeMap, VecDeque};
 use troupe_actors::clock::WallMs;
@@ -131,7 +131,8 @@ fn a_node_with_an_older_disk_votes_once_the_others_told_it() {
     });
 }
 
-/// Each needs the word of both others, one of whom knows nothing. Only an operator can tell that no more is to be learnt.
+/// Each of the two needs a report from both other nodes, one of which also lost its disk. Only an operator can decide
+/// that nothing more can be recovered.
 #[test]
 fn two_of_three_nodes_with_empty_disks_vote_again_by_an_operators_word() {
     let mut cluster = Cluster::default();

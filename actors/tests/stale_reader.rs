@@ -1,6 +1,6 @@
-//! A process of somebody else that was killed while it read the environment, as `mdb_copy` may be.
+//! Another process, such as `mdb_copy`, is killed while it reads the environment.
 //!
-//! A test program of its own: the process that it starts inherits what files the others have open.
+//! This is a separate program because the child process would inherit the open files of other tests.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
@@ -17,8 +17,7 @@ const READING: &str = "reading";
 const MAP_BYTES: usize = 4 << 20;
 static VALUE: [u8; 50_000] = [1; 50_000];
 
-/// Reads the environment until somebody kills this process. Programs that are not ours know nothing of `in-use`, so
-/// this one takes it out of the way.
+/// Holds a snapshot until this process is killed. Other programs ignore `in-use`, so this one removes it.
 fn read_until_killed(dir: &Path) {
     std::fs::remove_file(dir.join("in-use")).unwrap();
     let store = LmdbStore::open(dir, &options()).unwrap();
@@ -31,7 +30,7 @@ fn options() -> LmdbOptions {
     LmdbOptions { map_size: MAP_BYTES, fresh_epoch: Epoch(1), lane: LaneId { lane: 0, lanes: 1 } }
 }
 
-/// Replaces an item by one as long.
+/// Replaces an item with one of the same size.
 fn replace(store: &LmdbStore, before: &mut Item<'static>) -> Result<(), CommitError> {
     let mut after = before.clone();
     let time = before.newest_time_of(ActorId(1)) + 1;

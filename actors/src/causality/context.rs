@@ -2,10 +2,10 @@ use super::Dot;
 use crate::ids::ActorId;
 use serde::{Deserialize, Deserializer, Serialize};
 
-/// The time of an actor that will never mint again and of which every dot is known: it covers whatever it minted.
+/// The time of a closed actor: it mints no more dots, and all of its dots are covered.
 pub const CLOSED: u64 = u64::MAX;
 
-/// A version vector: of each actor, every dot up to a time.
+/// A version vector. For each actor it covers every dot up to a time.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
 pub struct Context {
     /// Ascending by actor, each actor once.
@@ -38,7 +38,7 @@ impl Context {
         dot.time <= self.time_of(dot.actor)
     }
 
-    /// Covers the actor's dots up to `time` as well. `true`: it did not before.
+    /// Extends the context to the actor's dots up to `time`. Returns whether it changed.
     pub fn raise(&mut self, actor: ActorId, time: u64) -> bool {
         match self.pairs.binary_search_by_key(&actor, |pair| pair.0) {
             Ok(at) if self.pairs[at].1 < time => self.pairs[at].1 = time,
@@ -48,7 +48,7 @@ impl Context {
         true
     }
 
-    /// Covers what `other` covers as well.
+    /// Extends the context to everything that `other` covers.
     pub fn join(&mut self, other: &Context) {
         for &(actor, time) in &other.pairs {
             self.raise(actor, time);

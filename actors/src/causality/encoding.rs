@@ -6,9 +6,8 @@
 //! sibling = time varint ‖ (0 | 1 ‖ length varint ‖ bytes)
 //! ```
 //!
-//! `seen` is 0 where it is the newest sibling's time, as it is in nearly every item. The format before this one had in its
-//! place the time up to which everything is overwritten, which is below every sibling's: it says nothing that the siblings
-//! do not say, and where there are none it is what was seen. So items of that format are read as they are.
+//! `seen` is encoded as 0 if it equals the newest sibling's time, as in nearly every item. Otherwise it is larger than
+//! that time.
 
 use super::item::{Branch, Item, Sibling};
 use crate::ids::ActorId;
@@ -48,27 +47,27 @@ impl<'de: 'a, 'a> Deserialize<'de> for Branch<'a> {
 }
 
 impl<'a> Item<'a> {
-    /// The bytes that are stored and sent, in a vector that was made as long as they are.
+    /// Encodes the item into a vector of exactly the right size.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = vec![0; self.encoded_bytes()];
         self.encode_into(&mut bytes);
         bytes
     }
 
-    /// Writes what [`Item::encode`] gives into `bytes`, which must be [`Item::encoded_bytes`] long.
+    /// Encodes the item into `bytes`, which must be [`Item::encoded_bytes`] long.
     pub fn encode_into(&self, bytes: &mut [u8]) {
-        // A slice takes a value at once; what can only be extended takes it byte by byte.
+        // Serialising into a slice copies each value at once, while `Extend` would copy it byte by byte.
         postcard::to_slice(&self.branches, bytes).expect("the buffer is as long as the item");
     }
 
-    /// How many bytes [`Item::encode`] gives, without copying them.
+    /// The length of the encoding, computed without copying values.
     pub fn encoded_bytes(&self) -> usize {
         postcard::serialize_with_flavor(&self.branches, postcard::ser_flavors::Size::default())
             .expect("an item is made of what postcard knows")
     }
 
-    /// How many bytes [`Item::encode`] gives at most for `values` live values of `bytes` bytes together, and as many
-    /// actors as a token can name.
+    /// An upper bound on the encoding of `values` siblings with `bytes` bytes in total, and as many actors as a token
+    /// can name.
     pub const fn encoded_bytes_max(values: u64, bytes: u64) -> u64 {
         // Numbers of 64 bits and lengths take up to 10 bytes each; actors take 8, a value's kind takes 1.
         const ACTOR: u64 = 8 + 10 + 10;
@@ -77,7 +76,7 @@ impl<'a> Item<'a> {
         siblings.saturating_add(10 + TOKEN_ACTORS_MAX as u64 * ACTOR)
     }
 
-    /// Reads what [`Item::encode`] wrote, borrowing the values; `None` if the bytes are not an item.
+    /// Decodes an item, borrowing its values; `None` if the bytes are malformed.
     pub fn decode(bytes: &'a [u8]) -> Option<Item<'a>> {
         let (branches, rest) = postcard::take_from_bytes::<Vec<Branch<'a>>>(bytes).ok()?;
         let item = Item { branches };

@@ -3,7 +3,7 @@ use crate::ids::ActorId;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
-/// What one write stored.
+/// The value of one write.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Value<'a> {
     /// The item was deleted.
@@ -43,15 +43,15 @@ impl<'a> Value<'a> {
 pub struct Sibling<'a> {
     /// The dot's time; its actor is the branch's.
     pub time: u64,
-    /// What was written.
+    /// The value.
     #[serde(borrow)]
     pub value: Value<'a>,
 }
 
-/// What an item knows of one actor: every dot up to `seen`, of which the siblings are alive.
+/// One actor's part of an item. It covers every dot up to `seen`; the siblings are the live ones.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Branch<'a> {
-    /// Whose dots these are.
+    /// The actor that minted the dots.
     pub actor: ActorId,
     /// Every dot of the actor up to this time is a sibling here, was overwritten, or belongs to another item. Never below
     /// the newest sibling's time.
@@ -67,10 +67,10 @@ impl Branch<'_> {
     }
 }
 
-/// An item: the values that no write has overwritten, and the context that tells which dots are dead.
+/// An item: its live values, and a context that determines which other dots are dead.
 ///
-/// A dot that the context covers and that is no sibling is dead; one that it does not cover is unknown. How much of the
-/// context is written down depends on where the state is: see [`Item::strip`] and [`Item::fill`].
+/// A covered dot that is not a sibling is dead. A dot that is not covered is unknown. Stored states omit part of the
+/// context: see [`Item::strip`] and [`Item::fill`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Item<'a> {
     /// Ascending by actor, each actor once.
@@ -93,8 +93,8 @@ impl<'a> Item<'a> {
         self.branches.is_empty()
     }
 
-    /// The newest live dot of each actor: what a causality token for a read of this item carries. It covers every value
-    /// that the read shows, and names no actor of which nothing is left.
+    /// The context of a causality token for this item: the newest live dot of each actor. It covers every value that a
+    /// read returns, and omits actors without a live value.
     pub fn token_context(&self) -> Context {
         let newest = |branch: &Branch<'_>| Some((branch.actor, branch.newest_time()?));
         let pairs = self.branches.iter().filter_map(newest).collect();
@@ -106,7 +106,7 @@ impl<'a> Item<'a> {
         self.branches.iter().filter(|branch| !branch.siblings.is_empty()).count()
     }
 
-    /// The actors that have other live values here than in `old`.
+    /// The actors whose live values differ from those in `old`.
     pub fn actors_of_other_values(&self, old: &Item<'_>) -> impl Iterator<Item = ActorId> {
         self.branches
             .iter()
@@ -138,7 +138,7 @@ impl<'a> Item<'a> {
         })
     }
 
-    /// The same, each to be replaced by the value of its dot where that lies elsewhere.
+    /// Like [`Item::siblings`], mutably, for splitting off and loading out-of-line values.
     pub fn siblings_mut(&mut self) -> impl Iterator<Item = (Dot, &mut Value<'a>)> {
         self.branches.iter_mut().flat_map(|branch| {
             let actor = branch.actor;
@@ -149,18 +149,18 @@ impl<'a> Item<'a> {
         })
     }
 
-    /// The live values that a write with `context` leaves beside its own.
+    /// The live values that survive a write with `context`.
     pub fn siblings_not_covered_by(&self, context: &Context) -> impl Iterator<Item = (Dot, &Value<'a>)> {
         self.siblings().filter(|(dot, _)| !context.covers(*dot))
     }
 
-    /// The live values as a reader sees them: identical ones once.
+    /// The live values as a reader sees them, without duplicates.
     pub fn values(&self) -> Vec<&Value<'a>> {
         let mut seen = std::collections::BTreeSet::new();
         self.siblings().map(|(_, value)| value).filter(|value| seen.insert(value.bytes())).collect()
     }
 
-    /// Whether nothing but tombstones is left: the item exists and holds no value.
+    /// Whether every live value is a tombstone.
     pub fn is_tombstone(&self) -> bool {
         self.siblings().all(|(_, value)| *value == Value::Tombstone)
     }
@@ -185,7 +185,7 @@ impl<'a> Item<'a> {
         branch.seen = dot.time;
     }
 
-    /// The newest time of `actor` that the item knows of; 0 if none.
+    /// The newest time of `actor` that the item's context covers; 0 if none.
     pub fn newest_time_of(&self, actor: ActorId) -> u64 {
         self.branches
             .binary_search_by_key(&actor, |branch| branch.actor)

@@ -1,10 +1,10 @@
-//! How replicas of an item become equal, and how little of a context each of them keeps.
+//! Merging the states of an item, and keeping stored contexts small.
 //!
-//! A replica's *shard clock* covers every dot that it has taken in, of whatever item of the shard. What the clock covers
-//! need not be repeated in each item: a state is *stripped* when it is stored, and *filled* with the clock again when it
-//! leaves for another replica, or before another replica's state is merged into it (Gonçalves, Almeida, Baquero, Fonte:
-//! "Concise server-wide causality management for eventually consistent data stores", DAIS 2015). An item that a replica
-//! does not hold is the empty one: filled, it says that everything up to the clock is dead there.
+//! A replica's *shard clock* covers every dot that it has received for any item of the shard, so items need not repeat
+//! it. A state is *stripped* of the clock when it is stored. It is *filled* with the clock before it is sent or merged
+//! (Gonçalves, Almeida, Baquero, Fonte: "Concise server-wide causality management for eventually consistent data
+//! stores", DAIS 2015). An item without a row is the empty item: once filled, it declares every dot up to the clock
+//! dead.
 
 use super::item::{Branch, Item, Sibling};
 use super::{Context, Dot};
@@ -12,10 +12,10 @@ use crate::ids::ActorId;
 use std::cmp::Ordering;
 
 impl<'a> Item<'a> {
-    /// Takes in another replica's state of the same item. Both must be filled.
+    /// Merges another replica's state of the same item. Both states must be filled.
     ///
-    /// The join of causal CRDTs: a value that only one side holds is dead if the other side's context covers it, and
-    /// alive if it does not; contexts add up.
+    /// This is the join of causal CRDTs: a value on only one side survives unless the other side's context covers it,
+    /// and the contexts are joined.
     pub fn merge(&mut self, other: &Item<'a>) {
         let mut merged = Vec::with_capacity(self.branches.len().max(other.branches.len()));
         let mut theirs = other.branches.iter().peekable();
@@ -32,8 +32,9 @@ impl<'a> Item<'a> {
         self.branches = merged;
     }
 
-    /// Merges the state of a replica whose clock is `theirs` into the state of one whose clock is `ours`: as if both were
-    /// filled, but of the clocks no more is written down than what `stripped_by`, which `ours` covers, does not cover.
+    /// Merges `other`, from a replica with clock `theirs`, into this state, from a replica with clock `ours`. The
+    /// values are those of merging the filled states, but the result is stripped by `stripped_by`, which `ours` must
+    /// cover.
     pub fn merge_stripped(
         &mut self,
         ours: &Context,
@@ -56,16 +57,15 @@ impl<'a> Item<'a> {
         self.strip(stripped_by);
     }
 
-    /// Adds what `clock` covers to the context: the form in which a state is compared with another replica's.
+    /// Adds `clock` to the context. States must be filled before they are compared between replicas.
     pub fn fill(&mut self, clock: &Context) {
         for &(actor, time) in clock.pairs() {
             self.knows(actor, time);
         }
     }
 
-    /// Leaves out of the context what `clock` covers: the form in which a state is stored. Only for a clock that is
-    /// itself stored in the same record or before: otherwise a crash takes back what was overwritten, and a late
-    /// message revives it.
+    /// Removes from the context what `clock` covers, for storing the state. The clock must be stored in the same record
+    /// or earlier. Otherwise a crash loses the knowledge of what was overwritten, and a late message revives it.
     pub fn strip(&mut self, clock: &Context) {
         self.branches.retain_mut(|branch| {
             if clock.covers(Dot { actor: branch.actor, time: branch.seen }) {
@@ -82,8 +82,8 @@ impl<'a> Item<'a> {
         }
     }
 
-    /// Whether every dot that the item knows, alive or dead, is covered by `clock`: then a replica that drops its
-    /// tombstone still tells others that it is dead.
+    /// Whether `clock` covers the item's whole context. If so, the replica can collect the tombstone, because its clock
+    /// still declares those dots dead.
     pub fn is_known_to(&self, clock: &Context) -> bool {
         self.branches.iter().all(|branch| clock.covers(Dot { actor: branch.actor, time: branch.seen }))
     }

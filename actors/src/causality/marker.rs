@@ -1,15 +1,15 @@
-//! Seen markers: how far into a shard's history a reader of a range has come.
+//! Seen markers: a range poller's position in a shard's history.
 
 use super::seal::{Binding, Purpose, SealError, TokenKey};
 use crate::ids::{ActorId, PartitionHash};
 use crate::limits::MARKER_BYTES_MAX;
 
-/// How far a reader of a partition has come.
+/// The changes of a partition that a reader has seen.
 ///
-/// A pair `(actor, position)` says: of what changed at the replica that `actor` minted for, everything up to `position` has
-/// been seen, its own writes and what it took in from others alike. So a marker has one pair for each replica that
-/// contributed, however many items and epochs there are. A replica that cannot place the actor in its history treats
-/// nothing as seen: too much is shown once, nothing is missed.
+/// A pair `(actor, position)` means that the reader has seen every change up to `position` at the replica that owns
+/// `actor`, both its own writes and merged ones. A marker therefore has one pair for each contributing replica,
+/// regardless of the number of items and epochs. A replica that does not find the actor in its history treats nothing
+/// as seen: the reader may get duplicates, but misses nothing.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SeenMarker {
     /// The pairs, in any order.
@@ -41,12 +41,12 @@ impl From<SealError> for MarkerError {
 }
 
 impl TokenKey {
-    /// The text of a marker for a range of `partition`. It serves any range of that partition, and no other one.
+    /// Seals a marker. It is valid for any range of `partition` and for no other partition.
     pub fn seal_marker(&self, partition: PartitionHash, marker: &SeenMarker) -> String {
         self.seal(Purpose::Marker, Binding { partition, sort_key: None }, &marker.seen)
     }
 
-    /// Reads a marker of `partition` back.
+    /// Verifies and decodes a marker of `partition`.
     ///
     /// # Errors
     /// [`MarkerError`] if this cluster did not issue it for this partition.

@@ -1,4 +1,4 @@
-//! What a write means: dots, siblings, contexts, and the sealed tokens that carry contexts to clients and back.
+//! Causality tracking: dots, siblings, contexts, and the sealed tokens that carry contexts to clients and back.
 //!
 //! The method is the dotted version vector set of Preguiça, Baquero, Almeida, Fonte and Gonçalves ("Dotted Version
 //! Vectors: Logical Clocks for Optimistic Replication", 2010; Almeida et al., "Scalable and Accurate Causality
@@ -8,7 +8,7 @@
 //!
 //! * merging is commutative, associative and idempotent;
 //! * a write discards exactly the values that its context covers, and no concurrent one;
-//! * the token of a read covers what that read showed, and nothing that its reader could not know;
+//! * a read's token covers the values that the read returned, and nothing unknown to the reader;
 //! * stripping a state by a clock and filling it again changes nothing that a reader or a merge sees.
 
 mod context;
@@ -30,11 +30,11 @@ pub use token::TokenError;
 
 use crate::ids::ActorId;
 
-/// The identity of one write: minted once, ever.
+/// The unique identity of one write.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Dot {
-    /// Who minted it.
+    /// The actor that minted it.
     pub actor: ActorId,
-    /// When, by the actor's own clock: larger than every time the actor minted before.
+    /// The actor's clock, larger than in each of its earlier dots.
     pub time: u64,
 }

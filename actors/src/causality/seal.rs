@@ -9,31 +9,32 @@ use std::hash::Hasher;
 use std::sync::Arc;
 use subtle::ConstantTimeEq;
 
-/// The cluster's key that seals causality tokens and seen markers: what a client hands in was issued by this cluster,
-/// so client input never advances a clock and never fills an item with actors that do not exist.
+/// The cluster's key for authenticating causality tokens and seen markers. Clients can only return what this cluster
+/// issued, so their input never advances a clock or adds invented actors to an item.
 ///
-/// Sealed bytes are `mac u64, (actor u64, time u64)*`, big-endian, actors ascending; on the wire base64url without
-/// padding. The MAC is SipHash-2-4 (Aumasson, Bernstein: "SipHash: a fast short-input PRF", INDOCRYPT 2012): a forger has no
-/// oracle but this server, and 2^63 requests to try. A listing seals every item that it shows, and an HMAC made up a third of its cost.
+/// Sealed bytes are `mac u64, (actor u64, time u64)*`, big-endian with ascending actors, sent as base64url without
+/// padding. The MAC is SipHash-2-4 (Aumasson, Bernstein: "SipHash: a fast short-input PRF", INDOCRYPT 2012). A forger's
+/// only oracle is this server, and a forgery takes about 2^63 requests. A listing seals every item, and an HMAC was a
+/// third of its cost.
 #[derive(Clone)]
 pub struct TokenKey {
     keyed: SipHasher24,
-    /// What other keys of this cluster sealed is opened, too.
+    /// Other keys of this cluster, whose seals are also accepted.
     others: Arc<[SipHasher24]>,
 }
 
-/// What a MAC is for: the same bytes never pass for the other kind.
+/// Domain separator, so that a token is never accepted as a marker or the reverse.
 #[derive(Clone, Copy)]
 pub(super) enum Purpose {
     Token,
     Marker,
 }
 
-/// What sealed text belongs to: it is refused anywhere else.
+/// The item or partition that sealed text is valid for.
 ///
-/// `partition hash [16]`, and for an item `length u64 ‖ sort key`, stand before the body in what the MAC covers, so no
-/// sort key runs into the body. The hash stands for bucket and partition key: items of two partitions with one hash would
-/// be one row of the store, so a seal over the full names would bind no tighter.
+/// The MAC covers `partition hash [16]`, for an item also `length u64 ‖ sort key`, and then the body. The length keeps
+/// the sort key from running into the body. Binding to the bucket and partition key instead of their hash would add
+/// nothing, because partitions with the same hash share their rows.
 #[derive(Clone, Copy)]
 pub(super) struct Binding<'a> {
     pub(super) partition: PartitionHash,
@@ -59,7 +60,7 @@ impl TokenKey {
         TokenKey { keyed: keyed(key), others: Arc::new([]) }
     }
 
-    /// Has it also open what these keys sealed.
+    /// Also accepts text sealed with these keys.
     #[must_use]
     pub fn opening<'k>(self, others: impl Iterator<Item = &'k [u8; 32]>) -> TokenKey {
         TokenKey { others: others.map(keyed).collect(), ..self }
@@ -101,7 +102,7 @@ impl TokenKey {
     }
 }
 
-/// SipHash takes 128 bits: they are made of all of the key.
+/// Derives SipHash's 128-bit key from the whole key.
 fn keyed(key: &[u8; 32]) -> SipHasher24 {
     let digest: [u8; 32] = Sha256::digest(key).into();
     let mut half = [0; 16];

@@ -38,7 +38,7 @@ impl TokenKey {
         self.seal(Purpose::Token, binding, context.pairs())
     }
 
-    /// Reads a causality token of an item back.
+    /// Verifies and decodes an item's causality token.
     ///
     /// # Errors
     /// [`TokenError`] if this cluster did not issue it for this item.

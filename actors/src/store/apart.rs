@@ -1,8 +1,8 @@
-//! Long values lie apart from their items, so that what is written beside them costs what it adds.
+//! Out-of-line values: large values have rows of their own, so that adding a sibling does not rewrite them.
 //!
-//! A shard makes the row of a new state with all values in it. The commit takes the long ones out: those that the stored row has
-//! apart already are left alone, those that are new get rows of their own, and those that are gone are removed. A snapshot
-//! puts them together again, borrowing each value from where it lies.
+//! A shard encodes an item with all values inline. The commit splits the large ones off: it keeps those that are
+//! already stored, writes a row for each new one, and removes the rows of overwritten ones. A snapshot reassembles the
+//! item and borrows each value from its row.
 
 use super::StoreError;
 use super::keys::items::{self, Apart};
@@ -12,7 +12,7 @@ use crate::causality::{Dot, Item, Value};
 use crate::limits::VALUE_WITH_ITEM_BYTES_MAX;
 use std::borrow::Cow;
 
-/// Whether some value of the item lies apart from it.
+/// Whether the item has a value that is stored out of line.
 pub(crate) fn has_apart(item: &Item<'_>) -> bool {
     item.siblings().any(|(_, value)| is_apart(value))
 }
@@ -21,16 +21,16 @@ fn is_apart(value: &Value<'_>) -> bool {
     value.bytes().is_some_and(|bytes| bytes.len() > VALUE_WITH_ITEM_BYTES_MAX)
 }
 
-/// An item's row without its long values, and what becomes of those.
+/// An item's row without its large values, and the changes to their rows.
 pub(crate) struct Split<'w> {
-    /// The row, if it differs from the one with all values in it.
+    /// The item's row; `None` if the inline encoding is stored unchanged.
     pub(crate) row: Option<Vec<u8>>,
-    /// Rows of values by their keys: new ones, and those to be removed.
+    /// Value rows by key: `Some` inserts, `None` removes.
     pub(crate) values: Vec<(Vec<u8>, Option<&'w [u8]>)>,
 }
 
-/// Takes the long values out of `row`, the new row of the item whose row has the key `key`, or `None` if it has none any
-/// more. `view` shows what is stored; `replaces_apart` says whether that may have values apart.
+/// Splits the large values off `row`, the new row for `key` (`None` if the item is removed). `view` is the state before
+/// the commit. `replaces_apart` is set if the stored row may have out-of-line values.
 ///
 /// # Errors
 /// [`StoreError::Unreadable`].
@@ -43,7 +43,7 @@ pub(crate) fn split<'w>(
     let stored = if replaces_apart { stored_apart(view, key)? } else { Vec::new() };
     let mut split = Split { row: None, values: Vec::new() };
     let mut kept = Vec::new();
-    // No shorter row has a long value in it.
+    // A shorter row cannot contain a large value.
     let long = row.filter(|row| row.len() > VALUE_WITH_ITEM_BYTES_MAX);
     if let Some((changed, mut item)) = long.and_then(items::decode_whole) {
         let mut apart = Vec::new();
@@ -72,8 +72,8 @@ pub(crate) fn split<'w>(
     Ok(split)
 }
 
-/// The values that the stored row of an item has apart, with their checksums. A row that is damaged tells nothing: its
-/// values stay, which costs room only.
+/// The dots and checksums of the stored item's out-of-line values. A damaged row yields none: its value rows are
+/// leaked, which only costs space.
 fn stored_apart(view: &impl RowView, key: &[u8]) -> Result<Vec<(Dot, u32)>, StoreError> {
     let Some(row) = view.row(Keyspace::Items, key)? else { return Ok(Vec::new()) };
     let Ok((stored, apart)) = items::decode(key, row) else { return Ok(Vec::new()) };
@@ -82,7 +82,7 @@ fn stored_apart(view: &impl RowView, key: &[u8]) -> Result<Vec<(Dot, u32)>, Stor
     Ok(apart.into_iter().filter_map(with_dot).collect())
 }
 
-/// Puts the values that lie apart into an item whose row has the key `key`.
+/// Loads the out-of-line values into the item stored under `key`.
 ///
 /// # Errors
 /// [`StoreError::Corrupt`] if one is missing or damaged; [`StoreError::Unreadable`].

@@ -1,4 +1,4 @@
-//! Holding what a partition is kept with against its rows.
+//! Partition audit: recounts a partition's rows and compares the result with its stored state.
 
 use super::partition::{PartitionState, StoredPartition};
 use super::range::KeyRange;
@@ -6,34 +6,33 @@ use super::{Snapshot, StoreError, Write};
 use crate::ids::{PartitionHash, SortKey};
 use std::ops::ControlFlow;
 
-/// What reading an item costs at least, in bytes: small ones are bounded in number.
+/// The minimum number of bytes charged for an item, which bounds the number of small items in a step.
 const ITEM_BYTES_MIN: usize = 256;
 
-/// What the rows of a partition say.
+/// The result of an audit.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Audit {
-    /// Its names, and what it is kept with.
+    /// The partition and its stored state.
     pub stored: StoredPartition,
-    /// What its intact rows come to.
+    /// The state computed from the intact rows.
     pub counted: PartitionState,
-    /// Items whose rows are damaged. What they held is not known.
+    /// Items whose rows are damaged, and therefore not counted.
     pub damaged: Vec<SortKey>,
 }
 
-/// An audit under way. It reads some rows at a time, each time from another snapshot, so that a slow one keeps no old pages of the
-/// store.
+/// An audit in progress. Each step reads from a new snapshot, so that a slow audit does not pin old pages.
 #[derive(Debug)]
 pub struct Auditing {
     partition: PartitionHash,
-    /// What is left to be read.
+    /// The keys that remain to be read.
     range: KeyRange,
     /// `None` if the partition has no rows.
     audit: Option<Audit>,
-    /// Whether the partition changed meanwhile: then the rows are not all of one moment.
+    /// Whether the partition changed between two steps.
     has_changed: bool,
 }
 
-/// What a step of an audit came to.
+/// The result of one step of an audit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Audited {
     /// Bytes that were read.
@@ -43,15 +42,15 @@ pub struct Audited {
 }
 
 impl Auditing {
-    /// An audit that has read nothing.
+    /// Starts an audit.
     pub fn new(partition: PartitionHash) -> Auditing {
         Auditing { partition, range: KeyRange::all(), audit: None, has_changed: false }
     }
 
-    /// Reads on, until it has read so many bytes.
+    /// Continues the audit for about `bytes_max` bytes.
     ///
     /// # Errors
-    /// [`StoreError`] if it is not an item's row that cannot be read.
+    /// [`StoreError`] for any failure other than a damaged item row.
     pub fn step(&mut self, snapshot: &impl Snapshot, bytes_max: usize) -> Result<Audited, StoreError> {
         let Some(stored) = snapshot.partition(self.partition)? else {
             self.audit = None;
@@ -97,30 +96,30 @@ impl Auditing {
         Ok(Audited { bytes, is_over: bytes < bytes_max })
     }
 
-    /// Whether what was read is of one moment.
+    /// Whether the partition stayed unchanged during the audit. Only then is the result meaningful.
     pub fn is_of_one_moment(&self) -> bool {
         !self.has_changed
     }
 
-    /// What came of it; `None` if the partition has no rows.
+    /// The result; `None` if the partition has no rows.
     pub fn finish(self) -> Option<Audit> {
         self.audit
     }
 }
 
 impl Audit {
-    /// Whether rows are gone that were stored: what the disk lost without a trace.
+    /// Whether the disk silently lost rows of the partition.
     pub fn lacks_rows(&self) -> bool {
         self.counted.rows < self.stored.state.rows
     }
 
-    /// What has the partition be kept with what its intact rows come to.
+    /// The write that sets the stored state to the counted one.
     pub(super) fn recount(&self) -> Write {
         let (partition, delta) = (self.stored.partition.clone(), self.stored.state.to(self.counted));
         Write::Recount { partition, delta }
     }
 
-    /// What corrects the partition, if it has to be. While rows are damaged nobody knows what is right.
+    /// The write that corrects a wrong stored state. `None` while rows are damaged, because the right state is unknown.
     pub fn correction(&self) -> Option<Write> {
         let is_right = self.stored.state == self.counted;
         (!is_right && self.damaged.is_empty()).then(|| self.recount())

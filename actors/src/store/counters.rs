@@ -3,7 +3,7 @@
 use crate::causality::Item;
 use serde::{Deserialize, Serialize};
 
-/// What a partition holds. An item that is only tombstones counts nowhere.
+/// The counters that `ReadIndex` reports. An item with only tombstones is not counted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct PartitionCounters {
     /// Items that are not only tombstones.
@@ -30,7 +30,7 @@ pub struct CountersDelta {
 }
 
 impl PartitionCounters {
-    /// What one item adds to its partition.
+    /// One item's contribution to its partition.
     pub fn of(item: &Item<'_>) -> PartitionCounters {
         let values = item.values();
         let lengths = values.iter().filter_map(|value| value.bytes()).map(|bytes| bytes.len() as u64);
@@ -42,7 +42,7 @@ impl PartitionCounters {
         }
     }
 
-    /// Both together.
+    /// The sum, saturating.
     #[must_use]
     pub fn and(self, other: PartitionCounters) -> PartitionCounters {
         PartitionCounters {
@@ -53,7 +53,7 @@ impl PartitionCounters {
         }
     }
 
-    /// The change that leads from these counters to `new`.
+    /// The delta from these counters to `new`.
     pub fn to(self, new: PartitionCounters) -> CountersDelta {
         let change = |new: u64, old: u64| new.wrapping_sub(old).cast_signed();
         CountersDelta {
@@ -64,7 +64,7 @@ impl PartitionCounters {
         }
     }
 
-    /// The counters after a change. `None` if one would fall below zero: then a write was counted twice, or never.
+    /// Applies a delta. `None` if a counter would become negative, which means that a write was miscounted.
     pub fn checked_add(self, delta: CountersDelta) -> Option<PartitionCounters> {
         Some(PartitionCounters {
             entries: self.entries.checked_add_signed(delta.entries)?,
@@ -76,7 +76,7 @@ impl PartitionCounters {
 }
 
 impl CountersDelta {
-    /// Both changes, one after the other. `None` if one of the sums has no number.
+    /// The sum of two deltas; `None` on overflow.
     pub fn checked_add(self, other: CountersDelta) -> Option<CountersDelta> {
         Some(CountersDelta {
             entries: self.entries.checked_add(other.entries)?,
@@ -86,7 +86,7 @@ impl CountersDelta {
         })
     }
 
-    /// What the partition's counters change by when an item goes from `old` to `new`.
+    /// The delta for an item that changes from `old` to `new`.
     pub fn between(old: &Item<'_>, new: &Item<'_>) -> CountersDelta {
         PartitionCounters::of(old).to(PartitionCounters::of(new))
     }

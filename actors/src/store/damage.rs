@@ -1,16 +1,16 @@
-//! Rows of items that a reader found damaged, for whoever heals them.
+//! Damaged item rows that readers found, queued for replacement from other replicas.
 
 use crate::ids::ItemKey;
 use crate::limits::DAMAGED_ITEMS_MAX;
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 
-/// What was found since somebody last asked.
+/// The keys reported since the last [`Damage::take`].
 #[derive(Debug, Default)]
 pub struct Damage(Mutex<BTreeSet<ItemKey>>);
 
 impl Damage {
-    /// Beyond [`DAMAGED_ITEMS_MAX`] it is forgotten: its next reader finds it again.
+    /// Queues a key. Beyond [`DAMAGED_ITEMS_MAX`] keys it is dropped, and its next reader reports it again.
     pub(super) fn note(&self, key: ItemKey) {
         let mut found = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if found.len() < DAMAGED_ITEMS_MAX {
@@ -18,7 +18,7 @@ impl Damage {
         }
     }
 
-    /// What was found, once.
+    /// Drains the queue.
     pub fn take(&self) -> BTreeSet<ItemKey> {
         std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }

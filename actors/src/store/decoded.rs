@@ -1,4 +1,4 @@
-//! Every view of rows is a snapshot: the rows are read as their keyspaces' layouts say.
+//! Implements [`Snapshot`] for every [`RowView`] by decoding the rows of each keyspace.
 
 use super::apart;
 use super::keys::{items, names, partitions, shards};
@@ -31,7 +31,7 @@ impl<V: RowView> Snapshot for V {
         }
         let bounds = items::bounds(partition, range);
         scan_rows(self, bounds, range.descending, &mut |hash, sort_key, shown| {
-            // A damaged key may lie among those of another partition.
+            // A damaged key may sort among the keys of another partition.
             if hash == partition { visit(sort_key, shown) } else { ControlFlow::Continue(()) }
         })
     }
@@ -128,7 +128,7 @@ impl<V: RowView> Snapshot for V {
     }
 }
 
-/// The item in a row, with the values that lie apart from it.
+/// Decodes an item with its out-of-line values, and reports it if it is damaged.
 fn decode<'v>(view: &'v impl RowView, key: &[u8], row: &'v [u8]) -> Shown<'v> {
     whole(view, key, row).inspect_err(|error| {
         if let StoreError::Corrupt { .. } = error {
@@ -145,7 +145,7 @@ fn whole<'v>(view: &'v impl RowView, key: &[u8], row: &'v [u8]) -> Shown<'v> {
     Ok(stored)
 }
 
-/// Shows partitions from `low` on, or behind it, until `visit` breaks.
+/// Visits partitions from `low` (exclusive if `is_behind`) until `visit` breaks.
 fn scan_names(
     view: &impl RowView,
     low: PartitionHash,
@@ -165,7 +165,7 @@ fn scan_names(
     Ok(())
 }
 
-/// Shows rows of items until `visit` breaks.
+/// Visits item rows until `visit` breaks.
 fn scan_rows<'v>(
     view: &'v impl RowView,
     bounds: RowBounds,

@@ -1,4 +1,4 @@
-//! Digests: whether two replicas hold the same, without telling what.
+//! Digests, by which two replicas compare their contents without sending them.
 //!
 //! ```text
 //! item       first 8 bytes of SHA-256(domain ‖ partition hash ‖ state hash u64 BE ‖ sort key); 0 without a live dot
@@ -7,20 +7,18 @@
 //! shard      XOR of its segments'
 //! ```
 //!
-//! The key is a constant of all clusters, not one that a cluster draws: digests lie in rows, and the keys that seal
-//! tokens are drawn by each node before it met the others and are replaced later, whereupon every row would have to
-//! be counted anew. What somebody gains who knows it is little: they do not choose the dots that their writes get, and the
-//! most that a collision does is that two replicas that already differ in these very items are not compared.
+//! The hash is not keyed with a cluster secret. Digests are stored, while each node generates a secret before it meets
+//! its peers and replaces it later, which would invalidate every stored digest. An attacker gains little: clients do
+//! not choose their dots, and a collision at most keeps two replicas from comparing items in which they already differ.
 
 use crate::causality::Item;
 use crate::ids::PartitionHash;
 use sha2::{Digest, Sha256};
 
-/// Keeps the hash apart from every other one over the same bytes.
+/// Domain separator.
 const DOMAIN: &[u8] = b"troupe item/1";
 
-/// What an item adds to the digest of its partition. An item without live dots adds nothing: a replica that has no row
-/// for it holds the same.
+/// An item's contribution to its partition's digest. It is 0 without live dots, as for an item without a row.
 pub fn item_digest(partition: PartitionHash, sort_key: &str, item: &Item<'_>) -> u64 {
     let state_hash = item.state_hash();
     if state_hash == 0 {

@@ -1,55 +1,56 @@
-//! Epochs: when an environment may go on as if nothing had happened.
+//! Epochs: deciding whether a reopened store provably lost nothing.
 //!
-//! Closing cleanly leaves a nonce in the environment, its *mark*, and beside it a *witness* that repeats the nonce and
-//! says which file the environment then was. An older image that is put back has another mark, or none; a whole folder
-//! that is restored has another inode or change time, which no copy can bring back.
+//! A clean close writes a nonce into the environment (the *mark*) and a *witness* file next to it. The witness repeats
+//! the nonce and records the inode and change time of the data file. An older data file has another mark or none. A
+//! restored folder has another inode or change time, which a copy cannot reproduce.
 //!
-//! What this cannot see is a stopped machine whose whole disk is rolled back to a moment when the node was stopped too.
+//! One case is undetectable: the whole disk of a stopped machine is rolled back to a time when the node was also
+//! stopped.
 
 use crate::mutation::{Mutation, is_on};
 use serde::{Deserialize, Serialize};
 
-/// The time between two moments at which a store may have forgotten something.
+/// A period during which a store provably lost nothing.
 ///
-/// Drawn at random whenever an environment is new, restored, or was not closed cleanly. An actor id that was stored
-/// under another epoch is never minted from again.
+/// A random new epoch begins when an environment is new, was restored, or was not closed cleanly. An actor id from
+/// another epoch never mints dots again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Epoch(pub u64);
 
-/// Which file an environment is, and when it last changed.
+/// Identifies a data file and its last change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Testimony {
-    /// Its inode.
+    /// The inode number.
     pub inode: u64,
-    /// The time of its last change, in nanoseconds since 1970.
+    /// The change time, in nanoseconds since 1970.
     pub changed_ns: i128,
 }
 
-/// What a clean close says beside the environment.
+/// The content of the witness file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Witness {
-    /// The same as in the environment.
+    /// Equal to the mark in the environment.
     pub nonce: u64,
-    /// The environment's file after its last change.
+    /// The data file after its last change.
     pub file: Testimony,
 }
 
-/// How an opening finds an environment, before it changes anything.
+/// The evidence of how an environment was closed, read before anything is changed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Left {
-    /// The epoch that it was in.
+    /// The stored epoch.
     pub epoch: Option<Epoch>,
     /// The nonce of a clean close.
     pub mark: Option<u64>,
-    /// What lies beside it.
+    /// The witness file, if it is readable.
     pub witness: Option<Witness>,
-    /// Its file; `None` if there is none.
+    /// The data file; `None` if there is none.
     pub file: Option<Testimony>,
 }
 
 impl Left {
-    /// The epoch to go on in: the stored one if the environment was closed cleanly and is the very file that was
-    /// closed, a fresh one otherwise. The mark and the witness have to be gone before anything is written.
+    /// Returns the stored epoch if the environment was closed cleanly and is still the same file, else `fresh`. The
+    /// caller must remove the mark and the witness before it writes anything.
     pub fn epoch(&self, fresh: Epoch) -> Epoch {
         let is_proven = match (self.mark, self.witness, self.file) {
             (Some(_), _, _) if is_on(Mutation::WitnessAlwaysTrue) => true,

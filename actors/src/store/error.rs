@@ -1,22 +1,22 @@
-//! What can go wrong under a read and under a commit, each with its cause.
+//! Errors of reads and commits.
 
 use super::group::DeltaOverflow;
 use std::error::Error;
 use std::io;
 use std::sync::Arc;
 
-/// A read did not come through.
+/// A read failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
     /// The environment could not be read.
     #[error("the store cannot be read: {0}")]
     Unreadable(#[source] Failure),
-    /// A row does not hold what its keyspace's layout says.
+    /// A row does not match its keyspace's layout.
     #[error("a row of keyspace `{keyspace}` is corrupt: key {key}")]
     Corrupt {
         /// The keyspace's name.
         keyspace: &'static str,
-        /// The row's key in hex; a sort key as it is.
+        /// The row's key in hex, with a sort key as text.
         key: String,
     },
 }
@@ -27,16 +27,16 @@ impl StoreError {
     }
 }
 
-/// A transaction did not come through. Nothing of it is stored.
+/// A commit failed, and none of its writes is stored.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CommitError {
-    /// The map has no room. Reads and deletions go on.
+    /// The LMDB map is full. Reads and deletions still work.
     #[error("the store's map is full: raise `lmdb_map_size`, or delete items")]
     MapFull,
-    /// The file system has no room. Reads and deletions go on.
+    /// The file system is full. Reads and deletions still work.
     #[error("the disk is full: free space on it, or delete items")]
     DiskFull,
-    /// The environment may no longer be trusted to keep a write: it must be reopened before it takes another one.
+    /// The store is no longer reliable and must be reopened before it accepts another write.
     #[error("the store failed: {0}")]
     Broken(#[source] Failure),
 }
@@ -47,7 +47,7 @@ impl From<FailureCause> for CommitError {
     }
 }
 
-/// A transaction that cannot read what it builds on.
+/// A commit that cannot read the rows it depends on breaks the store.
 impl From<StoreError> for CommitError {
     fn from(error: StoreError) -> CommitError {
         match error {
@@ -63,7 +63,7 @@ impl From<DeltaOverflow> for CommitError {
     }
 }
 
-/// The failure of an environment. It is shared by all who are told of it, and equal to nothing but itself.
+/// A shared [`FailureCause`]. It equals only its own clones.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error(transparent)]
 pub struct Failure(Arc<FailureCause>);
@@ -92,33 +92,33 @@ impl Eq for Failure {}
 /// Why an environment failed.
 #[derive(Debug, thiserror::Error)]
 pub enum FailureCause {
-    /// LMDB gave up.
+    /// LMDB returned an error.
     #[error("LMDB: {0}")]
     Lmdb(#[source] Box<dyn Error + Send + Sync>),
-    /// The system refused to read, write or sync.
+    /// A read, write or sync failed.
     #[error("{0}")]
     Io(#[from] io::Error),
-    /// The system refused to write or sync the journal.
+    /// A write or sync of the journal failed.
     #[error("journal: {0}")]
     Journal(#[source] io::Error),
-    /// A record that was promised room in the journal found none.
+    /// A record did not fit into the journal although its space was checked.
     #[error("the journal has no room where there was some")]
     JournalRoom,
-    /// Nobody has looked yet whether the shard's rows are all there.
+    /// The shard's rows have not been verified yet.
     #[error("its rows were not looked through since the start")]
     NotLookedThrough,
-    /// A row that the transaction builds on cannot be understood.
+    /// A row that the transaction depends on cannot be decoded.
     #[error("a row of keyspace `{keyspace}` is corrupt: key {key}")]
     Corrupt {
         /// The keyspace's name.
         keyspace: &'static str,
-        /// The row's key in hex; a sort key as it is.
+        /// The row's key in hex, with a sort key as text.
         key: String,
     },
-    /// The counters of a partition are not those of its items.
+    /// A partition's counters do not match its items.
     #[error("a counter of a partition would fall below zero")]
     Miscounted,
-    /// The writes of a transaction cannot all be counted.
+    /// The sum of a transaction's counter deltas overflows.
     #[error("the changes of a partition's counters overflow")]
     Overflow,
 }

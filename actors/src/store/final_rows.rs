@@ -1,4 +1,4 @@
-//! The rows of a group in their final state: what a journal records, and what a tree is given.
+//! The write set of a group: the encoded rows that the journal records and the tree receives.
 
 use super::apart;
 use super::group::Group;
@@ -14,9 +14,9 @@ use std::ops::Range;
 /// Rows, ascending by keyspace and key.
 pub(crate) struct FinalRows<'w> {
     rows: Vec<FinalRow<'w>>,
-    /// Keys and contents that were made for the rows.
+    /// The buffer for all keys, and for values that are encoded here.
     made: Vec<u8>,
-    /// For each partition of the group, in its order.
+    /// One for each partition of the group, in the group's order.
     listings: Vec<Listing>,
 }
 
@@ -33,10 +33,10 @@ enum Value<'w> {
 }
 
 impl<'w> FinalRows<'w> {
-    /// Turns what a group changes partitions by into their rows; `view` shows the rows as they are before the group.
+    /// Encodes a group and applies its partition deltas to the states in `view`, which is the store before the group.
     ///
     /// # Errors
-    /// [`CommitError::Broken`] if a row cannot be read or a number of a partition would fall below zero.
+    /// [`CommitError::Broken`] if a row cannot be read or a partition's counter would become negative.
     pub(crate) fn of(group: &Group<'w>, view: &impl RowView) -> Result<FinalRows<'w>, CommitError> {
         let count = group.items.len() + group.partitions.len() + group.shards.len() + group.control.len();
         let listings = Vec::with_capacity(group.partitions.len());
@@ -88,7 +88,7 @@ impl<'w> FinalRows<'w> {
         Ok(rows)
     }
 
-    /// The row that listings read, where there was one or is one now.
+    /// Writes the partition's index row if it is listed, and removes the row if it no longer is.
     fn push_partition(
         &mut self,
         key: &mut Vec<u8>,
@@ -120,7 +120,7 @@ impl<'w> FinalRows<'w> {
         self.rows.push(FinalRow { keyspace, key: start..self.made.len(), value });
     }
 
-    /// What the group does to each of its partitions' place in the index, in the order of the group.
+    /// Whether each partition of the group enters or leaves the index, in the group's order.
     pub(crate) fn listings(&self) -> &[Listing] {
         &self.listings
     }
@@ -139,7 +139,7 @@ impl<'w> FinalRows<'w> {
     }
 }
 
-/// What becomes of a partition's row of names.
+/// The change to a partition's row in `names`.
 enum NamesChange {
     Put(Option<PartitionState>),
     Remove,

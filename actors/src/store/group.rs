@@ -1,21 +1,21 @@
-//! The writes of one transaction in the order in which a tree takes them best: by key, each row once.
+//! A group: the writes of one commit, sorted by key and reduced to one change for each row.
 
 use super::partition::PartitionDelta;
 use super::{ShardMeta, Write};
 use crate::ids::{Partition, PartitionHash, ShardIndex, SortKey};
 use std::collections::BTreeMap;
 
-/// What one transaction changes.
+/// The changes of one commit.
 pub(crate) struct Group<'w> {
     /// The final state of items, ascending by key.
     pub(crate) items: Vec<ItemChange<'w>>,
-    /// What each partition changes by, ascending by bucket and key. No change is zero.
+    /// The summed delta of each partition, ascending by bucket and key. Zero deltas are omitted.
     pub(crate) partitions: Vec<(&'w Partition, PartitionDelta)>,
     /// The new rows of shards.
     pub(crate) shards: BTreeMap<ShardIndex, &'w ShardMeta>,
     /// The new rows of the control plane.
     pub(crate) control: BTreeMap<&'w [u8], &'w [u8]>,
-    /// Whether some write needs room beyond what it gives back.
+    /// Whether any write grows the store.
     pub(crate) grows: bool,
 }
 
@@ -25,7 +25,7 @@ pub(crate) struct ItemChange<'w> {
     pub(crate) sort_key: &'w str,
     /// `None` removes it.
     pub(crate) row: Option<&'w [u8]>,
-    /// Whether what is stored may have values apart from its row.
+    /// Whether the stored row may have out-of-line values.
     pub(crate) replaces_apart: bool,
 }
 
@@ -40,7 +40,7 @@ impl<'w> ItemChange<'w> {
     }
 }
 
-/// The changes of a partition's counters have no sum. Values are far from that long: a write was made up.
+/// The summed deltas of a partition overflow. Real values are far too small for that, so a write is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the changes of a partition's counters overflow")]
 pub(crate) struct DeltaOverflow;
@@ -76,7 +76,7 @@ impl<'w> Group<'w> {
                 }
             }
         }
-        // Stable: of two writes to one row, the later stays behind the earlier.
+        // The sort is stable, so the later of two writes to a row stays last.
         changes.sort_by(|(a, ..), (b, ..)| (a.partition, a.sort_key).cmp(&(b.partition, b.sort_key)));
         group.items.reserve_exact(changes.len());
         for (change, partition, delta) in changes {
@@ -164,7 +164,7 @@ mod tests {
         assert_eq!(rows, [("x", false), ("y", true)]);
     }
 
-    /// A tree that follows sums of its rows took the first one for removed.
+    /// Regression: with duplicate rows, the tree's checksums counted the first one as removed.
     #[test]
     fn each_row_of_a_shard_and_of_the_control_plane_is_there_once() {
         let shard = |at, watermark| Write::PutShardMeta {

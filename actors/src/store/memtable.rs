@@ -1,11 +1,11 @@
-//! Rows that are durable in the journal and not in the tree yet, in order.
+//! The memtable: sorted rows that are in the journal and not yet in the tree.
 //!
-//! A table refers to the records that hold its rows: a row costs its key and a reference beside the bytes that were written anyway.
-//! Tables are persistent B+ trees (the crate `imbl`): a copy costs nothing, and the copy stays as it is while the
-//! original goes on, at the price of the nodes that then differ.
+//! A memtable references the journal records that hold its rows, so a row costs only its key and a reference. It is a
+//! persistent B+ tree (crate `imbl`): cloning is free, and later inserts copy only the nodes they change.
 //!
-//! The records of a table are far larger than a processor's caches. So the tree holds the keys themselves: neither a search nor the copy of a
-//! node looks into records. Most items that are looked for are new ones, and a filter says so without a search.
+//! The records are far larger than a processor's caches. The tree therefore holds the keys inline, so that searching
+//! and copying nodes never touch records. Most lookups are for new items, and a Bloom filter answers those without a
+//! search.
 
 mod filter;
 
@@ -19,14 +19,13 @@ use std::cmp::Ordering;
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// Bytes that a table takes for a row beside its record: key and reference, and their share of the nodes, which are two thirds
-/// full.
+/// Memory per row in addition to its record: the key, the reference, and a share of nodes that are two thirds full.
 const ROW_OVERHEAD_BYTES: u64 = 128;
 
-/// Bytes of the longest ordered keys that lie in the tree: those of most items and partitions.
+/// The longest key that is stored inline. Most item and partition keys fit.
 const SHORT_KEY_BYTES: usize = 62;
 
-/// What a row is ordered by: its keyspace and key.
+/// A row's sort order: its keyspace followed by its key.
 #[derive(Clone, Debug)]
 enum OrderedKey {
     Short { length: u8, bytes: [u8; SHORT_KEY_BYTES] },
@@ -57,12 +56,12 @@ impl OrderedKey {
 #[derive(Clone, Debug)]
 struct RowRef {
     key: OrderedKey,
-    /// The number of the record within the table, and the row's place in there.
+    /// The record's index in the memtable, and the row's offset in the record.
     record: u32,
     at: u32,
 }
 
-/// What rows are looked up by.
+/// A borrowed key for lookups.
 #[derive(Clone, Copy)]
 struct Place<'k> {
     keyspace: u8,
@@ -70,7 +69,7 @@ struct Place<'k> {
 }
 
 impl<'k> Place<'k> {
-    /// The place that [`ordered_key`] names.
+    /// The inverse of [`ordered_key`].
     fn of_ordered(key: &'k [u8]) -> Place<'k> {
         let (keyspace, key) = key.split_first().unwrap_or((&0, &[]));
         Place { keyspace: *keyspace, key }
@@ -110,19 +109,19 @@ impl Ord for RowRef {
     }
 }
 
-/// Rows by key, the newest state of each.
+/// The newest state of each row, by key.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Memtable {
     rows: OrdSet<RowRef>,
     records: Vector<Arc<[u8]>>,
-    /// Of the items among them.
+    /// Bloom filter of the item keys.
     items: Filter,
     records_bytes: u64,
     need: TreeNeed,
 }
 
 impl Memtable {
-    /// Takes over the rows of a record, without its padding, over older states of them.
+    /// Inserts the rows of an unpadded record, replacing older states.
     pub(crate) fn insert(&mut self, record: &Arc<[u8]>) {
         let (mut at, number) = (HEAD_BYTES, self.records.len() as u32);
         while let Some((row, next)) = record::row_at(record, at) {
@@ -143,17 +142,17 @@ impl Memtable {
         self.rows.is_empty()
     }
 
-    /// About how much memory the table takes.
+    /// Approximate memory use.
     pub(crate) fn bytes(&self) -> u64 {
         self.records_bytes + self.rows.len() as u64 * ROW_OVERHEAD_BYTES
     }
 
-    /// How much room its rows take in the tree at worst.
+    /// The worst-case space that the rows take in the tree.
     pub(crate) fn need(&self) -> TreeNeed {
         self.need
     }
 
-    /// What the table knows of a row: nothing, or its content, which is `None` if it was removed.
+    /// `None` if the memtable has no entry for the row, `Some(None)` if the row was removed.
     pub(crate) fn row(&self, keyspace: Keyspace, key: &[u8]) -> Option<Option<&[u8]>> {
         if self.rows.is_empty() || (keyspace == Keyspace::Items && !self.items.may_hold(key)) {
             return None;
@@ -187,7 +186,7 @@ impl Memtable {
         self.between((low, high))
     }
 
-    /// The rows of all keyspaces behind `after`, a keyspace and a key; all of them if there is none.
+    /// The rows of all keyspaces after the [`ordered_key`] `after`, or all rows.
     pub(crate) fn after<'t>(&'t self, after: Option<&[u8]>) -> impl Iterator<Item = RowChange<'t>> + use<'t> {
         let low = after.map_or(Bound::Unbounded, |after| Bound::Excluded(Place::of_ordered(after)));
         self.between((low, Bound::Unbounded))
@@ -201,7 +200,7 @@ impl Memtable {
     }
 }
 
-/// A keyspace and a key as the bytes that rows are ordered by.
+/// Concatenates a keyspace and a key into the bytes that rows are ordered by.
 pub(crate) fn ordered_key(keyspace: Keyspace, key: &[u8]) -> Vec<u8> {
     let mut ordered = Vec::with_capacity(1 + key.len());
     ordered.push(keyspace as u8);

@@ -1,9 +1,10 @@
-//! Where items live: durable transactions, snapshots, and the keyspaces in between.
+//! Local storage: durable commits, snapshots, and the keyspaces they share.
 //!
-//! A store is one environment. Writers go through its lane, which commits everything that has queued up in one
-//! transaction (group commit); readers take snapshots and never wait for a writer.
+//! Writers go through a [`lane`], which commits everything queued as one group. Readers take a [`Snapshot`] and never
+//! wait for a writer.
 //!
-//! Two stores keep the same contract, and one suite checks both: LMDB for nodes, memory for tests and the simulator.
+//! There is one implementation, [`journalled`]: a [`journal`] and memtables in front of a [`tree`]. A node uses a file
+//! and [`lmdb`] for them; tests and the simulator substitute their own, such as those in [`memory`].
 
 mod apart;
 pub mod audit;
@@ -50,37 +51,37 @@ use segments::{Segment, SegmentDigests};
 use serde::{Deserialize, Serialize};
 use std::ops::ControlFlow;
 
-/// A place in the order in which the items of one shard changed on this node. It is this node's own: no other one knows it,
-/// and no digest counts it.
+/// A position in the order in which a shard's items changed on this node. It is local: it is neither replicated nor
+/// part of a digest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct Position(pub u64);
 
 /// An item as it is stored.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct StoredItem<'s> {
-    /// When it changed here.
+    /// The position of its last change on this node.
     pub changed: Position,
     /// Its state.
     pub item: Item<'s>,
 }
 
-/// How far a replica is with a shard.
+/// The state of this node's replica of a shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum ShardState {
-    /// It holds the shard.
+    /// The replica is complete.
     #[default]
     Live,
-    /// It is being brought up to date by the other replicas.
+    /// The replica is new and is being filled from the other replicas.
     Receiving,
-    /// It gives the shard's rows up.
+    /// The replica's rows are being removed.
     Dropping,
-    /// It holds the shard, and lost some of it.
+    /// The replica lost data and is being repaired from the other replicas.
     Amnesiac,
-    /// The same, and it lost the shard's clock with it: the rows that are left no longer say what they had overwritten.
+    /// The replica also lost its shard clock, so its remaining rows no longer record what they overwrote.
     Clockless,
 }
 
-/// What a shard keeps beside its items.
+/// A shard's metadata row.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ShardMeta {
     /// The epoch in which the newest actor id was drawn.
@@ -89,44 +90,44 @@ pub struct ShardMeta {
     pub actors: Vec<ActorId>,
     /// No dot of the newest actor has a larger time.
     pub watermark: u64,
-    /// Of each actor, up to which time every dot in this shard was taken in here: what was stored when this was written.
+    /// The shard clock: for each actor, the time up to which all of its dots in this shard were stored here when this
+    /// row was written.
     pub clock: Context,
-    /// How far this replica is.
+    /// The replica's state.
     pub state: ShardState,
-    /// Of the deletions that this replica took up to here, some may be forgotten.
+    /// Tombstones up to this position may have been collected.
     pub forgotten: Position,
 }
 
 impl ShardMeta {
-    /// A shard that holds what it minted itself, and took in nothing from others.
+    /// The metadata of a live shard with an empty clock.
     pub fn new(epoch: Epoch, actors: Vec<ActorId>, watermark: u64) -> ShardMeta {
         let (clock, state) = (Context::empty(), ShardState::Live);
         ShardMeta { epoch, actors, watermark, clock, state, forgotten: Position(0) }
     }
 }
 
-/// One change.
+/// One change to a store.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Write {
-    /// Replaces an item, and moves what its partition is kept with along with it.
+    /// Replaces an item and updates its partition's state.
     PutItem {
-        /// The partition, with its names: the index needs them.
+        /// The partition, with the bucket and key that the index needs.
         partition: Partition,
         /// Which item.
         sort_key: SortKey,
-        /// The new state. Shared with every other holder of that state: it is never copied before the commit.
+        /// The new state. Its bytes are shared, and not copied before the commit.
         row: ItemRow,
         /// New state minus old state.
         delta: PartitionDelta,
-        /// Whether the old state has values apart from its row, which lies where it was stored.
+        /// Whether the old state has out-of-line values.
         replaces_apart: bool,
-        /// Whether it needs room beyond what it gives back ([`Write::grows`]).
+        /// Whether the write grows the store ([`Write::grows`]).
         grows: bool,
     },
-    /// Removes the row of an item, as if it had never been written: nothing but tombstones is in it that no replica needs
-    /// any more.
+    /// Removes an item's row entirely, for example to collect tombstones that no replica needs any more.
     RemoveItem {
-        /// The partition, with its names.
+        /// The item's partition.
         partition: Partition,
         /// Which item.
         sort_key: SortKey,
@@ -135,19 +136,19 @@ pub enum Write {
         /// As for [`Write::PutItem`].
         replaces_apart: bool,
     },
-    /// Replaces what a shard keeps beside its items.
+    /// Replaces a shard's metadata.
     PutShardMeta {
         /// Which shard.
         shard: ShardIndex,
         /// The new state.
         meta: ShardMeta,
     },
-    /// Corrects what a partition is kept with: it was found to differ from the partition's rows. As every other change moves
-    /// both alike, the difference stays the same until it is corrected.
+    /// Corrects a partition's stored state that differs from its rows. Other writes change rows and state alike, so the
+    /// delta stays valid until it is applied.
     Recount {
-        /// The partition, with its names.
+        /// The partition.
         partition: Partition,
-        /// What its rows come to minus what is kept.
+        /// The counted state minus the stored state.
         delta: PartitionDelta,
     },
     /// Replaces a row of the control plane.
@@ -162,8 +163,8 @@ pub enum Write {
 }
 
 impl Write {
-    /// Takes an item from `old` to `new`, which changed at `changed`. An empty item has no row: if `new` is one, the row is
-    /// removed. The new state is copied once, here.
+    /// The write that changes an item from `old` to `new` at position `changed`. If `new` is empty, the row is removed.
+    /// The new state is copied once, here.
     pub fn put_item(
         partition: Partition,
         sort_key: SortKey,
@@ -180,18 +181,18 @@ impl Write {
         Write::PutItem { partition, sort_key, row, delta, replaces_apart, grows: item_grows(old, new) }
     }
 
-    /// Whether the write needs room beyond what it gives back: then a full store refuses it. What does not grow may use
-    /// the reserve.
+    /// Whether the write takes more space than it frees. A full store refuses such writes; the others may use the
+    /// reserve.
     pub fn grows(&self) -> bool {
         match self {
             Write::PutItem { grows, .. } | Write::PutControl { grows, .. } => *grows,
-            // Of a shard, a few bytes at the first write after a start that was not clean. Without them even a deletion
-            // could not be stored.
+            // Shard metadata grows by a few bytes at the first write after an unclean stop. Refusing that would block
+            // deletions too.
             Write::RemoveItem { .. } | Write::PutShardMeta { .. } | Write::Recount { .. } => false,
         }
     }
 
-    /// About how many bytes of rows it writes.
+    /// The approximate size of the written rows.
     pub fn bytes(&self) -> usize {
         match self {
             Write::PutItem { partition, sort_key, row, .. } => {
@@ -207,9 +208,8 @@ impl Write {
     }
 }
 
-/// A new row grows the store, and so does a longer one. A tombstone in the place of a value does not: where the value was
-/// shorter than the time of its dot, the row gets a few bytes longer, but only once for each value that was let in as
-/// growth.
+/// A new or longer row grows the store, unless a tombstone replaces a value. That can lengthen the row of a very short
+/// value by a few bytes, but only once for each value that was admitted as growth.
 fn item_grows(old: &Item<'_>, new: &Item<'_>) -> bool {
     let deletes = new.is_tombstone() && !old.is_tombstone();
     if is_on(Mutation::NewTombstoneTakesReserve) && new.is_tombstone() {
@@ -224,22 +224,21 @@ fn item_grows(old: &Item<'_>, new: &Item<'_>) -> bool {
 /// A consistent view of a [`Store`], as of the last commit before it was taken. Read it through [`Snapshot`].
 pub type StoreSnapshot<'s> = Box<dyn rows::RowView + 's>;
 
-/// An environment. Cheap to share; many snapshots beside one committing lane.
+/// The store of one lane, with its tree and journal types erased. One thread commits while any number take snapshots.
 pub trait Store: Send + Sync + 'static {
-    /// Takes a view. Keep it short: as long as it lives, pages that were replaced since cannot be used again.
+    /// Takes a snapshot. Drop it soon: it keeps replaced pages from being reused.
     ///
     /// # Errors
     /// [`StoreError::Unreadable`].
     fn snapshot(&self) -> Result<StoreSnapshot<'_>, StoreError>;
 
-    /// Applies all writes in order in one transaction, and returns once it is durable (as far as the configured
-    /// durability says). Blocks for as long as the disk takes.
+    /// Applies the writes in order and atomically. Blocks until they are as durable as configured.
     ///
     /// # Errors
-    /// [`CommitError`]; then no write of the transaction is stored.
+    /// [`CommitError`]; none of the writes is stored.
     fn commit(&self, writes: &mut dyn Iterator<Item = &Write>) -> Result<(), CommitError>;
 
-    /// Whether a write that grows would find room now. Only the thread that commits may ask.
+    /// Checks whether a growing write would be accepted now. Only the committing thread may call this.
     ///
     /// # Errors
     /// The [`CommitError`] that the write would be refused with.
@@ -253,21 +252,21 @@ pub trait Store: Send + Sync + 'static {
     /// The epoch that opening the store began or resumed.
     fn epoch(&self) -> Epoch;
 
-    /// Has the next opening begin a new epoch, however this one is closed: a batch was refused, so that dots were
-    /// minted (and perhaps sent to other replicas) which this store will not remember.
+    /// Makes the next opening begin a new epoch, even after a clean close. Needed once a batch is refused: its dots
+    /// were minted and perhaps sent to other replicas, but are not stored here.
     fn end_epoch(&self);
 }
 
-/// Keys of the control plane and their content, ascending by key.
+/// Keys and values of the control plane, ascending by key.
 pub type ControlRows = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// An item that a scan came across; [`StoreError::Corrupt`] if its row is damaged. The scan goes on behind it.
+/// An item visited by a scan, or [`StoreError::Corrupt`] if its row is damaged. The scan continues after it.
 pub type Shown<'s> = Result<StoredItem<'s>, StoreError>;
 
 /// A consistent view of a store.
 ///
-/// A damaged row of an item is [`StoreError::Corrupt`]: this replica does not know the item's state, and that of another
-/// replica may take its place.
+/// A damaged item row is reported as [`StoreError::Corrupt`]: the item's state is unknown here, and another replica's
+/// may replace it.
 pub trait Snapshot {
     /// One item; `None` if it has no row.
     ///
@@ -277,17 +276,17 @@ pub trait Snapshot {
         Ok(self.stored_item(key)?.map(|stored| stored.item))
     }
 
-    /// One item, and when it changed; `None` if it has no row.
+    /// One item with the position of its last change; `None` if it has no row.
     ///
     /// # Errors
     /// [`StoreError`].
     fn stored_item(&self, key: &ItemKey) -> Result<Option<StoredItem<'_>>, StoreError>;
 
-    /// Shows the items of a partition whose sort keys lie in `range`, in its direction, until `visit` breaks. What is
-    /// shown borrows from the snapshot, so that a page of items can be kept without a copy of their values.
+    /// Visits a partition's items in `range`, in its direction, until `visit` breaks. Items borrow from the snapshot,
+    /// so a page can be kept without copying values.
     ///
     /// # Errors
-    /// [`StoreError`]; a damaged row is shown as such instead.
+    /// [`StoreError`]; a damaged row is passed to `visit` instead.
     fn scan_items<'s>(
         &'s self,
         partition: PartitionHash,
@@ -295,11 +294,10 @@ pub trait Snapshot {
         visit: &mut dyn FnMut(&'s str, Shown<'s>) -> ControlFlow<()>,
     ) -> Result<(), StoreError>;
 
-    /// Shows the items of a segment behind `after`, of all of its partitions, by place and sort key, until `visit`
-    /// breaks.
+    /// Visits a segment's items after `after`, by partition hash and sort key, until `visit` breaks.
     ///
     /// # Errors
-    /// [`StoreError`]; a damaged row is shown as such instead.
+    /// [`StoreError`]; a damaged row is passed to `visit` instead.
     fn scan_segment<'s>(
         &'s self,
         segment: Segment,
@@ -307,23 +305,23 @@ pub trait Snapshot {
         visit: &mut dyn FnMut(PartitionHash, &'s str, Shown<'s>) -> ControlFlow<()>,
     ) -> Result<(), StoreError>;
 
-    /// The same of a whole shard, from its beginning.
+    /// Like [`Snapshot::scan_segment`], for a whole shard.
     ///
     /// # Errors
-    /// [`StoreError`]; a damaged row is shown as such instead.
+    /// [`StoreError`]; a damaged row is passed to `visit` instead.
     fn scan_shard<'s>(
         &'s self,
         shard: ShardIndex,
         visit: &mut dyn FnMut(PartitionHash, &'s str, Shown<'s>) -> ControlFlow<()>,
     ) -> Result<(), StoreError>;
 
-    /// The partition at a place, if it has any row, tombstones included.
+    /// The partition with this hash, if it has any row, tombstones included.
     ///
     /// # Errors
     /// [`StoreError`].
     fn partition(&self, hash: PartitionHash) -> Result<Option<StoredPartition>, StoreError>;
 
-    /// Shows the partitions of a segment that have any row and lie behind `after`, by place, until `visit` breaks.
+    /// Visits a segment's non-empty partitions after `after`, by hash, until `visit` breaks.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -334,7 +332,7 @@ pub trait Snapshot {
         visit: &mut dyn FnMut(StoredPartition) -> ControlFlow<()>,
     ) -> Result<(), StoreError>;
 
-    /// The same of a whole shard.
+    /// Like [`Snapshot::scan_segment_partitions`], for a whole shard.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -345,8 +343,7 @@ pub trait Snapshot {
         visit: &mut dyn FnMut(StoredPartition) -> ControlFlow<()>,
     ) -> Result<(), StoreError>;
 
-    /// Looks for rows that partitions of a shard behind `after` were kept with and that are gone, until about `rows_max` rows
-    /// were read.
+    /// Checks a shard's partitions after `after` for missing rows. Stops after about `rows_max` rows.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -357,8 +354,7 @@ pub trait Snapshot {
         rows_max: usize,
     ) -> Result<Looked, StoreError>;
 
-    /// Shows the partitions of a bucket that hold anything countable and whose keys lie in `range`, in its direction, until
-    /// `visit` breaks.
+    /// Visits a bucket's listed partitions in `range`, in its direction, until `visit` breaks.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -369,7 +365,7 @@ pub trait Snapshot {
         visit: &mut dyn FnMut(&str, PartitionState) -> ControlFlow<()>,
     ) -> Result<(), StoreError>;
 
-    /// What a shard keeps beside its items; `None` before its first write.
+    /// A shard's metadata; `None` before its first write.
     ///
     /// # Errors
     /// [`StoreError`].

@@ -1,6 +1,6 @@
-//! What a partition is kept with beside its items: its counters, how many rows it has, their size, and its digest.
+//! A partition's state: its counters, the number and size of its rows, and its digest.
 //!
-//! All of it changes in the transaction of the item. Where it lies depends on what the partition holds:
+//! The state changes in the same commit as the items. Which row holds it depends on the partition's content:
 //!
 //! | the partition has | row in `names` | row in `partitions` |
 //! |---|---|---|
@@ -14,21 +14,20 @@ use crate::causality::Item;
 use crate::ids::{Partition, PartitionHash, SortKey};
 use serde::{Deserialize, Serialize};
 
-/// What each value or tombstone adds to `stored_bytes` for its dot and its length. Changing it needs a migration.
+/// The bytes charged to `stored_bytes` for the dot and length of each sibling. It is part of the store's format.
 const SIBLING_BYTES: usize = 16;
 
-/// What a partition holds.
+/// The totals over a partition's items.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct PartitionState {
-    /// What the index shows.
+    /// The counters that the index reports.
     pub counters: PartitionCounters,
     /// Rows of items, tombstones included.
     pub rows: u64,
     /// XOR of the items' digests ([`item_digest`]).
     #[serde(with = "postcard::fixint::le")]
     pub digest: u64,
-    /// The size of the rows: sort keys and all siblings, equal ones and tombstones included. Rows of formats before 5 lack
-    /// it, so each keyspace encodes it separately.
+    /// The size of the rows: sort keys and all siblings, including duplicates and tombstones.
     #[serde(skip)]
     pub stored_bytes: u64,
 }
@@ -47,7 +46,7 @@ pub struct PartitionDelta {
 }
 
 impl PartitionState {
-    /// What one item adds to its partition.
+    /// One item's contribution to its partition.
     pub fn of(partition: PartitionHash, sort_key: &str, item: &Item<'_>) -> PartitionState {
         PartitionState {
             counters: PartitionCounters::of(item),
@@ -57,8 +56,8 @@ impl PartitionState {
         }
     }
 
-    /// The state after a change. `None` if a number would fall below zero, or nothing were left of the rows and something
-    /// of the counters: then a write was counted twice, or never.
+    /// Applies a delta. `None` if a number would become negative or counters would remain without rows, which means
+    /// that a write was miscounted.
     pub fn checked_add(self, delta: PartitionDelta) -> Option<PartitionState> {
         let state = PartitionState {
             counters: self.counters.checked_add(delta.counters)?,
@@ -69,7 +68,7 @@ impl PartitionState {
         (state.rows > 0 || !state.is_listed()).then_some(state)
     }
 
-    /// The change that leads from this state to `other`.
+    /// The delta from this state to `other`.
     pub fn to(self, other: PartitionState) -> PartitionDelta {
         let change = |new: u64, old: u64| new.wrapping_sub(old).cast_signed();
         PartitionDelta {
@@ -80,7 +79,7 @@ impl PartitionState {
         }
     }
 
-    /// Both together, of different items.
+    /// The state of the union of two disjoint sets of items.
     #[must_use]
     pub fn and(self, other: PartitionState) -> PartitionState {
         PartitionState {
@@ -91,14 +90,14 @@ impl PartitionState {
         }
     }
 
-    /// Whether an index shows the partition.
+    /// Whether the index lists the partition.
     pub fn is_listed(&self) -> bool {
         self.counters != PartitionCounters::default()
     }
 }
 
 impl PartitionDelta {
-    /// Both changes, one after the other. `None` if one of the sums has no number.
+    /// The sum of two deltas; `None` on overflow.
     pub fn checked_add(self, other: PartitionDelta) -> Option<PartitionDelta> {
         Some(PartitionDelta {
             counters: self.counters.checked_add(other.counters)?,
@@ -108,7 +107,7 @@ impl PartitionDelta {
         })
     }
 
-    /// What the partition's state changes by when an item goes from `old` to `new`; an empty one has no row.
+    /// The delta for an item that changes from `old` to `new`. An empty item has no row.
     pub fn between(
         partition: PartitionHash,
         sort_key: &SortKey,
@@ -129,9 +128,9 @@ impl PartitionDelta {
 /// A partition that has rows.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StoredPartition {
-    /// Its names and its place.
+    /// Its bucket, key and hash.
     pub partition: Partition,
-    /// What it holds.
+    /// Its stored state.
     pub state: PartitionState,
 }
 

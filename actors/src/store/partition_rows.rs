@@ -6,7 +6,7 @@ use super::partition::{PartitionState, StoredPartition};
 use super::rows::{Keyspace, RowView};
 use crate::ids::{Partition, PartitionHash};
 
-/// What is stored of a partition: nothing, or its state.
+/// Reads a partition's state from whichever row holds it; `None` if the partition has no rows.
 ///
 /// # Errors
 /// [`StoreError`].
@@ -25,7 +25,7 @@ pub(crate) fn read(view: &impl RowView, partition: &Partition) -> Result<Option<
     }
 }
 
-/// The partition that a row of the keyspace of names tells of.
+/// Decodes a row of `names`, and reads the partition's state.
 ///
 /// # Errors
 /// [`StoreError`].

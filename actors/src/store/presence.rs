@@ -1,8 +1,8 @@
-//! Whether the rows of a shard's items are still there.
+//! The row check: finds item rows that the disk lost silently.
 //!
-//! A row that a disk damaged is told by its checksum. One that it hides, by a bit in the row's key or on a page above it, is missing
-//! without a trace, and the shard's clock says of whatever is missing that it is dead. What tells are the number of rows and the digest that
-//! each partition is kept with, as they lie in other trees.
+//! A checksum reveals a damaged row. A flipped bit in a key or in a branch page hides a row instead, and the shard
+//! clock would then declare the missing values overwritten. The check detects this by comparing the rows with each
+//! partition's row count and digest, which are stored in other B-trees.
 
 use super::audit::Auditing;
 use super::digest::item_digest;
@@ -16,19 +16,19 @@ use crate::ids::{BucketId, Partition, PartitionHash, PartitionKey, ShardIndex, S
 use crate::mutation::{Mutation, is_on};
 use std::ops::Bound;
 
-/// What a look at some partitions of a shard came to.
+/// The result of checking some partitions of a shard.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Looked {
-    /// What corrects the partitions that lack rows, or hold other ones than they were kept with.
+    /// Writes that correct the partitions whose rows differ from their stored state.
     pub lacking: Vec<Write>,
-    /// The partition behind which the next look goes on; `None` if nothing is left.
+    /// The partition after which the check continues; `None` at the end of the shard.
     pub next: Option<PartitionHash>,
 }
 
-/// Holds the partitions of a shard behind `after` against their rows, until it has read about `rows_max` of them.
+/// Checks a shard's partitions after `after` against their rows, for about `rows_max` rows.
 ///
 /// # Errors
-/// [`StoreError`] if it is not an item's row that cannot be read.
+/// [`StoreError`] for any failure other than a damaged item row.
 pub(super) fn look(
     view: &impl RowView,
     shard: ShardIndex,
@@ -41,7 +41,7 @@ pub(super) fn look(
     }
     let high = Segment { shard, index: u8::MAX }.high();
     let first = Bound::Included(Segment { shard, index: 0 }.first().0.to_vec());
-    // No sort key begins with this byte, as it is in no text.
+    // No sort key begins with this byte, because it is not valid UTF-8.
     let behind_items = after.map(|after| Bound::Excluded([&after.0[..], &[u8::MAX]].concat()));
     let behind = after.map(|after| Bound::Excluded(after.0.to_vec()));
     let low = behind_items.unwrap_or_else(|| first.clone());
@@ -79,22 +79,22 @@ pub(super) fn look(
     Ok(looked)
 }
 
-/// Removes an item of a partition that nobody knows by name: no other replica could be shown it, and its place would be taken for empty. A
-/// damaged row stays: its key may have made it into one of a partition that never was.
+/// Removes an item whose partition has no row in `names`: it cannot be sent to other replicas, and its partition looks
+/// empty. A damaged row is kept, because its key may be what is damaged.
 fn without_names(key: &[u8], row: &[u8]) -> Option<Write> {
     let sort_key = SortKey::new(items::sort_key(key)?).ok()?;
     let hash = items::hash_of(key).filter(|_| items::decode(key, row).is_ok())?;
     let partition = Partition { bucket: BucketId([0; 32]), key: PartitionKey::new("?").ok()?, hash };
-    // It counts in no partition.
+    // The item is not counted in any partition.
     Some(Write::RemoveItem { partition, sort_key, delta: PartitionDelta::default(), replaces_apart: true })
 }
 
-/// What there is of a partition.
+/// The rows found for one partition.
 #[derive(Default)]
 struct Found {
     rows: u64,
     digest: u64,
-    /// Rows that are damaged, and whose keys say which items they held: their readers are told.
+    /// Damaged rows with an intact key. Readers of these items get an error, so they are not missing.
     damaged: u64,
 }
 

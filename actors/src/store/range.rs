@@ -56,12 +56,12 @@ impl KeyRange {
         }
     }
 
-    /// Leaves everything up to and including `key` behind, in the direction of the range.
+    /// Advances the range past `key`, in its direction.
     pub fn pass(&mut self, key: &str) {
         self.begin(Bound::Excluded(key.as_bytes().to_vec()));
     }
 
-    /// Leaves everything before `key` behind, in the direction of the range.
+    /// Advances the range so that it begins with `key`, in its direction.
     pub fn begin_at(&mut self, key: &str) {
         self.begin(Bound::Included(key.as_bytes().to_vec()));
     }

@@ -1,14 +1,14 @@
-//! Making what a disk lost of a shard's partitions anew, before anybody uses the store.
+//! Rebuilds lost partition rows while the store is opened.
 //!
 //! ```text
 //! names ◀── each names the partition ──▶ its row in the index
 //!     └──────── items say what it holds ────────┘
 //! ```
 //!
-//! Rows of items, names and index lie in trees of their own, so that one damaged page seldom hides two of them. A write to a partition of which
-//! one is missing would find its numbers wrong, and end the process. If the sums of a shard are right again afterwards ([`super::row_sums`]),
-//! nothing is lost. Else nobody knows which items are gone: the shard's own row is replaced by one that cannot be read, so that whoever
-//! opens the shard has it compared with all other replicas.
+//! Items, names and the index are separate B-trees, so one damaged page rarely affects two of them. Without the
+//! rebuild, a write to a partition with a missing row would find wrong counters and end the process. If a shard's
+//! checksum ([`super::row_sums`]) matches afterwards, nothing is lost. Otherwise unknown items are missing: the shard's
+//! metadata row is made unreadable, so that the shard recovers from all other replicas.
 
 use super::keys::{names, partitions, shards};
 use super::partition::PartitionState;
@@ -24,8 +24,8 @@ use std::ops::{Bound, ControlFlow};
 /// Final states of rows.
 type Rows = BTreeMap<(Keyspace, Vec<u8>), Option<Vec<u8>>>;
 
-/// Restores the rows of partitions of these shards. The tree must hold everything that is in the journal. A crash in between leaves it to be
-/// done again.
+/// Rebuilds the partition rows of these shards. The tree must hold everything in the journal. After a crash the next
+/// opening starts over.
 ///
 /// # Errors
 /// [`CommitError`].
@@ -49,7 +49,7 @@ fn restore_some(tree: &impl Tree, lost: &BTreeSet<ShardIndex>) -> Result<(), Com
     rows.chunks(RESTORE_STEP_ROWS).try_for_each(|rows| tree.apply(&mut rows.iter().copied()))
 }
 
-/// Has whoever opens these shards know that something of them is lost.
+/// Marks these shards as having lost data, by making their metadata rows unreadable.
 ///
 /// # Errors
 /// [`CommitError`].
@@ -61,7 +61,7 @@ pub(super) fn give_up(tree: &impl Tree, lost: &BTreeSet<ShardIndex>) -> Result<(
 
 fn rows(view: &impl RowView, lost: &BTreeSet<ShardIndex>) -> Result<Rows, StoreError> {
     let (mut rows, mut known) = (Rows::new(), BTreeMap::new());
-    // Whatever is there goes, unless it is found to be right.
+    // Every existing row is removed, unless it is rebuilt below.
     for &shard in lost {
         let (first, last) = (Segment { shard, index: 0 }, Segment { shard, index: u8::MAX });
         for row in
@@ -83,7 +83,7 @@ fn rows(view: &impl RowView, lost: &BTreeSet<ShardIndex>) -> Result<Rows, StoreE
     }
     for segment in lost.iter().copied().flat_map(Segment::all_of) {
         for (hash, state) in held(view, segment)? {
-            // Items whose names nobody knows are still read by who does.
+            // A partition whose key is lost cannot be rebuilt. Its items remain readable by key.
             if let Some(partition) = known.get(&hash) {
                 put(&mut rows, partition, state);
             }
@@ -92,13 +92,13 @@ fn rows(view: &impl RowView, lost: &BTreeSet<ShardIndex>) -> Result<Rows, StoreE
     Ok(rows)
 }
 
-/// A partition whose names lead to its place.
+/// Returns the partition if its bucket and key match its hash.
 fn checked(partition: Partition) -> Option<(PartitionHash, Partition)> {
     let named = Partition::new(partition.bucket, partition.key.clone());
     (named.hash == partition.hash).then_some((partition.hash, partition))
 }
 
-/// What the intact items of a segment come to.
+/// Counts the intact items of each partition in a segment.
 fn held(
     view: &impl RowView,
     segment: Segment,

@@ -1,16 +1,16 @@
-//! What a tree should hold beside items: sums over the rows of partitions, of their names, and of shards.
+//! Checksums over each shard's metadata: its rows in `partitions`, `names` and `shards`.
 //!
-//! These rows have hardly a checksum of their own, and one that a disk hides is missing without a trace. So a tree keeps for each shard the XOR
-//! of its rows' checksums, in the transaction that changes them, and whoever opens it holds the rows against that: they are read then
-//! anyway. Beside the sums lies the mark of the journal with which they were written last: a version that moves the one and does not know the
-//! other leaves sums that say nothing.
+//! Most of these rows have no checksum of their own, and a hidden row leaves no trace. The tree therefore keeps the XOR
+//! of the rows' checksums for each shard, and updates it in the transaction that changes them. Opening the store reads
+//! these rows anyway, and verifies them. The sums are valid only if the row `sums` equals the row `applied`, with which
+//! they are always written.
 //!
 //! ```text
 //! "sums"             →  the row "applied" as it was then
 //! "sums" ‖ group u8  →  sum u64 BE [64] of the group's shards ‖ CRC32C of them, u32 BE
 //! ```
 //!
-//! The rows are so short that they find room in a tree that is full of single free pages.
+//! The rows are short enough to fit into a tree that has only single free pages left.
 
 use super::StoreError;
 use super::keys::environment::SUMS_KEY;
@@ -22,7 +22,7 @@ use std::collections::BTreeSet;
 
 const GROUP_SHARDS: usize = 64;
 
-/// For each shard.
+/// One sum for each shard.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct RowSums(Vec<u64>);
 
@@ -33,7 +33,8 @@ impl Default for RowSums {
 }
 
 impl RowSums {
-    /// Adds a row, or takes it out again. Rows of items have checksums of their own, and those of the control plane are known everywhere.
+    /// Adds a row to its shard's sum, or removes it again. Item rows have their own checksums, and control rows exist
+    /// on every node, so both are ignored.
     pub(crate) fn toggle(&mut self, keyspace: Keyspace, key: &[u8], row: &[u8]) {
         let shard = match keyspace {
             Keyspace::Partitions => partitions::hash_of(key).map(PartitionHash::shard),
@@ -47,7 +48,7 @@ impl RowSums {
         }
     }
 
-    /// Follows changes of a tree that `view` shows without them.
+    /// Updates the sums for `changes`. `view` is the tree before them.
     ///
     /// # Errors
     /// [`StoreError::Unreadable`].
@@ -65,12 +66,12 @@ impl RowSums {
         Ok(())
     }
 
-    /// The shards of which the rows differ.
+    /// The shards whose sums differ.
     pub(crate) fn differing(&self, other: &RowSums) -> BTreeSet<ShardIndex> {
         ShardIndex::all().filter(|shard| self.0[shard.index()] != other.0[shard.index()]).collect()
     }
 
-    /// Keys and contents of the rows that differ from those of `before`; of all rows, if there are none yet.
+    /// Encodes the rows that differ from `before`, or all rows without it.
     pub(crate) fn rows_since(&self, before: Option<&RowSums>) -> Vec<(Vec<u8>, Vec<u8>)> {
         let before = |first: usize| before.map(|before| &before.0[first..first + GROUP_SHARDS]);
         let groups = self.0.chunks_exact(GROUP_SHARDS).zip((0..).step_by(GROUP_SHARDS));
@@ -78,8 +79,7 @@ impl RowSums {
         changed.map(|(sums, first)| (key((first / GROUP_SHARDS) as u8), encode(sums))).collect()
     }
 
-    /// What the rows say of which `row` shows the contents by their keys. One that is missing or damaged says of its shards what is hardly
-    /// ever true.
+    /// Reads the stored sums. A missing or damaged row yields sums that almost certainly mismatch.
     ///
     /// # Errors
     /// [`StoreError::Unreadable`].

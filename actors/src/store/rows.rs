@@ -1,9 +1,9 @@
-//! Rows as bytes: what a store's keyspaces, its journal and its memtable have in common.
+//! Raw rows: the vocabulary shared by the tree, the journal and the memtable.
 
 use super::StoreError;
 use std::ops::Bound;
 
-/// A keyspace, under the number that stands for it in the journal. Append only.
+/// A keyspace. The numbers are stored in the journal and must never change.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[repr(u8)]
 pub enum Keyspace {
@@ -11,15 +11,15 @@ pub enum Keyspace {
     Items = 1,
     /// Partitions and their counters.
     Partitions = 2,
-    /// What shards keep beside their items.
+    /// Shard metadata.
     Shards = 3,
     /// The control plane.
     Control = 4,
-    /// What an environment knows of itself.
+    /// The store's own metadata.
     Environment = 5,
-    /// The names of partitions, by their place.
+    /// The bucket and key of each partition, by hash.
     Names = 6,
-    /// Long values, apart from their items.
+    /// Out-of-line values.
     Values = 7,
 }
 
@@ -35,7 +35,7 @@ impl Keyspace {
         Keyspace::Values,
     ];
 
-    /// The keyspace that `number` stands for.
+    /// The keyspace with this number.
     pub fn of_number(number: u8) -> Option<Keyspace> {
         Keyspace::ALL.into_iter().find(|keyspace| *keyspace as u8 == number)
     }
@@ -44,7 +44,7 @@ impl Keyspace {
 /// The final state of one row.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RowChange<'r> {
-    /// Where it lies.
+    /// The row's keyspace.
     pub keyspace: Keyspace,
     /// Its key within the keyspace.
     pub key: &'r [u8],
@@ -58,7 +58,7 @@ pub type RowBounds = (Bound<Vec<u8>>, Bound<Vec<u8>>);
 /// Keys and contents of rows, in the order that was asked for.
 pub type RowIter<'v> = Box<dyn Iterator<Item = Result<(&'v [u8], &'v [u8]), StoreError>> + 'v>;
 
-/// A consistent view of a store's rows. Whatever is one is a [`Snapshot`](super::Snapshot), too.
+/// A consistent view of a store's rows. Every `RowView` is a [`Snapshot`](super::Snapshot).
 pub trait RowView {
     /// The content of one row.
     ///
@@ -77,7 +77,7 @@ pub trait RowView {
         descending: bool,
     ) -> Result<RowIter<'_>, StoreError>;
 
-    /// The row of an item is damaged. Whoever can heal it may want to know.
+    /// Reports a damaged item row, so that it can be replaced.
     fn note_damage(&self, _key: &[u8]) {}
 }
 

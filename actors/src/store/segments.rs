@@ -1,4 +1,4 @@
-//! Segments: slices of a shard that replicas compare at a time, and their digests.
+//! Segments, the slices of a shard that replicas compare, and their digests.
 
 use super::StoreError;
 use super::group::Group;
@@ -44,7 +44,7 @@ impl Segment {
         PartitionHash(hash)
     }
 
-    /// The smallest hash behind it; `None` behind the last segment of the ring.
+    /// The first hash after the segment; `None` for the last segment of the ring.
     pub fn end(self) -> Option<PartitionHash> {
         match self.index.checked_add(1) {
             Some(index) => Some(Segment { index, ..self }.first()),
@@ -61,21 +61,21 @@ impl Segment {
     }
 }
 
-/// What there is beside items.
+/// The result of scanning a store's metadata rows.
 #[derive(Default)]
 pub(super) struct Stock {
     pub(super) sums: RowSums,
-    /// One of the rows that are damaged.
+    /// The error for one of the damaged rows, if there are any.
     pub(super) unreadable: Option<StoreError>,
 }
 
 type ShardDigests = Box<[u64; SHARD_SEGMENTS]>;
 
-/// The digests of all segments of a store, and what each bucket holds in it, as of its last commit. Any thread may read them:
-/// they are a little behind or ahead of a snapshot.
+/// The digests of a store's segments and the totals of its buckets, as of the last commit. Any thread may read them;
+/// they may be slightly behind or ahead of a snapshot.
 #[derive(Debug, Default)]
 pub struct SegmentDigests {
-    /// Of shards that hold anything.
+    /// Only shards that have held rows.
     shards: RwLock<BTreeMap<ShardIndex, ShardDigests>>,
     buckets: BucketTotals,
 }
@@ -91,7 +91,7 @@ impl SegmentDigests {
         self.read().get(&shard).map_or([0; SHARD_SEGMENTS], |segments| **segments)
     }
 
-    /// Whether the shard ever held anything since the store was opened, or then.
+    /// Whether the shard has held any row since the store was opened.
     pub fn holds_any(&self, shard: ShardIndex) -> bool {
         self.read().contains_key(&shard)
     }
@@ -101,7 +101,7 @@ impl SegmentDigests {
         self.read().get(&shard).map_or(0, |segments| segments.iter().fold(0, |sum, digest| sum ^ digest))
     }
 
-    /// What each bucket holds.
+    /// The totals of each bucket.
     pub fn buckets(&self) -> &BucketTotals {
         &self.buckets
     }
@@ -117,7 +117,7 @@ impl SegmentDigests {
         }
     }
 
-    /// The same, and what the rows come to. One that is damaged is left out.
+    /// Rebuilds the digests and totals from `view`, and computes the metadata checksums. Damaged rows are skipped.
     ///
     /// # Errors
     /// [`StoreError::Unreadable`].
@@ -125,7 +125,7 @@ impl SegmentDigests {
         let mut stock = Stock::default();
         let (mut shards, mut buckets) = (BTreeMap::new(), Totals::default());
         let everything = || (Bound::Unbounded, Bound::Unbounded);
-        // A listed partition keeps its digest in its own row, whose key tells its place.
+        // A listed partition has its digest in its index row, whose key determines its hash.
         for row in view.range(Keyspace::Partitions, everything(), false)? {
             let (key, row) = row?;
             stock.sums.toggle(Keyspace::Partitions, key, row);
@@ -157,7 +157,7 @@ impl SegmentDigests {
         Ok(stock)
     }
 
-    /// Takes over what a group changed, after its commit, and what it did to its partitions' places in the index.
+    /// Applies a committed group. `listings` has one entry for each of its partitions.
     pub(super) fn committed(&self, group: &Group<'_>, listings: &[Listing]) {
         if group.partitions.is_empty() || is_on(Mutation::DigestsBehindTheCommits) {
             return;

@@ -1,7 +1,7 @@
-//! What each bucket holds in a store: the sums of its partitions' counters, kept in memory so that nobody has to scan them.
+//! The totals of each bucket in a store, kept in memory so that no request scans the partitions.
 //!
-//! They are kept for each shard in which a bucket has something, some 80 bytes each: replicas hold different shards, so that what
-//! the whole cluster holds can only be put together out of shards.
+//! They are kept for each shard in which the bucket has rows (about 80 bytes each). Nodes hold different shards, so a
+//! cluster's total can only be summed by shard.
 
 use super::counters::PartitionCounters;
 use super::partition::{PartitionDelta, PartitionState};
@@ -11,14 +11,14 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-/// What a bucket holds, in one shard or in several.
+/// A bucket's totals in one or more shards.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct BucketTotal {
-    /// Partitions that the index shows.
+    /// Partitions that the index lists.
     pub partitions: u64,
     /// The sums of their counters.
     pub counters: PartitionCounters,
-    /// Items, deleted ones included until their tombstones are forgotten.
+    /// Items, including deleted ones until their tombstones are collected.
     pub stored_items: u64,
     /// Their keys, values and overhead.
     pub stored_bytes: u64,
@@ -34,7 +34,7 @@ pub struct Growth {
 }
 
 impl Growth {
-    /// What a change of a partition means for its bucket. Each item is charged for the partition key.
+    /// The growth that a partition's delta causes. Each item is charged for the partition key.
     pub(crate) fn of(partition: &Partition, delta: PartitionDelta) -> Growth {
         let per_item = QUOTA_ITEM_BYTES + partition.key.as_str().len() as i64;
         Growth {
@@ -43,7 +43,7 @@ impl Growth {
         }
     }
 
-    /// Both together.
+    /// The sum, saturating.
     pub(crate) fn and(self, other: Growth) -> Growth {
         Growth {
             items: self.items.saturating_add(other.items),
@@ -62,7 +62,7 @@ struct OfBucket {
 #[derive(Debug, Default)]
 pub(super) struct Totals(BTreeMap<BucketId, OfBucket>);
 
-/// What a commit does to a partition's place in the index.
+/// Whether a commit adds a partition to the index or removes it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Listing {
     Begins,
@@ -75,12 +75,12 @@ pub(crate) enum Listing {
 pub struct BucketTotals(RwLock<Totals>);
 
 impl BucketTotals {
-    /// What a bucket holds.
+    /// A bucket's total.
     pub fn of(&self, bucket: BucketId) -> BucketTotal {
         self.read().0.get(&bucket).map(|of_bucket| of_bucket.sum).unwrap_or_default()
     }
 
-    /// What a bucket holds in some shards.
+    /// A bucket's total in the selected shards.
     pub fn of_shards(&self, bucket: BucketId, is_asked: impl Fn(ShardIndex) -> bool) -> BucketTotal {
         let totals = self.read();
         let shards = totals.0.get(&bucket).into_iter().flat_map(|of_bucket| &of_bucket.shards);
@@ -88,7 +88,7 @@ impl BucketTotals {
         asked.fold(BucketTotal::default(), BucketTotal::and)
     }
 
-    /// What each bucket holds.
+    /// The total of each bucket.
     pub fn all(&self) -> Vec<(BucketId, BucketTotal)> {
         self.read().0.iter().map(|(bucket, of_bucket)| (*bucket, of_bucket.sum)).collect()
     }
@@ -97,7 +97,7 @@ impl BucketTotals {
         *self.write() = totals;
     }
 
-    /// Takes over what a group changed, after its commit.
+    /// Applies the changes of a committed group.
     pub(super) fn committed<'p>(
         &self,
         changes: impl Iterator<Item = (&'p Partition, PartitionDelta, Listing)>,
@@ -132,7 +132,7 @@ impl Totals {
         let of_bucket = self.0.entry(bucket).or_default();
         let of_shard = of_bucket.shards.entry(shard).or_default();
         for total in [&mut of_bucket.sum, of_shard] {
-            // The commit checked each partition's counters: their sum does not fall below zero either.
+            // The commit checked each partition's counters, so their sum cannot become negative.
             total.counters = total.counters.checked_add(delta.counters).unwrap_or_default();
             total.stored_items = total.stored_items.saturating_add_signed(growth.items);
             total.stored_bytes = total.stored_bytes.saturating_add_signed(growth.bytes);
@@ -152,7 +152,7 @@ impl Totals {
 }
 
 impl BucketTotal {
-    /// Both together.
+    /// The sum, saturating.
     #[must_use]
     pub fn and(self, other: BucketTotal) -> BucketTotal {
         BucketTotal {

@@ -1,4 +1,4 @@
-//! The tree behind a journal: where rows lie for good, and ranges are read from.
+//! The interface of the tree behind a journal, which holds the rows permanently.
 
 use super::rows::{RowChange, RowView};
 use super::{CommitError, Epoch, StoreError};
@@ -16,34 +16,34 @@ pub trait Tree: Send + Sync + 'static {
     /// [`StoreError::Unreadable`].
     fn view(&self) -> Result<Self::View<'_>, StoreError>;
 
-    /// Applies rows, best ascending by keyspace and key, in one transaction, and returns once it is durable.
+    /// Applies rows in one durable transaction. Fastest if they ascend by keyspace and key.
     ///
     /// # Errors
     /// [`CommitError`]; then none of them is applied.
     fn apply(&self, rows: &mut dyn Iterator<Item = RowChange<'_>>) -> Result<(), CommitError>;
 
-    /// Makes sure that rows that need `need` find room whenever they come, beside what the tree keeps for deletions.
+    /// Reserves space for rows that will be applied later, in addition to the reserve for deletions.
     ///
     /// # Errors
-    /// [`CommitError::MapFull`] or [`CommitError::DiskFull`] if that cannot be promised; [`CommitError::Broken`].
+    /// [`CommitError::MapFull`] or [`CommitError::DiskFull`] if the space is not available; [`CommitError::Broken`].
     fn promise_room(&self, need: TreeNeed) -> Result<(), CommitError>;
 
-    /// Whether a promise might be refused soon: it is worth trying one.
+    /// Whether a reservation might fail soon.
     fn is_short_of_room(&self) -> bool {
         false
     }
 
-    /// Gives back what was promised and is not needed. For whoever knows that no row waits for the tree.
+    /// Releases reserved space. Call it only when no row waits for the tree.
     fn give_back_room(&self) {}
 
     /// The epoch that opening the tree began or resumed.
     fn epoch(&self) -> Epoch;
 
-    /// Has the next opening begin a new epoch.
+    /// Makes the next opening begin a new epoch.
     fn end_epoch(&self);
 }
 
-/// How much room rows take in a tree at worst.
+/// The worst-case space that rows take in a tree.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct TreeNeed {
     /// Bytes of rows that share pages with others.
@@ -55,14 +55,14 @@ pub struct TreeNeed {
 /// The smallest page in use.
 const PAGE_BYTES: u64 = 4096;
 
-/// Keys and values that are together longer than this lie on pages of their own: LMDB wants two rows on a page.
+/// Larger rows get pages of their own, because LMDB needs two rows to fit on a page.
 const SHARED_ROW_BYTES_MAX: u64 = 2000;
 
-/// What a row takes beside its key and value: LMDB's node and its place in the page.
+/// A row's overhead: LMDB's node header and its slot in the page.
 const NODE_BYTES: u64 = 16;
 
 impl TreeNeed {
-    /// What one row takes.
+    /// The need of one row.
     pub(crate) fn of(row: &RowChange<'_>) -> TreeNeed {
         let Some(value) = row.value else { return TreeNeed::default() };
         let (key_bytes, value_bytes) = (row.key.len() as u64 + NODE_BYTES, value.len() as u64);
@@ -74,7 +74,7 @@ impl TreeNeed {
         }
     }
 
-    /// Both together.
+    /// The sum.
     pub(crate) fn and(self, other: TreeNeed) -> TreeNeed {
         TreeNeed {
             shared_bytes: self.shared_bytes + other.shared_bytes,
@@ -82,7 +82,7 @@ impl TreeNeed {
         }
     }
 
-    /// Bytes of pages. A page that splits leaves two half full, and every leaf costs its part of a branch.
+    /// The need in bytes of pages. A split leaves two half-full pages, and each leaf takes a share of a branch page.
     pub(crate) fn pages_bytes(self) -> u64 {
         self.shared_bytes
             .saturating_mul(2)

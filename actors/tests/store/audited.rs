@@ -1,4 +1,4 @@
-//! Partitions whose rows are counted a few at a time.
+//! Partition audits that read a few rows in each step.
 
 use crate::model::{Model, commit, partition};
 use troupe_actors::store::Epoch;
@@ -32,7 +32,7 @@ fn a_write_between_two_steps_is_noticed() {
     commit(&store, &["a", "b"].map(|name| model.put("p", name, Some(b"1"))));
     let mut audit = Auditing::new(partition("p").hash);
     step(&store, &mut audit, 1);
-    // As many items of the same length as before.
+    // The counters stay the same; only the digest changes.
     commit(&store, &[model.put("p", "a", Some(b"2"))]);
     while !step(&store, &mut audit, 1).is_over {}
     assert!(!audit.is_of_one_moment());

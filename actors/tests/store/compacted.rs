@@ -1,4 +1,4 @@
-//! Files that become shorter.
+//! Compaction of the data file.
 
 use crate::model::{Model, commit, open_journalled};
 use std::fs;
@@ -18,7 +18,7 @@ fn a_compacted_store_holds_what_it_held_in_a_shorter_file() {
     store.checkpoint().unwrap();
     let before = length();
 
-    // Between the steps rows change that were copied, and rows that were not.
+    // Between the steps, both copied and not yet copied rows change.
     let mut steps = 0;
     while !store.tree().compact_step().unwrap().is_whole {
         steps += 1;

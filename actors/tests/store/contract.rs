@@ -1,4 +1,4 @@
-//! What every store keeps to.
+//! The contract of a store, checked with its rows in each layer.
 
 use crate::checkpointed::Checkpointed;
 use crate::counting::counters_equal_a_full_count_whatever_is_written;
@@ -108,7 +108,7 @@ fn a_range_shows_its_items_in_its_direction<S: Store>(open: impl Fn(&Path) -> S)
     let names = ["a", "aa", "b", longest.as_str(), "ba", "c", "ü", "\u{10ffff}"];
     let writes: Vec<_> = names.iter().map(|name| model.put("p", name, Some(name.as_bytes()))).collect();
     commit(&store, &writes);
-    // Neighbours on the ring must not show, whichever side they are on.
+    // Neighbouring partitions on the ring must not appear, on either side.
     for other in ["n", "o", "q", "r", "s"] {
         commit(&store, &[model.put(other, "b", Some(b"stranger"))]);
     }
@@ -196,7 +196,7 @@ fn a_scan_stops_where_it_is_told_to<S: Store>(open: impl Fn(&Path) -> S) {
     assert_eq!(seen, ["a", "b", "a"]);
 }
 
-/// Partitions of which several lie in one segment, with two items each, and one of which only tombstones are left.
+/// Several partitions in one segment, with two items each. One of them has only tombstones.
 fn a_segment_shows_its_partitions_and_their_items_by_place<S: Store>(open: impl Fn(&Path) -> S) {
     let (store, _dir) = fresh(open);
     let mut model = Model::default();

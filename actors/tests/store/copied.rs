@@ -1,4 +1,4 @@
-//! Copies of stores that go on meanwhile.
+//! Backups of running stores.
 
 use crate::model::{Model, commit};
 use std::ops::ControlFlow;
@@ -19,7 +19,7 @@ fn open(home: &Path, lanes_if_new: u16, epoch: u64) -> Result<StoreSet<NodeStore
     StoreSet::open_all(home, &options)
 }
 
-/// More than one transaction of a copy.
+/// Writes enough for a copy to need several transactions.
 fn fill(store: &NodeStore) -> Model {
     let mut model = Model::default();
     for n in 0..120 {
@@ -55,7 +55,7 @@ fn a_copy_is_of_one_moment_whatever_is_written_and_checkpointed_meanwhile() {
     before.check(&**copied.control());
     assert_eq!(copied.control().epoch(), Epoch(2), "it may lack what its epoch minted since");
     assert_ne!(copied.control().environment_number(), store.environment_number());
-    // It is a store like any other.
+    // The copy works as a normal store.
     commit(&**copied.control(), &[before.put("p0", "0", Some(b"again"))]);
     copied.close_clean().unwrap();
     drop(copied);
@@ -73,7 +73,7 @@ fn a_copy_that_was_cut_short_is_never_taken_for_a_store() {
     let refused = open(&copy, 1, 2).unwrap_err();
     assert!(matches!(refused, OpenError::Corrupt { row: "format", .. }), "{refused}");
 
-    // One lane is there, and the one with the control plane is not.
+    // The lane with the control plane is missing.
     let set = open(&dir.path().join("two"), 2, 1).unwrap();
     let copy = dir.path().join("lane");
     set.copy_to(&copy, &mut |_| ControlFlow::Continue(())).unwrap();

@@ -6,7 +6,7 @@ use proptest::test_runner::{Config, TestRunner};
 use std::path::Path;
 use troupe_actors::store::{Snapshot, Store};
 
-/// One write: where, what, and how.
+/// One write: partition, item, value and kind.
 type Step = (usize, usize, Option<Vec<u8>>, How);
 
 #[derive(Clone, Copy, Debug)]
@@ -18,7 +18,7 @@ enum How {
 }
 
 fn steps() -> impl Strategy<Value = Vec<Vec<Step>>> {
-    // Long values lie apart from their items.
+    // Large values are stored out of line.
     let long = (4090..4110usize, any::<u8>()).prop_map(|(length, byte)| vec![byte; length]);
     let short = prop::collection::vec(any::<u8>(), 0..4);
     let value = prop::option::weighted(0.6, prop_oneof![3 => short, 1 => long]);

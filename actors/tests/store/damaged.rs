@@ -9,7 +9,7 @@ use troupe_actors::store::segments::Segment;
 use troupe_actors::store::tree::Tree;
 use troupe_actors::store::{Epoch, Snapshot, StoreError};
 
-/// A store of three items, of which the second has a bit changed.
+/// A store with three items. The second has a flipped bit.
 fn damaged() -> MemoryStore {
     let store = MemoryStore::new(Epoch(1));
     let mut model = Model::default();

@@ -1,11 +1,11 @@
-//! An epoch is resumed only where nothing can have been forgotten.
+//! An epoch is resumed only if no data can have been lost.
 
 use crate::model::{Model, commit, open_journalled as open};
 use std::fs;
 use std::path::Path;
 use troupe_actors::store::{Epoch, Store};
 
-/// Opens, writes something, and closes cleanly. The epoch it was in.
+/// Opens the store, writes to it, closes it cleanly, and returns its epoch.
 fn session(dir: &Path, fresh_epoch: u64) -> Epoch {
     let store = open(dir, fresh_epoch);
     commit(&store, &[Model::default().put("p", &format!("s{fresh_epoch}"), Some(b"v"))]);

@@ -1,4 +1,4 @@
-//! No room left: the write is refused, nothing acknowledged is lost, reads and deletions go on, and space comes back.
+//! A full store refuses growing writes, loses nothing acknowledged, serves reads and deletions, and regains space.
 
 use crate::model::{JOURNAL, Model, commit, options};
 use std::path::Path;
@@ -44,7 +44,7 @@ fn empty<S: Store>(store: &S, model: &mut Model) -> usize {
     names.len()
 }
 
-/// Fills, reads, empties and fills again, and opens anew in between.
+/// Fills, reads, reopens and empties the store, three times.
 fn check<S: Store>(open: impl Fn() -> S, expected: &CommitError) {
     let mut store = open();
     let mut model = Model::default();
@@ -109,7 +109,7 @@ impl Opened for NodeStore {
     }
 }
 
-/// Such a tombstone adds a row. As it did not count as growth, they took the reserve until every deletion was refused.
+/// Regression: such a tombstone adds a row but did not count as growth, so tombstones used up the reserve.
 fn tombstones_for_keys_that_never_were_fill_the_map_and_leave_the_reserve<S: Opened>() {
     let dir = tempfile::tempdir().unwrap();
     let store = S::open_in(dir.path(), &LmdbOptions { map_size: 4 << 20, ..options(1) });
@@ -183,7 +183,7 @@ fn a_disk_that_others_filled_takes_deletions_and_inserts_once_they_leave<S: Open
     let writes: Vec<_> = (0..500).map(|n| model.put("p1", &format!("{n:03}"), Some(&VALUE))).collect();
     commit(&store, &writes);
     let stranger = disk.0.path().join("stranger");
-    // The disk ends before the stranger does.
+    // This write fills the disk.
     assert!(std::fs::write(&stranger, vec![1; 8 << 20]).is_err());
     assert_eq!(fill(&store, &mut model, 0), CommitError::DiskFull);
     model.check(&store);
@@ -195,7 +195,7 @@ fn a_disk_that_others_filled_takes_deletions_and_inserts_once_they_leave<S: Open
     model.check(&store);
 }
 
-/// What was acknowledged waited in the journal, and nothing kept the room that the tree was going to need for it.
+/// Regression: no space was reserved in the tree for acknowledged rows that waited in the journal.
 #[test]
 fn what_was_acknowledged_reaches_the_tree_of_a_disk_that_others_fill_meanwhile() {
     let Some(disk) = SmallDisk::mount_of(32) else { return };
@@ -216,9 +216,9 @@ fn what_was_acknowledged_reaches_the_tree_of_a_disk_that_others_fill_meanwhile()
         store.checkpoint().unwrap();
         let written = write(&store, value, count);
         assert!(store.journal_stats().journal_bytes > 1 << 20, "it waits in the journal");
-        // What is kept for deletions was needed for them, or the stranger got it.
+        // As if deletions or another process had used up the reserve.
         std::fs::remove_file(dir.join("reserve")).unwrap();
-        // The disk ends before the stranger does.
+        // This write fills the disk.
         assert!(std::fs::write(&stranger, vec![1; 32 << 20]).is_err());
         store.checkpoint().unwrap();
         written.check(&store);

@@ -13,7 +13,8 @@ pub(crate) struct GatedStore {
 }
 
 impl GatedStore {
-    /// The store, what tells how many writes a commit that began holds, and what lets it go on.
+    /// Returns the store, a receiver for the number of writes in each started commit, and a sender that releases a
+    /// commit.
     pub(crate) fn new() -> (GatedStore, Receiver<usize>, Sender<()>) {
         let ((began, begun), (go_on, may_go_on)) = (channel(), channel());
         let inner = MemoryStore::new(Epoch(1));

@@ -1,4 +1,5 @@
-//! Rows that a disk hides: no checksum tells, and what else is known of them does.
+//! Rows that the disk loses silently. No row checksum reveals them, but the partition's state and the metadata
+//! checksums do.
 
 use crate::model::{Model, commit, key, open_journalled, partition};
 use troupe_actors::causality::Context;
@@ -24,7 +25,7 @@ fn index_key(partition: &Partition) -> Vec<u8> {
     [&partition.bucket.0[..], partition.key.as_str().as_bytes()].concat()
 }
 
-/// What corrects the partitions of a shard that lack rows, found a few rows at a time.
+/// Runs the row check of a shard in small steps, and returns its corrections.
 fn lacking(store: &impl Store, shard: ShardIndex) -> Vec<Write> {
     let (mut lacking, mut after) = (Vec::new(), None);
     loop {
@@ -102,7 +103,7 @@ fn an_item_whose_partition_nobody_can_name_goes() {
     }
 }
 
-/// A store with partitions of which some hold only tombstones, each in a shard with a row, and of which a checkpoint was cut short.
+/// A store with an interrupted checkpoint. One partition has only tombstones, and each shard has a metadata row.
 fn journalled(dir: &std::path::Path) -> (NodeStore, Model) {
     let (store, mut model) = (open_journalled(dir, 1), Model::default());
     for name in ["p", "q", "r"] {
@@ -131,7 +132,7 @@ fn a_store_that_lost_nothing_finds_nothing_missing_however_it_was_left() {
         let store = open_journalled(dir.path(), 1);
         model.check(&store);
         assert!(!["p", "q", "r"].into_iter().any(|name| is_unknown(&store, name)));
-        // As large as a group that does not go through the journal.
+        // Large enough to bypass the journal.
         let value = vec![round; if round == 3 { 300_000 } else { 10 }];
         commit(&store, &[model.put("r", "a", Some(&value)), model.put("s", "a", None)]);
         for _ in 0..round {
@@ -162,7 +163,7 @@ fn names_and_index_are_made_anew_from_each_other_and_nothing_is_lost() {
     }
 }
 
-/// They lie in more shards than are restored at a time.
+/// The partitions span more shards than are rebuilt at once.
 #[test]
 fn an_index_that_is_gone_is_made_anew() {
     let dir = tempfile::tempdir().unwrap();

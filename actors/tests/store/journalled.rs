@@ -1,4 +1,4 @@
-//! What is a journalled store's alone: recovery, checkpoints beside readers and writers, and files that do not belong.
+//! Journal recovery, checkpoints concurrent with readers and writers, and mismatched files.
 
 use crate::model::{JOURNAL, JOURNAL_BYTES, Model, commit, key, open_journalled, options};
 use crate::recorded::RecordedFile;
@@ -162,7 +162,7 @@ fn room_that_no_row_needs_any_more_goes_back_to_the_disk() {
     assert_eq!(behind_the_end(), promised, "a row waits");
     store.checkpoint().unwrap();
     let left = behind_the_end();
-    // Some file systems promise nothing.
+    // Some file systems cannot preallocate.
     assert!(promised == 0 || left < promised / 4, "{left} of {promised} bytes are left");
     model.check(&store);
 }
@@ -224,7 +224,7 @@ fn a_damaged_record_with_good_ones_behind_it_is_refused_with_its_place() {
     write_groups(&open_journalled(dir.path(), 1), &mut model, 0..3);
     let journal = dir.path().join("journal");
     let file = fs::File::options().read(true).write(true).open(&journal).unwrap();
-    // A group takes two sectors behind the first page.
+    // Each group takes two sectors, after the header page.
     let at = 4096 + 1024 + 100;
     let mut byte = [0];
     file.read_exact_at(&mut byte, at).unwrap();
@@ -248,7 +248,7 @@ fn a_tree_or_a_journal_of_another_time_is_refused() {
         fs::copy(dir.path().join(name), image.path().join(name)).unwrap();
     }
     let store = open_journalled(dir.path(), 1);
-    // Half of a checkpoint, then more than once round.
+    // An interrupted checkpoint; later the journal wraps around more than once.
     write_groups(&store, &mut model, 3..6);
     store.checkpoint_step(2).unwrap();
     drop(store);

@@ -1,4 +1,4 @@
-//! A lane as a running actor: what it answers is what its environment holds.
+//! The lane as a running actor: its answers match what the store holds.
 
 use crate::gated::GatedStore;
 use crate::model::{Model, open};
@@ -55,7 +55,7 @@ impl Door {
     }
 }
 
-/// What a shard hears of its batches.
+/// The outcomes that a shard receives.
 struct Answers(mpsc::UnboundedReceiver<Persisted>);
 
 type Answer = (u64, Result<(), PersistError>);
@@ -141,8 +141,8 @@ fn a_batch_that_builds_on_a_refused_one_is_refused_and_the_next_fence_goes_on() 
     );
 }
 
-/// The dots of a refused batch were minted all the same, and perhaps sent to other replicas: a node that resumed the
-/// epoch would mint them a second time.
+/// The dots of a refused batch were minted and perhaps sent to other replicas. A node that resumed the epoch would mint
+/// them again.
 #[test]
 fn a_store_that_refused_a_batch_begins_a_new_epoch_even_if_it_was_closed_cleanly() {
     let dir = tempfile::tempdir().unwrap();
@@ -206,7 +206,7 @@ fn what_queues_up_while_a_commit_blocks_is_the_next_group() {
     );
 }
 
-/// A write of 300 bytes waited for everything that had queued up before it, up to 128 MiB.
+/// Regression: a write of 300 bytes waited for up to 128 MiB that were queued before it.
 #[test]
 fn a_small_write_is_in_the_next_transaction_whatever_large_ones_wait_before_it() {
     let (store, begun, go_on) = GatedStore::new();
@@ -271,14 +271,14 @@ fn room_in_a_lane_is_counted_in_bytes_and_in_batches_and_comes_back_by_being_dro
     );
 }
 
-/// Keeps many batches on their way, as the shards of a node do.
+/// Keeps many batches in flight, as the shards of a node do.
 struct Node {
     lane: actix::Addr<LaneActor>,
     fences: BTreeMap<ShardIndex, Fence>,
 }
 
 impl Node {
-    /// Sends all batches at once, and says of each whether it was kept.
+    /// Sends all batches at once, and returns for each whether it was stored.
     async fn send(&mut self, batches: Vec<(Partition, Vec<Write>)>) -> Vec<bool> {
         let (door, mut answers) = Door::new(&self.lane);
         let mut kept = vec![false; batches.len()];
@@ -304,7 +304,7 @@ impl Node {
         kept
     }
 
-    /// Puts ten items into each of 200 partitions, and forgets what was refused.
+    /// Puts ten items into each of 200 partitions, and removes the refused ones from the model.
     async fn put(&mut self, model: &mut Model, round: usize) -> usize {
         let names: Vec<_> = (0..200).map(|number| format!("p{number}")).collect();
         let sort_keys: Vec<_> = (0..10).map(|number| format!("{round}-{number}")).collect();
@@ -347,7 +347,7 @@ fn a_lane_over_a_full_map_loses_nothing_and_recovers_by_deletions() {
             assert!(node.send(deletions).await.into_iter().all(|kept| kept), "a deletion was refused");
             model.check(&*store);
 
-            // Until its next probe the lane refuses what grows.
+            // The lane refuses growing batches until its next probe.
             while node.put(&mut model, round + 1).await == 0 {}
             model.check(&*store);
         },

@@ -1,4 +1,4 @@
-//! What was stored is gone: refused, and nothing is made in its place.
+//! A store whose files are lost is refused, and not recreated empty.
 
 use crate::model::{Model, commit, open, options};
 use std::fs::{self, File};
@@ -18,14 +18,14 @@ fn lanes(lanes_if_new: u16) -> LanesOptions {
     }
 }
 
-/// Makes the environments of a node, and closes them.
+/// Creates and closes the stores of a node.
 fn node_with(lanes_if_new: u16) -> tempfile::TempDir {
     let home = tempfile::tempdir().unwrap();
     StoreSet::open_all(home.path(), &lanes(lanes_if_new)).unwrap().close_clean().unwrap();
     home
 }
 
-/// The message, after making sure that it names the loss, and that nothing was touched but by the damage.
+/// Checks that opening fails with the expected loss, and returns the message.
 #[track_caller]
 fn refusal(home: &Path, lanes_if_new: u16, expect: Loss) -> String {
     let error = StoreSet::open_all(home, &lanes(lanes_if_new)).unwrap_err();
@@ -66,7 +66,7 @@ fn a_lane_whose_folder_was_emptied_or_removed_is_refused() {
     }
 }
 
-/// As when the volume that it lies on is not mounted.
+/// This happens when its volume is not mounted.
 #[test]
 fn a_node_whose_whole_store_is_gone_is_refused_until_its_folder_is_removed() {
     let home = node_with(2);
@@ -121,7 +121,7 @@ fn a_store_file_that_was_cut_short_is_refused_before_it_is_mapped() {
 #[test]
 fn a_first_start_that_was_cut_short_is_taken_up() {
     let home = node_with(2);
-    // As it was before the last lane was made; then before the file of the first one to be made was written.
+    // First the last lane is missing. Then the first lane to be created also lacks its data file.
     fs::remove_file(home.path().join("has-store")).unwrap();
     fs::remove_dir_all(home.path().join("store/lane-0-of-2")).unwrap();
     drop(StoreSet::open_all(home.path(), &lanes(3)).unwrap());

@@ -1,4 +1,4 @@
-//! Stores from outside: one contract for all of them, and what is LMDB's alone: epochs, folders, full disks.
+//! Tests of the store through its public interface: the contract, recovery, epochs, folders and full disks.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 

@@ -1,4 +1,4 @@
-//! What a store should hold, kept in the simplest way.
+//! A simple model of a store's content.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -28,7 +28,7 @@ pub(crate) fn open(dir: &Path, fresh_epoch: u64) -> LmdbStore {
 pub(crate) const JOURNAL: JournalOptions =
     JournalOptions { bytes_max: JOURNAL_BYTES, durability: Durability::Commit };
 
-/// A small journal, so that it goes round now and then.
+/// A small journal, so that it wraps around.
 pub(crate) const JOURNAL_BYTES: u64 = 256 << 10;
 
 pub(crate) fn open_journalled(dir: &Path, fresh_epoch: u64) -> NodeStore {
@@ -63,7 +63,7 @@ impl Model {
         self.write(partition_name, sort_key, value, &context)
     }
 
-    /// Writes beside what an item holds already.
+    /// Adds a concurrent value.
     pub(crate) fn add(&mut self, partition_name: &str, sort_key: &str, value: Option<&[u8]>) -> Write {
         self.write(partition_name, sort_key, value, &Context::empty())
     }
@@ -95,7 +95,7 @@ impl Model {
         self.items.get(&key).cloned().unwrap_or_default()
     }
 
-    /// Takes back the first write of an item: it was not stored.
+    /// Undoes an item's first write, which the store refused.
     pub(crate) fn forget(&mut self, partition_name: &str, sort_key: &str) {
         self.items.remove(&(partition_name.to_owned(), sort_key.to_owned()));
     }
@@ -105,7 +105,7 @@ impl Model {
         of_partition.map(|((_, sort_key), item)| (sort_key.clone(), item.clone())).collect()
     }
 
-    /// What is kept of each partition that has rows, counted in full.
+    /// Each partition's state, counted from its items.
     pub(crate) fn partitions(&self) -> BTreeMap<String, PartitionState> {
         let mut partitions: BTreeMap<String, PartitionState> = BTreeMap::new();
         for ((name, sort_key), item) in &self.items {
@@ -122,13 +122,13 @@ impl Model {
         partitions
     }
 
-    /// What an index of the bucket shows.
+    /// The bucket's index.
     pub(crate) fn index(&self) -> Vec<(String, PartitionCounters)> {
         let counters = self.partitions().into_iter().map(|(name, state)| (name, state.counters));
         counters.filter(|(_, counters)| *counters != PartitionCounters::default()).collect()
     }
 
-    /// Whether a store holds exactly this, items, counters and digests.
+    /// Checks that a store holds exactly these items, counters and digests.
     #[track_caller]
     pub(crate) fn check<S: Store>(&self, store: &S) {
         let snapshot = store.snapshot().unwrap();

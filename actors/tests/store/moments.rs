@@ -1,4 +1,4 @@
-//! A snapshot of tables and tree is of one moment, whatever happens between taking the one and the other.
+//! Snapshots stay consistent whatever happens between loading the memtables and viewing the tree.
 
 use crate::model::{Model, commit};
 use crate::recorded::RecordedFile;
@@ -14,7 +14,7 @@ use troupe_actors::store::{CommitError, Epoch, StoreError, Write};
 type Meanwhile = Box<dyn FnOnce(&Interrupted) + Send>;
 type Interrupted = JournalledStore<InterruptedTree, RecordedFile>;
 
-/// A tree of which a view cannot be taken without something happening first.
+/// A tree that runs a callback before its next view.
 struct InterruptedTree {
     tree: MemoryStore,
     store: Arc<OnceLock<Arc<Interrupted>>>,
@@ -49,8 +49,8 @@ impl Tree for InterruptedTree {
     }
 }
 
-/// Commits `before`, brings so many rows of it into the tree, and takes a snapshot, which is interrupted by a commit of
-/// `after` and so many steps of a checkpoint. It must show all of `after`, or nothing.
+/// Commits `before` and checkpoints `rows_before` of its rows. Then takes a snapshot that is interrupted by a commit of
+/// `after` and by `steps_meanwhile` checkpoint steps. The snapshot must contain all of `after` or none of it.
 fn check(rows_before: usize, steps_meanwhile: usize) {
     let header = Header { environment: 7, capacity: 64 << 10 };
     let place = Arc::new(OnceLock::new());

@@ -1,4 +1,4 @@
-//! A journal's file that keeps what was synced apart from what was only written.
+//! A journal file that separates synced from unsynced writes.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,9 +12,9 @@ pub(crate) struct RecordedFile(Arc<Mutex<State>>);
 #[derive(Clone, Debug)]
 struct State {
     synced: Vec<u8>,
-    /// Sectors that were written since the last sync, by their place.
+    /// Sectors written since the last sync, by offset.
     unsynced: BTreeMap<usize, Vec<u8>>,
-    /// Whether the disk fails instead of taking what was written.
+    /// Whether syncs fail.
     is_broken: bool,
 }
 
@@ -32,13 +32,13 @@ impl RecordedFile {
         self.0.lock().unwrap().is_broken = true;
     }
 
-    /// What is durable, and the sectors that were written since, by their place.
+    /// The durable content and the unsynced sectors.
     pub(crate) fn state(&self) -> (Vec<u8>, BTreeMap<usize, Vec<u8>>) {
         let state = self.0.lock().unwrap();
         (state.synced.clone(), state.unsynced.clone())
     }
 
-    /// What a crash leaves if it keeps the sectors of which `keeps` says so.
+    /// The file after a crash. `keeps` decides for each unsynced sector whether it survives.
     pub(crate) fn after_crash(&self, mut keeps: impl FnMut() -> bool) -> RecordedFile {
         let (mut synced, unsynced) = self.state();
         for (at, sector) in unsynced.into_iter().filter(|_| keeps()) {

@@ -1,5 +1,5 @@
-//! A tree that takes nothing, although room was promised: somebody else filled the disk. What was acknowledged waits in
-//! the journal, and nobody waits for ever. And one that fails, and holds all the same what it was to take.
+//! Trees that fail. If another process fills the disk, acknowledged rows wait in the journal and no writer blocks
+//! forever. A transaction that reports an error may still have been applied.
 
 use crate::model::{Model, commit, key};
 use crate::recorded::RecordedFile;
@@ -84,7 +84,7 @@ fn what_was_acknowledged_waits_in_the_journal_for_a_tree_that_is_full() {
     model.check(&store);
     let grows = put(&mut model.clone(), 11);
     assert_eq!(store.commit(&mut std::iter::once(&grows)), Err(CommitError::DiskFull));
-    // Deletions go on as long as the journal has room.
+    // Deletions succeed until the journal is full.
     assert_eq!(delete_until_refused(&store, &mut model), CommitError::DiskFull);
     model.check(&store);
     store.tree().is_full.store(false, Ordering::Release);
@@ -104,7 +104,7 @@ fn a_writer_that_waits_for_room_is_told_when_the_tree_takes_nothing() {
     };
     std::thread::scope(|scope| {
         let checkpoints = scope.spawn(|| store.run_checkpoints());
-        // More than a quarter of the journal: a checkpoint is due, and shows that the thread is there.
+        // More than a quarter of the journal triggers a checkpoint, which proves that the thread runs.
         (0..20).for_each(|n| commit(&store, &[model.put("p", &n.to_string(), Some(b"v"))]));
         wait_for_the_tree();
         store.tree().is_full.store(true, Ordering::Release);
@@ -128,7 +128,7 @@ fn a_tree_that_failed_takes_nothing_more_before_the_next_start() {
     // Items come first, then the partition's row.
     let failed = store.checkpoint_step(6);
     assert!(matches!(failed, Err(CommitError::Broken(_))), "{failed:?}");
-    // Until the process ends a writer may ask for room, and for a checkpoint with it.
+    // Until the process ends, a writer may still trigger a checkpoint.
     assert_eq!(store.checkpoint(), failed.clone().map(|_| ()));
     let refused = store.commit(&mut std::iter::once(&model.clone().put("p", "5", Some(b"v"))));
     assert_eq!(refused, failed.map(|_| ()));

@@ -1,4 +1,4 @@
-//! What did not come from here is refused, and never crashes its reader.
+//! Forged or malformed input is refused and never causes a panic.
 
 use super::{bytes, context, dot, key};
 use crate::causality::{Context, Item, MarkerError, SeenMarker, TokenError, TokenKey, Value};
@@ -62,7 +62,7 @@ fn a_token_serves_its_item_alone() {
     }
 }
 
-/// A sort key and the first pair of a context are both up to clients: 16 bytes of the one must not pass for the other.
+/// Clients influence both the sort key and the first pair, so 16 bytes of one must not be accepted as the other.
 #[test]
 fn the_end_of_a_sort_key_is_no_pair() {
     let pair = "actorid.timetime";
@@ -164,7 +164,7 @@ fn an_item_whose_order_is_broken_is_not_an_item() {
     assert_eq!(Item::decode(&endless), None, "a count that no memory holds");
 }
 
-/// Whatever decodes is an item like any other: in order, and the same after another round.
+/// Any bytes that decode yield a well-formed item that survives a round trip.
 fn check_any_bytes(bytes: &[u8]) {
     if let Some(item) = Item::decode(bytes) {
         assert_eq!(Item::decode(&item.encode()), Some(item.clone()));

@@ -1,4 +1,4 @@
-//! Bytes that are on disks and in clients' hands: they may never change under a reader's feet.
+//! Golden bytes of what is stored on disks and held by clients.
 
 use super::{bytes, context, dot, key};
 use crate::causality::{Context, Item, SeenMarker, Value};

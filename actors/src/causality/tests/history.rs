@@ -1,8 +1,7 @@
-//! The oracle: what a replica knows, as plain sets, with no vectors and no clocks in them.
+//! The oracle: a replica's knowledge as plain sets, without vectors or clocks.
 //!
-//! An event is one write. Whoever takes in a write also learns which events are overwritten by it; both kinds of
-//! knowledge only ever grow, and what is known and not overwritten is alive. This is what version vectors and shard
-//! clocks compress.
+//! An event is one write. A replica that receives a write also learns which events it overwrites. Both sets only grow,
+//! and an event that is known and not overwritten is live. Version vectors and shard clocks compress these sets.
 
 use crate::causality::Dot;
 use std::collections::BTreeSet;
@@ -10,7 +9,7 @@ use std::collections::BTreeSet;
 /// A set of writes, each named by its dot.
 pub(super) type Events = BTreeSet<Dot>;
 
-/// What one replica was told of one item.
+/// One replica's knowledge of one item.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Knowledge {
     pub(super) known: Events,
@@ -18,12 +17,13 @@ pub(super) struct Knowledge {
 }
 
 impl Knowledge {
-    /// What is alive.
+    /// The live events.
     pub(super) fn live(&self) -> Events {
         self.known.difference(&self.dead).copied().collect()
     }
 
-    /// What the token of a read covers: of each actor with a live value, everything known up to the newest one.
+    /// The events that a read's token covers: for each actor with a live value, all known events up to the newest live
+    /// one.
     pub(super) fn covered_by_token(&self) -> Events {
         let live = self.live();
         let is_covered =
@@ -38,13 +38,13 @@ impl Knowledge {
         assert!(self.known.insert(dot), "the test minted {dot:?} twice");
     }
 
-    /// What another replica knew.
+    /// Adds another replica's knowledge.
     pub(super) fn learn(&mut self, other: &Knowledge) {
         self.known.extend(&other.known);
         self.dead.extend(&other.dead);
     }
 
-    /// Nothing is left but tombstones, and they are dropped.
+    /// Collects the remaining tombstones.
     pub(super) fn drop_all(&mut self) {
         self.dead = self.known.clone();
     }

@@ -11,7 +11,7 @@ fn live(item: &Item<'_>) -> Events {
     item.siblings().map(|(dot, _)| dot).collect()
 }
 
-/// Any item at all, also one that no history leads to; only a dot still names one value.
+/// An arbitrary item, possibly unreachable by any history. Each dot still identifies one value.
 fn arbitrary_item() -> impl Strategy<Value = Item<'static>> {
     let branch = (1..9u64, prop::collection::btree_set(1..9u64, 0..4));
     prop::collection::btree_map(0..5u64, branch, 0..4).prop_map(|branches| {
@@ -244,7 +244,7 @@ fn a_value_and_a_tombstone_under_one_dot_hash_differently() {
     assert_ne!(state(bytes("")), state(Value::Tombstone));
 }
 
-/// Without the sender's clock, a value that was overwritten and forgotten would come back with a late message.
+/// Without the sender's clock, a late message would revive a value that was overwritten and collected.
 #[test]
 fn a_value_that_a_replica_has_dropped_dies_where_its_filled_state_arrives() {
     let mut late = Item::empty();
@@ -254,8 +254,8 @@ fn a_value_that_a_replica_has_dropped_dies_where_its_filled_state_arrives() {
     assert_eq!(live(&merged(&late, &Item::empty())).len(), 1, "a state that is sent stripped says nothing");
 }
 
-/// The story of Riak's kv679, and the reason for epochs. A node takes two writes, loses the second with its disk, and
-/// goes on under the same name with a clock that was set back: the name now covers what nobody saw.
+/// Riak's bug kv679, the reason for epochs. A node accepts two writes and loses the second with its disk. It continues
+/// under the same actor id with a clock that was set back, so its contexts cover a write that no reader saw.
 #[test]
 fn an_actor_that_forgets_its_dots_and_keeps_its_name_loses_acknowledged_writes() {
     let replicated = {

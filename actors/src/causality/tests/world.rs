@@ -1,4 +1,4 @@
-//! A few replicas of one item with their shard clocks, each beside what the oracle says it knows.
+//! A few replicas of one item with their shard clocks, each paired with the oracle's view of it.
 
 use super::history::{Events, Knowledge};
 use crate::causality::{Context, Dot, Item, Value};
@@ -7,35 +7,35 @@ use proptest::prelude::*;
 
 pub(super) const REPLICA_COUNT: usize = 3;
 
-/// Which token a client hands in with a write.
+/// The token that a client sends with a write.
 #[derive(Clone, Debug)]
 pub(super) enum Token {
     /// None.
     Absent,
-    /// The one that a read of the same replica shows right now.
+    /// The token of a read at the same replica just now.
     Fresh,
-    /// One that any replica gave out at any earlier time.
+    /// A token that any replica issued earlier.
     Old(prop::sample::Index),
 }
 
-/// What happens next.
+/// One step of a history.
 #[derive(Clone, Debug)]
 pub(super) enum Step {
-    /// A client writes at a replica, whose clock has gone on by some time.
+    /// A client writes at a replica whose clock has advanced.
     Write { replica: usize, token: Token, time_passed: u64, is_delete: bool },
     /// A client reads, and keeps the token.
     Read { replica: usize },
     /// A replica sends its state.
     Send { replica: usize },
-    /// A state that was sent arrives: late, in any order, again and again, or never.
+    /// A sent state arrives, possibly late, reordered or repeated.
     Arrive { message: prop::sample::Index, at: usize },
-    /// Two replicas compare everything: each takes in what the other has, and then raises its clock.
+    /// Two replicas merge each other's state and then raise their clocks.
     Round { a: usize, b: usize },
-    /// A replica drops an item of which it holds only tombstones that its clock covers.
+    /// A replica collects an item that has only tombstones covered by its clock.
     Drop { replica: usize },
     /// A replica keeps a copy of its disk.
     Image { replica: usize },
-    /// A replica goes back to its image, and goes on with an actor id that nobody has used.
+    /// A replica restores its copy and continues with a fresh actor id.
     Restore { replica: usize },
 }
 
@@ -62,12 +62,12 @@ pub(super) fn steps() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 0..60)
 }
 
-/// What a replica has on its disk, and what the oracle says that it knows.
+/// A replica's stored state and the oracle's view of it.
 #[derive(Clone, Default)]
 struct Disk {
     /// Stripped by the clock.
     row: Item<'static>,
-    /// The own entry included: every write is committed at once here.
+    /// Includes the replica's own actor, because every write commits at once here.
     clock: Context,
     knowledge: Knowledge,
 }
@@ -79,7 +79,7 @@ pub(super) struct Replica {
 }
 
 impl Replica {
-    /// The state as it leaves for another replica.
+    /// The state as it is sent to another replica.
     pub(super) fn filled(&self) -> Item<'static> {
         let mut item = self.disk.row.clone();
         item.fill(&self.disk.clock);
@@ -111,7 +111,7 @@ impl Replica {
 #[derive(Default)]
 pub(super) struct World {
     pub(super) replicas: Vec<Replica>,
-    /// Every token that was given out, with what the read that gave it out knew, and what the token covers.
+    /// Every issued token, with its read's knowledge and the events that it covers.
     pub(super) tokens: Vec<(Context, Knowledge, Events)>,
     messages: Vec<(Item<'static>, Knowledge)>,
     time: u64,
@@ -138,7 +138,7 @@ impl World {
 
     fn draw_actor(&mut self) -> ActorId {
         self.actors_drawn += 1;
-        // Spread, so that the order of actors is not the order in which they came.
+        // Scrambled, so that actors do not sort in order of creation.
         ActorId(self.actors_drawn.wrapping_mul(0x9e37_79b9_7f4a_7c15))
     }
 

@@ -11,10 +11,10 @@ use std::path::Path;
 /// The file's name beside `data.mdb`.
 pub(crate) const NAME: &str = "journal";
 
-/// Of a small disk, one part in this many is for the journal.
+/// The journals take at most one part in this many of the disk.
 const PARTS: u64 = 8;
 
-/// Shortest journal: a few records.
+/// The smallest journal, enough for a few records.
 const CAPACITY_BYTES_MIN: u64 = 1 << 16;
 
 /// The file.
@@ -25,18 +25,19 @@ impl DiskFile {
     /// Opens the journal in `dir`.
     ///
     /// # Errors
-    /// What the system says; [`io::ErrorKind::NotFound`] if there is none.
+    /// The I/O error; [`io::ErrorKind::NotFound`] if there is no journal.
     pub(crate) fn open(dir: &Path) -> io::Result<DiskFile> {
         File::options().read(true).write(true).open(dir.join(NAME)).map(DiskFile)
     }
 
-    /// Makes a journal in `dir`, in the place of whatever is there, and takes its room on the disk.
+    /// Creates a journal in `dir`, replacing any existing file, and allocates its space.
     ///
     /// # Errors
-    /// What the system says, as when there is no room. What is there then is not a journal.
+    /// The I/O error, for example if the disk is full. The file left behind is not a valid journal.
     pub(crate) fn create(dir: &Path, header: Header) -> io::Result<DiskFile> {
         let file = File::options().read(true).write(true).create(true).truncate(true).open(dir.join(NAME))?;
-        // Blocks that were only promised would be made out to the file when they are first written, at each sync.
+        // Zeros are written because blocks that are only preallocated need a metadata update on their first write,
+        // which slows down each sync.
         let zeros = vec![0; 1 << 20];
         let (mut offset, end) = (HEADER_BYTES, HEADER_BYTES + header.capacity);
         while offset < end {
@@ -51,7 +52,7 @@ impl DiskFile {
     }
 }
 
-/// How large a journal is made in `dir`, one of `lanes`: `bytes_max`, or less on a small disk.
+/// The capacity for a new journal in `dir`, one of `lanes`: `bytes_max`, or less on a small disk.
 pub(crate) fn capacity_for(dir: &Path, lanes: u16, bytes_max: u64) -> io::Result<u64> {
     let disk = statvfs(dir)?;
     let share = disk.f_blocks.saturating_mul(disk.f_frsize) / PARTS / u64::from(lanes.max(1));

@@ -1,4 +1,4 @@
-//! Why a journal cannot be opened in front of its tree.
+//! Errors of opening a journal.
 
 use super::log::ReplayError;
 use super::recovery::Gap;
@@ -8,13 +8,13 @@ use std::io;
 /// A journal cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum JournalError {
-    /// The file failed.
+    /// Reading or syncing the file failed.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// Records are missing that were durable.
+    /// Durable records are missing.
     #[error("{0}: restore it and `data.mdb` together, from one copy")]
     Gap(#[from] Gap),
-    /// The tree belongs with another journal.
+    /// The tree belongs to another journal.
     #[error("it is not the journal that belongs to `data.mdb`: restore both together, from one copy")]
     Foreign,
     /// The tree cannot be read.

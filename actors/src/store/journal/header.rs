@@ -1,4 +1,4 @@
-//! The first page of a journal: whose it is. Written once, when the journal is made.
+//! The journal's first page, written once when the journal is created.
 //!
 //! ```text
 //!  0  "TRPJ"
@@ -17,7 +17,7 @@ const MAGIC: &[u8; 4] = b"TRPJ";
 const FORMAT: u32 = 1;
 const LENGTH: usize = 28;
 
-/// What the first page says.
+/// The content of the first page.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Header {
     /// The number that the environment's records carry.
@@ -42,7 +42,7 @@ impl Header {
     /// Reads the first page of a journal; `None` if it is not one that this version writes.
     ///
     /// # Errors
-    /// What the system says.
+    /// The I/O error.
     pub(crate) fn read<F: super::JournalFile>(file: &F) -> io::Result<Option<Header>> {
         let mut bytes = [0; LENGTH];
         match file.read_at(&mut bytes, 0) {

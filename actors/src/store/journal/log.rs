@@ -1,4 +1,4 @@
-//! The journal itself: records are appended, synced, and given up once the tree holds them.
+//! The open journal: appends records, tracks syncs, and releases records that the tree holds.
 
 use super::header::{HEADER_BYTES, Header};
 use super::record::{RecordBuilder, padded_bytes};
@@ -30,23 +30,23 @@ pub(crate) enum ReplayError {
     Gap(#[from] Gap),
 }
 
-/// What the tree knows of the journal when it is opened.
+/// The tree's record of its journal, where replay starts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Known {
     /// The record up to which the tree holds everything.
     pub(crate) applied: Stamp,
-    /// The sequence up to which it holds single rows.
+    /// The last sequence of which the tree may hold some rows.
     pub(crate) written: u64,
-    /// The openings that the environment had so far.
+    /// How often the environment has been opened.
     pub(crate) openings: u64,
 }
 
 impl<F: JournalFile> Journal<F> {
-    /// Finds the records that the tree lacks, and shows each of them, without its padding, in order. Whatever of them was
-    /// not durable before is when this returns.
+    /// Passes each record that the tree lacks to `apply`, in order and without padding. All of them are durable when
+    /// this returns.
     ///
-    /// Nothing is written. The next record will be the first of a new opening, whose number [`Journal::opening`] tells:
-    /// the tree must remember it before one is appended.
+    /// Writes nothing. The next record starts a new opening, whose number [`Journal::last`] returns. The tree must
+    /// store that number before a record is appended.
     pub(crate) fn replay(
         file: F,
         header: Header,
@@ -55,14 +55,14 @@ impl<F: JournalFile> Journal<F> {
     ) -> Result<Journal<F>, ReplayError> {
         let Header { environment, capacity } = header;
         let found = recovery::scan(&file, environment, capacity)?;
-        // The tree may be older than the journal; then its count of openings is, too.
+        // A tree that is older than the journal has an outdated count of openings.
         let newest = found.iter().map(|found| found.head.stamp.opening).max().unwrap_or(0);
         let opening = known.openings.max(newest) + 1;
         let mut chain = recovery::follow(found, known.applied, known.written)?;
         if is_on(Mutation::ReplayStopsOneRecordEarly) {
             chain.pop();
         }
-        // A record that a killed process wrote may be in the system's memory only. Once it was shown it must not vanish.
+        // A killed process's records may be only in the page cache. They must be durable before readers see them.
         file.sync()?;
         for found in &chain {
             let mut record = vec![0; found.head.bytes()];
@@ -91,7 +91,7 @@ impl<F: JournalFile> Journal<F> {
     /// Appends a record, and returns it with its stamp. It is durable after the next sync. `None` if there is no room.
     ///
     /// # Errors
-    /// What the system says. The record is not in the journal: the next one takes its place.
+    /// The I/O error. The record does not count, and the next one overwrites it.
     pub(crate) fn append(&mut self, record: RecordBuilder) -> io::Result<Option<(Vec<u8>, Stamp)>> {
         let Some((offset, head)) = self.ring.place(record.padded_bytes() as u64) else { return Ok(None) };
         let stamp = self.next();
@@ -102,12 +102,12 @@ impl<F: JournalFile> Journal<F> {
         Ok(Some((bytes, stamp)))
     }
 
-    /// What the next record will be called.
+    /// The stamp of the next record.
     pub(crate) fn next(&self) -> Stamp {
         Stamp { sequence: self.last.sequence + 1, ..self.last }
     }
 
-    /// Leaves out a record whose rows went to the tree directly.
+    /// Skips the sequence number of a group that was written directly to the tree.
     pub(crate) fn skip(&mut self) {
         self.last = self.next();
         self.durable = self.last.sequence;
@@ -123,7 +123,7 @@ impl<F: JournalFile> Journal<F> {
         Stamp { sequence: self.durable, ..self.last }
     }
 
-    /// Takes note that everything up to `sequence` was synced.
+    /// Records that everything up to `sequence` is synced.
     pub(crate) fn synced(&mut self, sequence: u64) {
         self.durable = self.durable.max(sequence);
     }
@@ -133,17 +133,17 @@ impl<F: JournalFile> Journal<F> {
         self.durable >= self.last.sequence
     }
 
-    /// The file, to sync it without holding up those who append.
+    /// The file, for syncing it without blocking appends.
     pub(crate) fn file(&self) -> &Arc<F> {
         &self.file
     }
 
-    /// Where the room of the records so far ends: what [`Journal::release`] takes once the tree holds them.
+    /// The end of the records so far. Pass it to [`Journal::release`] once the tree holds them.
     pub(crate) fn head(&self) -> u64 {
         self.ring.head()
     }
 
-    /// Gives up the records before a former head: the tree holds them, durably.
+    /// Frees the records before an earlier [`Journal::head`]. The tree must hold them durably.
     pub(crate) fn release(&mut self, head: u64) {
         self.ring.release(head);
     }

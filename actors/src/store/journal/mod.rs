@@ -1,8 +1,7 @@
-//! The journal: where a group of writes becomes durable, with one sequential write and one sync.
+//! The journal (write-ahead log): a group of writes becomes durable with one sequential write and one sync.
 //!
-//! One file of fixed length beside the tree, written round and round. Its blocks are taken, and filled with zeros, when
-//! the store is made, so that a write later changes bytes that the file already has: the file system has nothing of its
-//! own to record, and the disk cannot be too full.
+//! It is a ring buffer in one file of fixed length. The file is filled with zeros when the store is created. Later
+//! writes only overwrite allocated blocks, so they need no file system metadata update and no free space.
 //!
 //! ```text
 //!          tail: oldest record that the tree lacks      head: where the next one goes
@@ -12,17 +11,17 @@
 //!  └────────┴────────────┴──────────┴──────────┴──────────┴─────────────────┘
 //! ```
 //!
-//! A record is one group's rows in their final state (`record.rs`), so that applying a record twice, or on top of later
-//! ones that come again behind it, changes nothing. A record begins at a sector of its own and never wraps round the
-//! end of the file. Room is used again once the tree holds its rows; nothing is erased, and nothing but the record says
-//! where it belongs:
+//! A record holds the final state of one group's rows (`record.rs`), so replay is idempotent. A record starts at a
+//! sector boundary and never wraps around the end of the file. Its space is reused once the tree holds its rows.
+//! Nothing is erased, so each record identifies itself:
 //!
-//! * its *environment*: a random number, so that no other journal's record, and no value of a client, is taken for one;
-//! * its *sequence*: one more than that of the record before it;
-//! * its *opening*: how often the environment had been opened. A record that did not survive a crash leaves its sequence
-//!   to another one, written by a later opening; pieces of the former that turn up later are told by it;
-//! * what was *durable*: the last sequence that was known to be synced when the record was written. That tells a crash
-//!   from corruption (`recovery.rs`).
+//! * *environment*: a random number, so that neither another journal's record nor a client's value is mistaken for a
+//!   record;
+//! * *sequence*: one more than that of the previous record;
+//! * *opening*: how often the environment had been opened. A record lost in a crash leaves its sequence to a record of
+//!   a later opening, and this number tells the two apart;
+//! * *durable*: the last sequence known to be synced when the record was written. It distinguishes a crash from
+//!   corruption (`recovery.rs`).
 
 pub mod disk;
 mod error;
@@ -36,10 +35,10 @@ pub use error::JournalError;
 pub use header::{HEADER_BYTES, Header};
 use std::io;
 
-/// The unit in which a disk writes whole or not at all; records begin at multiples of it.
+/// The unit that a disk writes atomically. Records start at multiples of it.
 pub const SECTOR_BYTES: usize = 512;
 
-/// Which record: in which opening of the environment it was written, and its place in the order of all.
+/// Identifies a record by its opening and sequence.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct Stamp {
     /// Counts the openings of the environment from 1.
@@ -48,24 +47,24 @@ pub struct Stamp {
     pub sequence: u64,
 }
 
-/// The file under a journal. Tests put one below it that remembers what was synced and what was not.
+/// The file under a journal. Tests substitute files that lose unsynced writes.
 pub trait JournalFile: Send + Sync + 'static {
     /// Reads `bytes.len()` bytes from `offset` on.
     ///
     /// # Errors
-    /// What the system says; the file may be shorter.
+    /// The I/O error, also if the file is too short.
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<()>;
 
-    /// Writes within the length that the file has. What is written may be lost, torn or kept until the next
-    /// [`JournalFile::sync`] returned.
+    /// Writes within the file's length. A crash may lose or tear the write until the next [`JournalFile::sync`]
+    /// returns.
     ///
     /// # Errors
-    /// What the system says; any part of it may be written.
+    /// The I/O error; any part of the bytes may have been written.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
 
     /// Returns once everything that was written before is durable.
     ///
     /// # Errors
-    /// What the system says; which writes are durable is then unknown.
+    /// The I/O error; it is then unknown which writes are durable.
     fn sync(&self) -> io::Result<()>;
 }

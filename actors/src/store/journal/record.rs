@@ -23,12 +23,12 @@ const MAGIC: &[u8; 4] = b"TRPR";
 /// Bytes of a record before its rows.
 pub(crate) const HEAD_BYTES: usize = 48;
 
-/// Bytes of a row beside its key and value.
+/// Bytes of a row in addition to its key and value.
 pub(crate) const ROW_HEAD_BYTES: usize = 7;
 
 const REMOVED: u32 = u32::MAX;
 
-/// What a record says of itself.
+/// A record's header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct RecordHead {
     pub(crate) environment: u64,
@@ -60,12 +60,12 @@ impl RecordHead {
     }
 }
 
-/// Whether the bytes of a record, without its padding, are those that were written.
+/// Verifies the checksum of an unpadded record.
 pub(crate) fn is_intact(record: &[u8]) -> bool {
     record.get(4..8).zip(record.get(8..)).is_some_and(|(sum, rest)| sum == crc32c::crc32c(rest).to_be_bytes())
 }
 
-/// How many bytes of a journal a record with this many bytes of rows takes.
+/// The space that a record with this many bytes of rows takes in the journal.
 pub(crate) fn padded_bytes(rows_bytes: usize) -> usize {
     (HEAD_BYTES + rows_bytes).next_multiple_of(SECTOR_BYTES)
 }
@@ -75,12 +75,12 @@ pub(crate) fn row_bytes(row: &RowChange<'_>) -> usize {
     ROW_HEAD_BYTES + row.key.len() + row.value.map_or(0, <[u8]>::len)
 }
 
-/// A record in the making.
+/// Builds a record row by row.
 #[derive(Debug)]
 pub(crate) struct RecordBuilder(Vec<u8>);
 
 impl RecordBuilder {
-    /// A record without rows, with room for this many bytes of them.
+    /// An empty record with capacity for this many bytes of rows.
     pub(crate) fn with_capacity(rows_bytes: usize) -> RecordBuilder {
         let mut bytes = Vec::with_capacity(padded_bytes(rows_bytes));
         bytes.resize(HEAD_BYTES, 0);

@@ -1,17 +1,15 @@
-//! Which records a journal holds, and which of them the tree lacks.
+//! Recovery: finds the records that the tree lacks, and distinguishes a crash from corruption.
 //!
-//! A crash may lose, tear or keep any sector that was written after the last sync. So the end of a journal is the first
-//! record that is missing or damaged. Intact records behind it are either older ones, whose room was about to be used
-//! again, or were written after the missing one and before any sync. A record that says of the missing one that it was
-//! *durable* proves something else: the disk lost what it had promised to keep. Then the journal is corrupt, and nothing
-//! of it may be taken for the whole.
+//! A crash may lose or tear any sector written after the last sync, so the journal ends at the first missing or damaged
+//! record. Intact records after it are either old ones or were written before any later sync. But if such a record
+//! names the missing one as *durable*, the disk lost synced data. The journal is then corrupt and is refused.
 
 use super::header::HEADER_BYTES;
 use super::record::{self, RecordHead};
 use super::{JournalFile, SECTOR_BYTES, Stamp};
 use std::io;
 
-/// Bytes that are looked at at a time.
+/// The size of each read during the scan.
 const WINDOW_BYTES: usize = 1 << 20;
 
 /// An intact record.
@@ -32,7 +30,7 @@ impl Found {
 /// Records that were durable are missing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Gap {
-    /// Later records are there.
+    /// A later record proves the loss.
     #[error(
         "record {missing} should begin at byte {expected_at} and is missing or damaged, yet record {behind} at byte \
          {behind_at} was written after it was durable"
@@ -47,7 +45,7 @@ pub enum Gap {
         /// Where that one begins.
         behind_at: u64,
     },
-    /// The tree holds rows of later ones.
+    /// The tree holds rows of records that the journal lacks.
     #[error(
         "it ends before record {missing} at byte {expected_at}, yet rows up to record {written} are in the tree"
     )]
@@ -61,7 +59,7 @@ pub enum Gap {
     },
 }
 
-/// Every intact record of an environment, wherever it lies.
+/// Finds every intact record of an environment in the file.
 pub(crate) fn scan<F: JournalFile>(file: &F, environment: u64, capacity: u64) -> io::Result<Vec<Found>> {
     let mut found = Vec::new();
     let (mut window, mut record) = (Vec::new(), Vec::new());
@@ -91,13 +89,12 @@ pub(crate) fn scan<F: JournalFile>(file: &F, environment: u64, capacity: u64) ->
     Ok(found)
 }
 
-/// The records that follow the one up to which the tree holds everything, in order. The tree may hold single rows of
-/// records up to `written`.
+/// Returns the unbroken chain of records after `applied`. The tree may hold some rows of records up to `written`.
 ///
 /// # Errors
-/// [`Gap`] if some of them are missing that were durable.
+/// [`Gap`] if durable records are missing.
 pub(crate) fn follow(mut found: Vec<Found>, applied: Stamp, written: u64) -> Result<Vec<Found>, Gap> {
-    // Of two records with one sequence, the later opening's is the one that took the other's place.
+    // Of two records with the same sequence, the one from the later opening counts.
     found.sort_unstable_by_key(|found| (found.head.stamp.sequence, found.head.stamp.opening));
     let mut chain: Vec<Found> = Vec::new();
     let mut expected_at = 0;

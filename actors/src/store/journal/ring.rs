@@ -1,9 +1,8 @@
-//! Where records go: round and round, over the room of those that the tree holds by now.
+//! Space accounting for the journal's ring buffer.
 
 use super::header::HEADER_BYTES;
 
-/// The room of a journal. Places are counted on and on; a place's offset in the file is what is left of it after all
-/// full rounds.
+/// The used part of a journal. `tail` and `head` only grow; an offset in the file is a position modulo the capacity.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Ring {
     capacity: u64,
@@ -12,8 +11,8 @@ pub(crate) struct Ring {
 }
 
 impl Ring {
-    /// Room for `capacity` bytes of records, none of it used, the next record at `offset` in the file. A record of at most
-    /// half the capacity always fits into an empty ring.
+    /// An empty ring whose next record goes to `offset` in the file. A record of at most half the capacity always fits
+    /// into an empty ring.
     pub(crate) fn empty(capacity: u64, offset: u64) -> Ring {
         let place = offset.saturating_sub(HEADER_BYTES) % capacity.max(1);
         Ring { capacity, tail: place, head: place }
@@ -25,7 +24,7 @@ impl Ring {
         Ring { capacity, tail, head: if end > tail { end } else { end + capacity } }
     }
 
-    /// Where a record of this many bytes goes, if there is room: its offset in the file, and the head behind it.
+    /// Finds space for a record: returns its offset in the file and the new head.
     pub(crate) fn place(&self, bytes: u64) -> Option<(u64, u64)> {
         let left_of_round = self.capacity - self.head % self.capacity;
         let start = if bytes <= left_of_round { self.head } else { self.head + left_of_round };
@@ -34,7 +33,7 @@ impl Ring {
         fits.then(|| (HEADER_BYTES + start % self.capacity, end))
     }
 
-    /// Takes the place that was found for a record.
+    /// Commits to the space that [`Ring::place`] found.
     pub(crate) fn advance(&mut self, head: u64) {
         self.head = head;
     }
@@ -44,12 +43,12 @@ impl Ring {
         self.head
     }
 
-    /// Gives back the room of everything before a former head.
+    /// Frees everything before an earlier head.
     pub(crate) fn release(&mut self, tail: u64) {
         self.tail = self.tail.max(tail.min(self.head));
     }
 
-    /// Bytes of records that the tree may lack, and of room between them that was passed over.
+    /// Bytes of unreleased records, including space skipped at the end of the file.
     pub(crate) fn used_bytes(&self) -> u64 {
         self.head - self.tail
     }

@@ -12,7 +12,7 @@ use crate::store::tree::Tree;
 use std::sync::PoisonError;
 use std::time::Duration;
 
-/// Whether a thread goes on.
+/// The result of a background thread's wait.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Next {
     Work,
@@ -20,10 +20,11 @@ enum Next {
 }
 
 impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
-    /// Brings the tables into the tree as they fill up, at a pace that leaves the disk to the journal.
+    /// Runs checkpoints until [`JournalledStore::stop_background`], paced so that the journal keeps most of the disk's
+    /// bandwidth. Needs a thread of its own.
     ///
     /// # Errors
-    /// [`CommitError::Broken`]: the tree failed. No write is taken any more.
+    /// [`CommitError::Broken`]: the tree failed, and the store accepts no more writes.
     pub fn run_checkpoints(&self) -> Result<(), CommitError> {
         let mut rows = StepRows::default();
         self.writer().has_checkpointer = true;
@@ -40,10 +41,11 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         outcome
     }
 
-    /// Syncs a relaxed journal every [`RELAXED_SYNC_INTERVAL_MS`]; returns at once for one that is synced anyway.
+    /// Syncs a relaxed journal every [`RELAXED_SYNC_INTERVAL_MS`] until [`JournalledStore::stop_background`]. Returns
+    /// at once with [`Durability::Commit`].
     ///
     /// # Errors
-    /// [`CommitError::Broken`]: the journal failed. No write is taken any more.
+    /// [`CommitError::Broken`]: the journal failed, and the store accepts no more writes.
     pub fn run_syncs(&self) -> Result<(), CommitError> {
         if self.durability == Durability::Commit {
             return Ok(());
@@ -56,14 +58,14 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         Ok(())
     }
 
-    /// Has both of them return. What is in the tables stays there, and in the journal.
+    /// Stops the checkpoint and sync loops. Pending rows stay in the memtables and the journal.
     pub fn stop_background(&self) {
         self.writer().is_stopping = true;
         self.to_checkpointer.notify_all();
         self.to_background.notify_all();
     }
 
-    /// Waits until the journal fills up, or what is in the tables is [`CHECKPOINT_INTERVAL_MS`] old.
+    /// Waits until the journal fills up or the oldest active row is [`CHECKPOINT_INTERVAL_MS`] old.
     fn wait_until_due(&self) -> Next {
         let interval = Duration::from_millis(CHECKPOINT_INTERVAL_MS);
         let mut writer = self.writer();
@@ -124,7 +126,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         }
     }
 
-    /// The tree takes nothing: writers that wait for room in the journal get this error.
+    /// Records that the tree is full. Writers that wait for journal space get this error.
     fn stall(&self, cause: CommitError) {
         log::warn!("the store's tree cannot take what the journal holds: {cause}");
         self.writer().stalled = Some(cause);

@@ -17,45 +17,46 @@ use crate::store::tree::Tree;
 use crate::store::{CommitError, FailureCause};
 use std::sync::{Arc, PoisonError};
 
-/// A frozen table on its way into the tree.
+/// A checkpoint in progress.
 #[derive(Debug)]
 pub(super) struct Checkpoint {
     table: Arc<Memtable>,
-    /// The last record whose rows are in the table.
+    /// The last record whose rows are in the memtable.
     last: Stamp,
-    /// Where the room of that record ends in the journal.
+    /// The end of that record in the journal.
     head: u64,
-    /// The last row that the tree has, as keyspace and key.
+    /// The last row written to the tree, as keyspace and key.
     done: Option<Vec<u8>>,
-    /// Whether the records of the table are durable.
+    /// Whether the memtable's records are durable.
     is_synced: bool,
 }
 
-/// What a step of a checkpoint came to.
+/// The result of one transaction of a checkpoint.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Step {
-    /// The tree has everything.
+    /// The tree already holds everything.
     Idle,
-    /// More rows of the frozen table are in the tree.
+    /// More rows of the frozen memtable remain.
     Partial,
-    /// The frozen table is in the tree, and its room in the journal was given back.
+    /// The frozen memtable is in the tree, and its space in the journal is free.
     Finished,
 }
 
 impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
-    /// Brings everything that is in the tables now into the tree.
+    /// Writes all rows of the memtables to the tree.
     ///
     /// # Errors
-    /// [`CommitError`]: the tree takes no more rows. Nothing is lost; the rest is still in the journal.
+    /// [`CommitError`]: the tree accepts no more rows. The remaining ones are still in the journal.
     pub fn checkpoint(&self) -> Result<(), CommitError> {
         let mut running = self.checkpoint.lock().unwrap_or_else(PoisonError::into_inner);
         self.checkpoint_all(&mut running)
     }
 
-    /// One transaction of a checkpoint, of up to so many rows. Freezes the active table if no checkpoint is under way.
+    /// Runs one checkpoint transaction of up to `rows_max` rows. Freezes the active memtable if no checkpoint is in
+    /// progress.
     ///
     /// # Errors
-    /// [`CommitError`]: the transaction was not applied. It can be tried again.
+    /// [`CommitError`]: the transaction was not applied and can be retried.
     pub fn checkpoint_step(&self, rows_max: usize) -> Result<Step, CommitError> {
         let mut running = self.checkpoint.lock().unwrap_or_else(PoisonError::into_inner);
         self.step(&mut running, rows_max)
@@ -76,7 +77,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     }
 
     fn step(&self, running: &mut Option<Checkpoint>, rows_max: usize) -> Result<Step, CommitError> {
-        // Nobody knows whether the tree has the transaction that failed: sums that go on from the one before may be wrong.
+        // It is unknown whether the failed transaction was applied, so further checksums could be wrong.
         if let Some(broken) = &self.writer().broken {
             return Err(broken.clone());
         }
@@ -108,29 +109,30 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             checkpoint.done = rows.last().map(|row| ordered_key(row.keyspace, row.key));
             return Ok(Step::Partial);
         }
-        // Everything is in the tree, durably: readers no longer need the table, and recovery no longer needs the records.
+        // The tree holds everything durably, so readers do not need the memtable and recovery does not need the
+        // records.
         writer.applied = checkpoint.last;
         self.tables.store(Arc::new(self.tables.load().without_frozen()));
         writer.journal.release(checkpoint.head);
         writer.is_urgent = false;
         self.to_writer.notify_all();
-        // Taking a large table apart takes a while: nobody should wait for that.
+        // Dropping a large memtable is slow, so the lock is released first.
         drop(writer);
         *running = None;
         self.give_back_room();
         Ok(Step::Finished)
     }
 
-    /// Without rows that wait for the tree, nobody needs the room that was promised to them.
+    /// Releases the tree's reserved space if no row waits for it.
     fn give_back_room(&self) {
-        // Whoever commits now has been promised room, and has no row in a table yet.
+        // A running commit has reserved space for rows that are not in a memtable yet.
         let Ok(_nobody_commits) = self.committing.try_lock() else { return };
         if self.tables.load().are_empty() {
             self.tree.give_back_room();
         }
     }
 
-    /// Freezes the active table, if it holds anything.
+    /// Freezes the active memtable, unless it is empty.
     fn freeze(&self) -> Option<Checkpoint> {
         let mut writer = self.writer();
         if writer.active.is_empty() {
@@ -143,7 +145,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         Some(Checkpoint { table, last, head, done: None, is_synced: self.durability == Durability::Commit })
     }
 
-    /// No row may reach the tree before all records of its table are durable: a crash would leave a part of a group.
+    /// Syncs the memtable's records before any row reaches the tree. Otherwise a crash could leave part of a group.
     fn sync_before(&self, checkpoint: &mut Checkpoint) -> Result<(), CommitError> {
         if !checkpoint.is_synced {
             self.sync_journal()?;
@@ -155,7 +157,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     /// Makes everything that was appended so far durable.
     ///
     /// # Errors
-    /// [`CommitError::Broken`]: no write can be trusted any more.
+    /// [`CommitError::Broken`]: the store accepts no more writes.
     pub fn sync_journal(&self) -> Result<(), CommitError> {
         let writer = self.writer();
         let (file, sequence) = (Arc::clone(writer.journal.file()), writer.journal.last().sequence);
@@ -172,7 +174,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     }
 }
 
-/// The next rows of a table behind `done`, and whether they are the last.
+/// The memtable's next rows after `done`, and whether they are the last.
 fn next_rows<'t>(table: &'t Memtable, done: Option<&[u8]>, rows_max: usize) -> (Vec<RowChange<'t>>, bool) {
     let mut rows = Vec::new();
     let mut bytes = 0;

@@ -19,7 +19,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     pub(super) fn commit_group(&self, writes: &mut dyn Iterator<Item = &Write>) -> Result<(), CommitError> {
         let _committing = self.committing.lock().unwrap_or_else(PoisonError::into_inner);
         let (group, began) = (Group::of(writes)?, monotonic_now());
-        // Nothing but a commit changes what a row holds, so that what is read here is true until the end.
+        // Only commits change rows, so what is read here stays valid while `committing` is held.
         let snapshot = self.snapshot()?;
         let rows = FinalRows::of(&group, &snapshot)?;
         drop(snapshot);
@@ -53,8 +53,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         Ok(())
     }
 
-    /// Writes the record, and makes it durable. It is held by the lock that a freeze takes, too: a table is frozen with
-    /// all rows of the journal's records, or with none of the last one.
+    /// Appends and syncs the record. Freezing takes the same lock, so a frozen memtable never holds part of a record.
     fn append(
         &self,
         writer: &mut Writer<F>,
@@ -64,7 +63,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         let (mut bytes, stamp) = match writer.journal.append(record) {
             Ok(Some(appended)) => appended,
             Ok(None) => return Err(writer.breaks(FailureCause::JournalRoom)),
-            // A file system that copies what it changes may need room even for this.
+            // A copy-on-write file system may need free space even to overwrite blocks.
             Err(error) if error.kind() == io::ErrorKind::StorageFull => return Err(CommitError::DiskFull),
             Err(error) => return Err(writer.breaks(FailureCause::Journal(error))),
         };
@@ -82,7 +81,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
 
     /// Whether an ordinary write finds room.
     pub(super) fn look_for_ordinary_room(&self) -> Result<(), CommitError> {
-        // A promise takes blocks of the disk. With plenty of room there is no need for one.
+        // A reservation allocates disk blocks, so it is skipped while space is plentiful.
         if self.writer().stalled.is_none() && !self.tree.is_short_of_room() {
             return Ok(());
         }
@@ -90,13 +89,13 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         self.promise_room(TreeNeed { shared_bytes: 0, own_bytes: ROOM_LOOKED_FOR_BYTES })
     }
 
-    /// Refuses what grows unless the tree can take it after everything that was acknowledged before.
+    /// Reserves space in the tree for `need` and for all acknowledged rows that the tree still lacks.
     fn promise_room(&self, need: TreeNeed) -> Result<(), CommitError> {
         if let Some(cause) = &self.writer().stalled {
             return Err(cause.clone());
         }
         match self.tree.promise_room(self.pending_need().and(need)) {
-            // What waits for the tree is counted at its worst: once it is there, less may be taken.
+            // Pending rows are counted at their worst case, so a checkpoint may free up space.
             Err(CommitError::MapFull | CommitError::DiskFull) if !self.tables.load().are_empty() => {
                 self.checkpoint()?;
                 self.tree.promise_room(self.pending_need().and(need))
@@ -109,7 +108,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         self.tables.load().layers().map(Memtable::need).fold(TreeNeed::default(), TreeNeed::and)
     }
 
-    /// Waits until a record finds room in the journal, and a little longer when there is not much left.
+    /// Waits until a record fits into the journal. Adds a delay as back pressure when the journal is filling up.
     fn wait_for_room(&self, rows_bytes: usize) -> Result<MutexGuard<'_, Writer<F>>, CommitError> {
         let mut writer = self.writer();
         let delay = write_delay(writer.journal.used_bytes(), writer.journal.capacity());
@@ -138,8 +137,8 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         }
     }
 
-    /// Stores a group that is too large for the journal: everything before it is brought into the tree, then its rows and
-    /// its place in the order, in one transaction.
+    /// Commits a group that is too large for the journal: checkpoints everything before it, then writes its rows and
+    /// its sequence to the tree in one transaction.
     fn commit_to_tree(&self, rows: &FinalRows<'_>) -> Result<(), CommitError> {
         let mut running = self.checkpoint.lock().unwrap_or_else(PoisonError::into_inner);
         self.checkpoint_all(&mut running)?;
@@ -160,19 +159,19 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
 }
 
 impl<F: JournalFile> Writer<F> {
-    /// Whether a checkpoint should begin although little time has passed.
+    /// Whether a checkpoint should start before the interval has passed.
     pub(super) fn is_checkpoint_due(&self) -> bool {
         self.is_urgent || self.journal.used_bytes() >= self.journal.capacity() / CHECKPOINT_JOURNAL_PARTS
     }
 
-    /// No write can be trusted any more, for this reason.
+    /// Marks the store as broken, and returns the error.
     pub(super) fn breaks(&mut self, cause: FailureCause) -> CommitError {
         let broken = CommitError::from(cause);
         self.broken = Some(broken.clone());
         broken
     }
 
-    /// Takes note of what the tree said.
+    /// Marks the store as broken if the tree's error is fatal.
     pub(super) fn note(&mut self, error: &CommitError) {
         if matches!(error, CommitError::Broken(_)) {
             self.broken = Some(error.clone());

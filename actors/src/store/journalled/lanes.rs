@@ -1,6 +1,6 @@
-//! The environments of a node: one folder per lane, whose name says how many there are.
+//! The folders of a node's stores: one for each lane, named `lane-N-of-M`.
 //!
-//! The number of lanes is chosen when the first one is made, and stays.
+//! The number of lanes is fixed when the first one is created.
 
 use super::{Durability, JournalOptions, NodeStore};
 use crate::store::lmdb::{CopyError, LmdbOptions, LmdbStore, OpenError, loss, witness};
@@ -12,36 +12,36 @@ use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
 
-/// How the environments of a node are opened.
+/// Options for opening all stores of a node.
 #[derive(Clone, Debug)]
 pub struct LanesOptions {
-    /// How many to make if there is none yet.
+    /// The number of lanes to create if none exists.
     pub lanes_if_new: u16,
-    /// What all of them together may grow to, in bytes.
+    /// The size limit of all trees together, in bytes.
     pub map_size: usize,
-    /// When a commit counts as done.
+    /// When a commit returns.
     pub durability: Durability,
-    /// How long the journals of all of them together are made, in bytes.
+    /// The size of all new journals together, in bytes.
     pub journal_bytes_max: u64,
-    /// Drawn at random for this very call.
+    /// A random number, new for each call.
     pub fresh_epoch: Epoch,
 }
 
-/// The folder of the environments, in the node's own.
+/// The folder of the stores, inside the node's folder.
 const FOLDER: &str = "store";
 
-/// Beside that folder: it is there once every environment was made. Without it, environments that are missing were never
-/// finished; with it, they are lost.
+/// A file next to that folder, written once every store exists. With it a missing store is lost; without it the store
+/// was never finished.
 const MADE: &str = "has-store";
 
 const MADE_TEXT: &str =
     "This node keeps what it stores in the folder `store`. If that is missing, restore it.\n";
 
 impl StoreSet<NodeStore> {
-    /// Opens the environments of the node whose folder is `home`, or makes new ones there.
+    /// Opens or creates the stores of the node whose folder is `home`.
     ///
     /// # Errors
-    /// [`OpenError`]; what was stored is as it was.
+    /// [`OpenError`]; stored data is unchanged.
     pub fn open_all(home: &Path, options: &LanesOptions) -> Result<StoreSet<NodeStore>, OpenError> {
         let (dir, made) = (&home.join(FOLDER), home.join(MADE));
         let was_made = fs::exists(&made).map_err(|source| OpenError::io(home, source))?;
@@ -49,9 +49,9 @@ impl StoreSet<NodeStore> {
         let found = lanes_found(dir).map_err(|source| OpenError::io(dir, source))?;
         let lanes = found.unwrap_or(options.lanes_if_new.max(1));
         let folder = |lane| dir.join(format!("lane-{lane}-of-{lanes}"));
-        // The first lane is made last: if it is there, so are the others.
+        // Lane 0 is created last, so its existence implies that of the others.
         let others_were_made = was_made || folder(0).is_dir();
-        // Before any is opened: a lane that is opened in vain begins a new epoch the next time.
+        // All lanes are checked before any is opened, because opening one without a clean close ends its epoch.
         for lane in 0..lanes {
             loss::check(home, &folder(lane), if lane == 0 { was_made } else { others_were_made })?;
         }
@@ -71,23 +71,23 @@ impl StoreSet<NodeStore> {
         others.reverse();
         let first = open(0)?;
         if !was_made {
-            // A folder that is new must be found after a crash as well: its name is in the one above.
+            // Syncing the parent makes the new folders survive a crash.
             witness::sync_dir(dir).map_err(|source| OpenError::io(dir, source))?;
             write_durably(&made, MADE_TEXT).map_err(|source| OpenError::io(home, source))?;
         }
         Ok(StoreSet::new(first, others))
     }
 
-    /// Copies what the environments hold at this moment into `home`, a new folder that a node can start with. Nobody waits
-    /// for it; but as long as it takes, pages that are replaced in the environments cannot be used again.
+    /// Copies the current content of all stores into `home`, a new folder that a node can start from. The copy blocks
+    /// no writer, but keeps replaced pages from being reused while it runs.
     ///
-    /// `go_on` is told, after each transaction, how many bytes of rows it had; it may take its time.
+    /// `on_progress` receives the bytes copied after each transaction. It may sleep, or cancel the copy.
     ///
-    /// A copy that was not finished is refused by whoever opens it. One that was is opened in an epoch of its own and with a
-    /// new journal: it is another store than this one for every other node, however little was written since.
+    /// An unfinished copy cannot be opened. A finished one opens with a new epoch and journal, so other nodes recognise
+    /// it as another store.
     ///
     /// # Errors
-    /// [`CopyError`]; what was written of the copy is still there.
+    /// [`CopyError`]; the partial copy is left in place.
     pub fn copy_to(
         &self,
         home: &Path,
@@ -96,10 +96,11 @@ impl StoreSet<NodeStore> {
         let (dir, lanes) = (home.join(FOLDER), self.lanes() as u16);
         let failed = |source| CopyError::from(OpenError::io(home, source));
         fs::create_dir_all(&dir).map_err(failed)?;
-        // First: with it a lane that is missing counts as lost, and nobody makes an empty one in its place.
+        // Written first, so that a missing lane counts as lost and is not created empty.
         write_durably(&home.join(MADE), MADE_TEXT).map_err(failed)?;
         let lanes_and_stores: Vec<_> = (0..lanes).zip(self.iter()).collect();
-        // The first lane last: it has the control plane, which then knows each bucket of which another lane holds an item.
+        // Lane 0 comes last. It holds the control plane, which then knows every bucket that the other lanes have items
+        // of.
         let views = lanes_and_stores.into_iter().rev().map(|(lane, store)| Ok((lane, store.snapshot()?)));
         for (lane, view) in views.collect::<Result<Vec<_>, CopyError>>()? {
             let folder = dir.join(format!("lane-{lane}-of-{lanes}"));
@@ -108,16 +109,16 @@ impl StoreSet<NodeStore> {
         witness::sync_dir(&dir).map_err(failed)
     }
 
-    /// Marks every environment as closed with nothing lost. The lanes must have stopped.
+    /// Marks every store as closed cleanly. The lanes must have stopped.
     ///
     /// # Errors
-    /// Those that could not be marked begin a new epoch when they are opened; nothing else is lost.
+    /// Stores that were not marked begin a new epoch at their next opening. No data is lost.
     pub fn close_clean(&self) -> Result<(), OpenError> {
         self.iter().try_for_each(|store| store.close_clean())
     }
 }
 
-/// The number of lanes that the folders name, if there are any: that of the first lane, where they differ.
+/// The number of lanes according to the folder names. If they disagree, lane 0 decides.
 fn lanes_found(dir: &Path) -> io::Result<Option<u16>> {
     let mut found = None;
     for entry in fs::read_dir(dir)? {

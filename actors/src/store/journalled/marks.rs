@@ -1,4 +1,4 @@
-//! What the tree remembers of its journal.
+//! The rows in which a tree records its journal: its identity, its openings, and how much of it is applied.
 
 use crate::store::journal::log::Known;
 use crate::store::journal::{Header, JournalError, Stamp};
@@ -8,13 +8,13 @@ use crate::store::rows::{Keyspace, RowChange, RowView};
 use crate::store::tree::Tree;
 use crate::store::{CommitError, StoreError};
 
-/// The journal that a tree belongs with; `None` if it never had one.
+/// The header of the tree's journal; `None` if it never had one.
 pub(super) fn journal_of<T: Tree>(tree: &T) -> Result<Option<Header>, StoreError> {
     let numbers = numbers(&tree.view()?, JOURNAL_KEY)?;
     Ok(numbers.map(|[environment, capacity]| Header { environment, capacity }))
 }
 
-/// What the tree knows of the journal with this header.
+/// Reads where replay starts. Fails if the tree belongs to another journal.
 pub(super) fn read<T: Tree>(tree: &T, header: Header) -> Result<Known, JournalError> {
     if journal_of(tree)?.is_some_and(|own| own != header) {
         return Err(JournalError::Foreign);
@@ -25,7 +25,7 @@ pub(super) fn read<T: Tree>(tree: &T, header: Header) -> Result<Known, JournalEr
     Ok(Known { applied: Stamp { opening, sequence }, written, openings })
 }
 
-/// Has the tree remember that the journal with this header was opened.
+/// Records the journal's identity and the number of this opening.
 pub(super) fn write_opening<T: Tree>(tree: &T, header: Header, opening: u64) -> Result<(), CommitError> {
     let journal = environment::encode_u64s([header.environment, header.capacity]);
     let opening = environment::encode_u64s([opening]);
@@ -33,12 +33,14 @@ pub(super) fn write_opening<T: Tree>(tree: &T, header: Header, opening: u64) -> 
     tree.apply(&mut rows.into_iter())
 }
 
-/// The row that says up to which record the tree holds everything, and up to which single rows.
+/// Encodes the `applied` row: the last record that the tree holds completely, and the last of which it may hold some
+/// rows.
 pub(super) fn encode_applied(applied: Stamp, written: u64) -> Vec<u8> {
     environment::encode_u64s([applied.opening, applied.sequence, written])
 }
 
-/// Applies rows together with that row, and with what the tree holds beside items: first `before`, and `after` from then on.
+/// Applies rows in one transaction with the `applied` row and with the change of the checksums from `before` to
+/// `after`.
 pub(super) fn apply<'r, T: Tree>(
     tree: &T,
     rows: impl Iterator<Item = RowChange<'r>>,
@@ -49,19 +51,19 @@ pub(super) fn apply<'r, T: Tree>(
     let sums = after.map(|after| after.rows_since(before)).unwrap_or_default();
     let bound = after.map(|_| mark(SUMS_KEY, applied));
     let sums = sums.iter().map(|(key, row)| mark(key, row));
-    // Each row lives as long as the shortest.
+    // Shortens the rows' lifetime to that of the local ones.
     let rows = rows.map(|row| RowChange { ..row });
     tree.apply(&mut rows.chain([mark(APPLIED_KEY, applied)]).chain(bound).chain(sums))
 }
 
-/// What the tree should hold beside items, if it was written with the present mark.
+/// Reads the metadata checksums, if they were written with the current `applied` row.
 pub(super) fn sums(view: &impl RowView) -> Result<Option<RowSums>, StoreError> {
     let bound = view.row(Keyspace::Environment, SUMS_KEY)?;
     let is_current = bound.is_some_and(|bound| bound == applied(view).unwrap_or_default());
     is_current.then(|| RowSums::read(view)).transpose()
 }
 
-/// Has the tree know what it holds beside items.
+/// Writes all metadata checksums.
 pub(super) fn write_sums<T: Tree>(tree: &T, sums: &RowSums) -> Result<(), CommitError> {
     let view = tree.view()?;
     let (bound, sums) = (applied(&view)?, sums.rows_since(None));

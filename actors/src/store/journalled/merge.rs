@@ -1,13 +1,13 @@
-//! Several layers of rows as one: of rows with one key the newest layer's shows, unless it says that the row is gone.
+//! Merges sorted layers of rows. For each key the newest layer wins, and a removal hides the row.
 
 use crate::store::StoreError;
 use std::cmp::Ordering;
 use std::iter::Peekable;
 
-/// Rows of one layer, in the order of the merge; without a content where the row is gone.
+/// The rows of one layer in merge order. A removed row has no value.
 pub(super) type Layer<'v> = Box<dyn Iterator<Item = Result<(&'v [u8], Option<&'v [u8]>), StoreError>> + 'v>;
 
-/// The rows that show.
+/// An iterator over the visible rows.
 pub(super) struct Merge<'v> {
     /// The newest first.
     layers: Vec<Peekable<Layer<'v>>>,

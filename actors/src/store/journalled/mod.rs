@@ -9,20 +9,24 @@
 //!                             checkpoint: sorted, in bounded transactions ─────────┘
 //! ```
 //!
-//! A group of writes becomes a record of final rows in the journal. Synced, it is durable; its rows then show in the
-//! *active* table. A *checkpoint* freezes that table, brings it into the tree in the order of its keys, and gives the
-//! record's room in the journal back. What a reader sees is the newest state among active, frozen and tree.
+//! A group of writes becomes one record in the journal. Once the record is synced, its rows are inserted into the
+//! *active* memtable. A *checkpoint* freezes that memtable, writes it to the tree, and frees its records' space in the
+//! journal. A reader sees the newest state among the active memtable, the frozen one and the tree.
 //!
-//! Laws:
+//! A checkpoint writes rows in key order and in bounded transactions, so that rows share pages and no transaction
+//! occupies the disk for long. The tree's `applied` row advances in the last one. After a crash in between, recovery
+//! finds all of the records in the journal and applies them again.
 //!
-//! * **Durable before visible.** A row is in a table only once its record is synced (with relaxed durability: appended).
-//! * **The tree never runs ahead of the journal.** A frozen table's records are synced before the first of its rows goes
-//!   into the tree; the tree names the record up to which it holds single rows, and a journal that ends earlier is
+//! Invariants:
+//!
+//! * **Durable before visible.** A row enters a memtable only after its record is synced (with relaxed durability:
+//!   appended).
+//! * **The tree is never ahead of the journal.** A frozen memtable's records are synced before its first row reaches
+//!   the tree. The tree records the last sequence of which it may hold rows, and a journal that ends earlier is
 //!   refused.
-//! * **Room is given back last**: after the transaction that brings the last row, and the mark of the last record, is
-//!   durable.
-//! * **A snapshot's tables and tree belong together**: no table was frozen or dropped between taking the one and the
-//!   other (`snapshot.rs`). Else an old table would hide a newer tree, or a row be in neither.
+//! * **Journal space is freed last**, after the transaction with the last row and the `applied` row is durable.
+//! * **A snapshot's memtables match its tree view** (`snapshot.rs`). Otherwise an old memtable could hide a newer row,
+//!   or a row could be in neither.
 
 mod background;
 mod checkpoint;
@@ -63,62 +67,62 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tables::Tables;
 
-/// A node's store: on a disk, with LMDB as its tree.
+/// The store of a node: a journal file in front of LMDB.
 pub type NodeStore = JournalledStore<LmdbStore, DiskFile>;
 
-/// An open store.
+/// A journal and memtables in front of a tree.
 #[derive(Debug)]
 pub struct JournalledStore<T, F> {
     tree: T,
     durability: Durability,
-    /// What readers see of the tables.
+    /// The memtables as published to readers.
     tables: ArcSwap<Tables>,
     digests: SegmentDigests,
     writer: Mutex<Writer<F>>,
-    /// What the tree holds beside items; `None` until stock was taken.
+    /// The checksums of the tree's metadata rows; `None` if they are not maintained.
     sums: Mutex<Option<RowSums>>,
-    /// Held for the length of a commit: groups are durable one after the other.
+    /// Held during a commit, so that groups become durable in order.
     committing: Mutex<()>,
-    /// The checkpoint that is under way. Taken before `writer`, never after it.
+    /// The checkpoint in progress. Lock it before `writer`, never after.
     checkpoint: Mutex<Option<Checkpoint>>,
-    /// Something for the checkpointer to do.
+    /// Wakes the checkpoint thread.
     to_checkpointer: Condvar,
-    /// Something that a waiting writer looks at.
+    /// Wakes a writer that waits for journal space.
     to_writer: Condvar,
-    /// The end, for whatever sleeps in the background.
+    /// Wakes sleeping background threads when they must stop.
     to_background: Condvar,
 }
 
-/// What writers and the checkpoint share.
+/// The state shared by commits and checkpoints.
 #[derive(Debug)]
 struct Writer<F> {
     journal: Journal<F>,
     active: Memtable,
     /// The record up to which the tree holds everything.
     applied: Stamp,
-    /// When the oldest row of the active table came.
+    /// When the oldest row of the active memtable was inserted.
     active_since: Option<Instant>,
-    /// A writer waits for room in the journal, or for the tree to have everything.
+    /// Whether a writer waits for journal space.
     is_urgent: bool,
-    /// A thread does the checkpoints.
+    /// Whether a thread runs checkpoints.
     has_checkpointer: bool,
-    /// Why the tree takes nothing at the moment.
+    /// Set while the tree is full.
     stalled: Option<CommitError>,
-    /// Why no write can be trusted any more.
+    /// Set after a fatal error.
     broken: Option<CommitError>,
     last_checkpoint: Duration,
-    /// Groups that were committed since the start, their rows, and how long that took.
+    /// Statistics since the store was opened.
     commits: Commits,
-    /// What runs in the background is to return.
+    /// Whether background threads must return.
     is_stopping: bool,
 }
 
 impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
-    /// Opens the journal in `file` in front of `tree`: the records that the tree lacks are in the active table when this
-    /// returns. `header` is the file's. A tree without a journal takes this one.
+    /// Opens the journal in `file`, whose header is `header`, in front of `tree`. Records that the tree lacks are
+    /// replayed into the active memtable. A tree without a journal adopts this one.
     ///
     /// # Errors
-    /// [`JournalError`]; nothing but the number of the opening was changed.
+    /// [`JournalError`]; the stored items are unchanged.
     pub fn new(
         tree: T,
         file: F,
@@ -175,13 +179,13 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         &self.tree
     }
 
-    /// The number that the environment was given when it was made.
+    /// The random number that identifies this store and its journal.
     pub fn environment_number(&self) -> u64 {
         self.writer().journal.environment()
     }
 
-    /// The newest group that may have been answered: the environment's commit sequence. One whose sync failed is not among
-    /// them: whoever heard of it would take the next start for one that lost something.
+    /// The newest group that may have been acknowledged. A group whose sync failed is excluded: a peer that learned of
+    /// it would conclude after the next start that this node lost data.
     pub fn last_commit(&self) -> Stamp {
         let writer = self.writer();
         match self.durability {

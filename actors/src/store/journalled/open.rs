@@ -1,4 +1,4 @@
-//! A journalled store in a folder.
+//! Opening and closing the store of one lane on disk.
 
 use super::marks;
 use super::{Durability, JournalledStore, NodeStore};
@@ -8,20 +8,20 @@ use crate::store::lmdb::{LmdbOptions, LmdbStore, OpenError};
 use crate::store::migration;
 use std::path::Path;
 
-/// How a journal is opened.
+/// Options for a store's journal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct JournalOptions {
-    /// The longest one that is made for a store without one, in bytes; a small disk gets a shorter one.
+    /// The size of a new journal, in bytes. A small disk gets a smaller one.
     pub bytes_max: u64,
-    /// When a group counts as done.
+    /// When a commit returns.
     pub durability: Durability,
 }
 
 impl NodeStore {
-    /// Opens the store in `dir`, or makes a new one there. A store that has no journal yet gets one.
+    /// Opens or creates the store in `dir`. A tree without a journal, such as a backup, gets a new one.
     ///
     /// # Errors
-    /// [`OpenError`]; what was stored is as it was.
+    /// [`OpenError`]; stored data is unchanged.
     pub fn open(dir: &Path, options: &LmdbOptions, journal: JournalOptions) -> Result<NodeStore, OpenError> {
         let tree = LmdbStore::open_tree(dir, options)?;
         let failed = |source| OpenError::Journal { path: dir.join(disk::NAME), source };
@@ -37,11 +37,11 @@ impl NodeStore {
         Ok(store)
     }
 
-    /// Brings everything into the tree, and marks the store as closed with nothing lost, so that opening it resumes the
-    /// epoch. There must be no writer any more.
+    /// Checkpoints and marks the store as closed cleanly, so that the next opening resumes the epoch. All writers must
+    /// have stopped.
     ///
     /// # Errors
-    /// The store is not marked: the next opening begins a new epoch, and nothing else is lost.
+    /// The store is not marked, and the next opening begins a new epoch. No data is lost.
     pub fn close_clean(&self) -> Result<(), OpenError> {
         if let Err(error) = self.checkpoint() {
             log::warn!("the journal keeps what the tree cannot take: {error}");
@@ -51,7 +51,7 @@ impl NodeStore {
     }
 }
 
-/// The journal of a tree. One that was made, and that the tree never got to know, is made again.
+/// Opens the tree's journal. If the tree has no record of one, any existing file is replaced.
 fn open_file(
     dir: &Path,
     tree: &LmdbStore,
@@ -66,7 +66,7 @@ fn open_file(
         return Ok((file, header));
     }
     let capacity = disk::capacity_for(dir, options.lane.lanes, journal_bytes_max)?;
-    // The lanes of a node are made with one epoch; their journals are not interchangeable.
+    // All lanes of a node start with the same epoch, but their journals must not be interchangeable.
     let environment = options.fresh_epoch.0.wrapping_add(u64::from(options.lane.lane));
     let header = Header { environment, capacity };
     Ok((DiskFile::create(dir, header)?, header))

@@ -1,18 +1,18 @@
-//! How fast: the pace of writers when the journal fills up, and that of a checkpoint, so that neither stops the other.
+//! Pacing: back pressure on writers and pauses in checkpoints, so that neither starves the other.
 
 use crate::limits::{BACK_PRESSURE_MS_MAX, CHECKPOINT_STEP_MS, CHECKPOINT_STEP_ROWS};
 use std::time::Duration;
 
-/// How long a group waits before it is appended. Nothing while the journal is less than half full, then more and more:
-/// somewhere on the way writers are as slow as the tree, and no slower.
+/// The delay before a group is appended. It is zero until the journal is half full and then grows, until writers match
+/// the tree's speed.
 pub(super) fn write_delay(used_bytes: u64, capacity: u64) -> Duration {
     let half = (capacity / 2).max(1);
     let beyond = (used_bytes.saturating_sub(half) as f64 / half as f64).min(1.0);
     Duration::from_secs_f64(BACK_PRESSURE_MS_MAX as f64 / 1000.0 * beyond * beyond)
 }
 
-/// How long a checkpoint rests after a transaction that took `took`: as long again while there is time, and not at all
-/// once writers are slowed down.
+/// The pause after a checkpoint transaction that took `took`. It shrinks from `took` with an empty journal to zero when
+/// writers are delayed.
 pub(super) fn rest(took: Duration, used_bytes: u64, capacity: u64) -> Duration {
     let half = (capacity / 2).max(1);
     took.mul_f64(1.0 - (used_bytes as f64 / half as f64).min(1.0))
@@ -29,7 +29,7 @@ impl Default for StepRows {
 }
 
 impl StepRows {
-    /// As many as there may be.
+    /// The maximum.
     pub(super) fn most() -> StepRows {
         StepRows(*CHECKPOINT_STEP_ROWS.end())
     }
@@ -39,7 +39,7 @@ impl StepRows {
         self.0
     }
 
-    /// After a transaction of that many rows, which took `took`.
+    /// Adapts the size to the duration of the last transaction.
     pub(super) fn after(self, took: Duration) -> StepRows {
         let meant = Duration::from_millis(CHECKPOINT_STEP_MS);
         if took * 2 < meant {
@@ -51,8 +51,8 @@ impl StepRows {
         }
     }
 
-    /// After one that found no room: LMDB changes no page in place, so that fewer rows need fewer free pages at a time.
-    /// `None` if it was one row.
+    /// Shrinks the size after a transaction ran out of space: LMDB copies pages on write, so fewer rows need fewer free
+    /// pages. `None` if the size was already one row.
     pub(super) fn after_no_room(self) -> Option<StepRows> {
         (self.0 > 1).then_some(StepRows((self.0 / 4).max(1)))
     }

@@ -1,11 +1,10 @@
-//! One consistent view of tables and tree.
+//! A consistent view of the memtables and the tree.
 //!
-//! The tables are taken first, then a view of the tree, then the tables are looked at again: if none was frozen or
-//! dropped in between, the two belong together. Rows reach the tree only from the frozen table that was taken (which
-//! still hides them), as no other was frozen yet; and what was dropped before is in the tree.
+//! A snapshot loads the memtables, takes a view of the tree, and then checks that no memtable was frozen or dropped in
+//! between; otherwise it retries. If none was, rows can have reached the tree only from the loaded frozen memtable,
+//! which still hides them, and every memtable dropped earlier is in the view.
 //!
-//! Without the second look, tables that are older than the view would hide rows of it that came later, and show with
-//! them rows that did not.
+//! Without the check, old memtables would hide some newer rows of the view and expose others.
 
 use super::merge::{Layer, Merge};
 use super::tables::Tables;
@@ -43,7 +42,7 @@ impl<V: RowView> JournalledSnapshot<V> {
 }
 
 impl<V: RowView> JournalledSnapshot<V> {
-    /// How many rows a keyspace has more than in the tree.
+    /// The net number of rows that the memtables add to a keyspace.
     fn rows_beyond_the_tree(&self, keyspace: Keyspace) -> Result<i64, StoreError> {
         let mut more = 0;
         let everything = (Bound::Unbounded, Bound::Unbounded);

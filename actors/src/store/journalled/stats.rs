@@ -1,4 +1,4 @@
-//! How far the tree is behind.
+//! Statistics of a journalled store.
 
 use super::{JournalledStore, NodeStore};
 use crate::clock::monotonic_now;
@@ -9,49 +9,49 @@ use crate::store::rows::Keyspace;
 use crate::store::tree::Tree;
 use std::time::Duration;
 
-/// What lies between a journal and its tree.
+/// How far the tree is behind the journal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct JournalStats {
     /// Bytes of the journal that hold records which the tree may lack.
     pub journal_bytes: u64,
-    /// What that can grow to.
+    /// The journal's capacity.
     pub journal_bytes_max: u64,
-    /// About how much memory the rows take that the tree may lack.
+    /// Approximate memory use of the memtables.
     pub memtable_bytes: u64,
     /// How long the last checkpoint took.
     pub last_checkpoint: Duration,
     /// The groups that were committed since the newest one that the tree holds.
     pub lag_groups: u64,
-    /// How old the oldest row of the active table is.
+    /// The age of the oldest row in the active memtable.
     pub lag: Duration,
-    /// Whether rows are on their way into the tree.
+    /// Whether a checkpoint is in progress.
     pub is_checkpointing: bool,
-    /// What was committed since the start.
+    /// Commits since the store was opened.
     pub commits: Commits,
 }
 
-/// Groups of writes that became durable since the start.
+/// Totals over committed groups.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Commits {
-    /// How many.
+    /// The number of groups.
     pub groups: u64,
     /// Rows in them.
     pub rows: u64,
-    /// How long they took, from the first row that was looked up to the end of the sync.
+    /// Their total duration, from the first lookup to the end of the sync.
     pub took: Duration,
 }
 
 /// How full a store is, and how far its tree is behind.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NodeStats {
-    /// What the tree holds; items and partitions count what is not there yet, too.
+    /// The tree's size. The item and partition counts include the memtables.
     pub tree: StoreStats,
-    /// What lies before it.
+    /// The journal's state.
     pub journal: JournalStats,
 }
 
 impl NodeStore {
-    /// How full the store is. Takes longer the more rows the tree lacks: each is looked up there, to count it once.
+    /// Collects statistics. Looks up each memtable row in the tree, so the cost grows with the checkpoint lag.
     ///
     /// # Errors
     /// [`StoreError::Unreadable`].

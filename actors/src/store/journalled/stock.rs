@@ -12,7 +12,8 @@ use std::ops::Bound;
 use std::sync::{MutexGuard, PoisonError};
 
 impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
-    /// Reads the digests, after what a disk lost of the rows of partitions was made anew. From now on the tree follows its sums.
+    /// Verifies the metadata rows against their checksums, rebuilds lost ones, and loads the digests. Afterwards each
+    /// transaction maintains the checksums.
     pub(super) fn take_stock(&self) -> Result<(), JournalError> {
         let (found, known) = (self.digests.take_stock(&self.snapshot()?)?, marks::sums(&self.tree.view()?)?);
         let in_the_tree = self.without_tables(found.sums)?;
@@ -30,7 +31,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             *self.sums() = Some(in_the_tree);
             return Ok(());
         }
-        // Until everything is in order the tree's sums say that it is not.
+        // The old checksums stay stored until the rebuild is complete, so that a crash restarts it.
         self.sums().clone_from(&known);
         self.checkpoint()?;
         restore(&self.tree, &lost)?;
@@ -47,7 +48,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         unreadable.map_or(Ok(()), |error| Err(error.into()))
     }
 
-    /// Of what a snapshot shows, the part that the tree holds.
+    /// Turns the checksums of a snapshot into those of the tree alone.
     fn without_tables(&self, mut sums: RowSums) -> Result<RowSums, StoreError> {
         let (tables, view) = (self.tables.load(), self.tree.view()?);
         let everything = (Bound::Unbounded, Bound::Unbounded);
@@ -59,7 +60,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         Ok(sums)
     }
 
-    /// The sums of the tree after these changes; `None` before stock was taken.
+    /// The tree's checksums after `changes`; `None` if they are not maintained.
     pub(super) fn sums_after<'r>(
         &self,
         changes: impl Iterator<Item = RowChange<'r>>,
@@ -71,7 +72,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         Ok(sums)
     }
 
-    /// Changed by whoever holds the checkpoint.
+    /// Only the holder of the `checkpoint` lock changes them.
     pub(super) fn sums(&self) -> MutexGuard<'_, Option<RowSums>> {
         self.sums.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -1,5 +1,4 @@
-//! What an environment knows of itself. (The control plane's keyspace, [`CONTROL`], has no layout of its own: keys and
-//! values are the control plane's bytes.)
+//! The store's own metadata. (The keyspace [`CONTROL`] has no layout here: the control plane encodes its rows.)
 //!
 //! ```text
 //! "format"  →  u32 BE                        version of every layout in `keys`
@@ -28,18 +27,13 @@ pub(crate) const OPENING_KEY: &[u8] = b"opening";
 pub(crate) const APPLIED_KEY: &[u8] = b"applied";
 pub(crate) const SUMS_KEY: &[u8] = b"sums";
 
-/// The version that this program writes. A newer one is refused, an older one is migrated.
-///
-/// 2: a journal lies beside the environment, and may hold rows that it lacks.
-/// 3: items have a head, partitions have rows, digests and names, shards have a clock and a state.
-/// 4: shards know how far they have forgotten deletions.
-/// 5: partitions have the size of their rows.
+/// The only format that this version reads and writes. Lower numbers were used before the first release.
 pub(crate) const FORMAT: u32 = 5;
 
 /// The slice of the shards that an environment holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LaneId {
-    /// Its position.
+    /// The lane's index.
     pub lane: u16,
     /// How many lanes share the shards.
     pub lanes: u16,

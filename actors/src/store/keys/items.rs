@@ -5,12 +5,12 @@
 //!                         3 ‖ checksum u32 BE ‖ changed u64 BE ‖ n u32 BE ‖ (sibling u32 BE ‖ checksum u32 BE)[n] ‖ postcard(Item)
 //! ```
 //!
-//! A row of the second kind lacks the values of n siblings, counted from 0 and ascending, which are empty in the item: they
-//! lie in rows of their own ([`values`](super::values)), whose checksums are here.
+//! The second kind omits the values of n siblings, given by ascending index from 0. They are empty in the encoded item
+//! and stored out of line ([`values`](super::values)), with their checksums here.
 //!
-//! A partition is one run of rows in the order of its sort keys; a segment and a shard are runs of partitions, as they
-//! are the top bits of the hash. The checksum is the CRC32C of everything else, the key first: a row that lies under
-//! another key is as damaged as one of which a bit changed.
+//! A partition is a contiguous range of rows in sort key order. Segments and shards are contiguous too, because they
+//! are the top bits of the hash. The checksum is the CRC32C of the key and the rest of the row, so a row under the
+//! wrong key counts as damaged.
 
 use super::raw_bounds;
 use crate::causality::Item;
@@ -25,10 +25,10 @@ pub(crate) const NAME: &str = "items";
 
 const HASH_BYTES: usize = 16;
 
-/// All values are in the row. (Rows of format 1 had no head: they were migrated.)
+/// Row kind: all values are inline.
 const WHOLE: u8 = 2;
 
-/// Long values lie apart from it.
+/// Row kind: some values are out of line.
 const WITH_VALUES_APART: u8 = 3;
 
 const CHECKSUM_AT: usize = 1;
@@ -37,8 +37,7 @@ const ITEM_AT: usize = 13;
 const APART_AT: usize = 17;
 const APART_BYTES: usize = 8;
 
-/// The content of an item's row. Whoever holds one shares its bytes with all others: it is made once, and copied by the
-/// commit.
+/// An encoded item row. Clones share the bytes, which are copied only by the commit.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ItemRow(Bytes);
 
@@ -65,29 +64,29 @@ impl ItemRow {
         self.0.slice(ITEM_AT..)
     }
 
-    /// When it changed here.
+    /// The position of the change on this node.
     pub fn changed(&self) -> Position {
         Position(changed(&self.0))
     }
 }
 
-/// A value that lies apart from its item.
+/// A reference to an out-of-line value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Apart {
-    /// Which sibling's it is.
+    /// The sibling's index in the item.
     pub(crate) sibling: u32,
     /// The CRC32C of its bytes.
     pub(crate) checksum: u32,
 }
 
-/// The row under `key` of an item without the values that lie apart.
+/// Encodes the row for `key` of an item whose out-of-line values were emptied.
 pub(crate) fn encode_apart(key: &[u8], changed: Position, apart: &[Apart], item: &Item<'_>) -> Vec<u8> {
     let item_at = APART_AT + apart.len() * APART_BYTES;
     let mut row = vec![0; item_at + item.encoded_bytes()];
     item.encode_into(&mut row[item_at..]);
     row[0] = WITH_VALUES_APART;
     row[CHANGED_AT..ITEM_AT].copy_from_slice(&changed.0.to_be_bytes());
-    // Fewer than the row's bytes, which are fewer than 2^32.
+    // The count is less than the row's length, which is less than 2^32.
     row[ITEM_AT..APART_AT].copy_from_slice(&(apart.len() as u32).to_be_bytes());
     for (place, apart) in row[APART_AT..item_at].chunks_exact_mut(APART_BYTES).zip(apart) {
         place[..4].copy_from_slice(&apart.sibling.to_be_bytes());
@@ -98,7 +97,7 @@ pub(crate) fn encode_apart(key: &[u8], changed: Position, apart: &[Apart], item:
     row
 }
 
-/// What the row under `key` holds, and which values it lacks.
+/// Decodes and verifies the row under `key`. Also returns the references to its out-of-line values.
 ///
 /// # Errors
 /// [`StoreError::Corrupt`] if it is not what was stored under this key.
@@ -111,12 +110,12 @@ pub(crate) fn decode<'r>(key: &[u8], row: &'r [u8]) -> Result<(StoredItem<'r>, V
     Ok((StoredItem { changed: Position(changed(row)), item }, apart))
 }
 
-/// What a row holds that was just made, with all values in it.
+/// Decodes a freshly encoded inline row, without verifying it.
 pub(crate) fn decode_whole(row: &[u8]) -> Option<(Position, Item<'_>)> {
     Some((Position(changed(row)), Item::decode(row.get(ITEM_AT..)?)?))
 }
 
-/// The list of values that lie apart, and the encoded item.
+/// Splits a row into its out-of-line references and the encoded item.
 fn split(row: &[u8]) -> Option<(Vec<Apart>, &[u8])> {
     match *row.first()? {
         WHOLE => Some((Vec::new(), row.get(ITEM_AT..)?)),
@@ -134,8 +133,8 @@ fn split(row: &[u8]) -> Option<(Vec<Apart>, &[u8])> {
     }
 }
 
-/// Whether one bit behind the key is all that is wrong with the row: then the key says which item it held. No more is tried of a long row
-/// than takes some milliseconds.
+/// Whether flipping one bit of the value repairs the row, which proves that the key is intact. Only the beginning of a
+/// long row is tried, which takes a few milliseconds.
 pub(crate) fn is_damaged_behind_its_key(key: &[u8], row: &[u8]) -> bool {
     let mut row = row.to_vec();
     let tried = row.len().min(2 * VALUE_WITH_ITEM_BYTES_MAX);
@@ -147,7 +146,7 @@ pub(crate) fn is_damaged_behind_its_key(key: &[u8], row: &[u8]) -> bool {
     })
 }
 
-/// The row under `key` is damaged. The error names the item by the place of its partition and by its sort key.
+/// The error for a damaged row. It names the partition's hash and the sort key.
 pub(crate) fn corrupt(key: &[u8]) -> StoreError {
     match (hash_of(key), sort_key(key)) {
         (Some(hash), Some(sort_key)) => {
@@ -157,7 +156,7 @@ pub(crate) fn corrupt(key: &[u8]) -> StoreError {
     }
 }
 
-/// Of a row at least as long as its head; `key` is the checksum of its key.
+/// `row` must be at least as long as its header; `key` is the checksum of its key.
 fn checksum(key: u32, row: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c_append(key, &row[..CHECKSUM_AT]), &row[CHANGED_AT..])
 }
@@ -166,20 +165,20 @@ fn changed(row: &[u8]) -> u64 {
     row.get(CHANGED_AT..).and_then(<[u8]>::first_chunk).map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }
 
-/// Writes the key of an item's row over whatever `key` held.
+/// Replaces the content of `key` with an item's key.
 pub(crate) fn write_key(key: &mut Vec<u8>, partition: PartitionHash, sort_key: &str) {
     key.clear();
     key.extend_from_slice(&partition.0);
     key.extend_from_slice(sort_key.as_bytes());
 }
 
-/// The sort key of a row; `None` if the bytes are not the key of one.
+/// The sort key in a row's key; `None` if the key is malformed.
 pub(crate) fn sort_key(key: &[u8]) -> Option<&str> {
     let sort_key = std::str::from_utf8(key.get(HASH_BYTES..)?).ok()?;
     (1..=SORT_KEY_BYTES_MAX).contains(&sort_key.len()).then_some(sort_key)
 }
 
-/// The place of the partition that a row belongs to; `None` if the bytes are not the key of one.
+/// The partition hash in a row's key; `None` if the key is too short.
 pub(crate) fn hash_of(key: &[u8]) -> Option<PartitionHash> {
     key.first_chunk().copied().map(PartitionHash)
 }

@@ -1,4 +1,4 @@
-//! What is on disk, one file per keyspace: a layout line, the codec, and golden bytes.
+//! The on-disk format. Each keyspace has one file with its layout, its codec and golden bytes.
 //!
 //! Integers in keys are big-endian, so that the order of bytes is the order of numbers. [`environment::FORMAT`] counts
 //! the changes of these layouts.
@@ -17,7 +17,7 @@ use std::ops::Bound;
 /// The raw bounds of the rows `prefix ‖ key` with `key` in `range`, where no key is longer than `key_bytes_max`.
 fn raw_bounds(prefix: &[u8], key_bytes_max: usize, range: &KeyRange) -> (Bound<Vec<u8>>, Bound<Vec<u8>>) {
     let row = |key: &[u8]| [prefix, &key[..key.len().min(key_bytes_max)]].concat();
-    // No key is as long as a bound beyond the limit: those that are equal up to the limit lie below it.
+    // A bound longer than any key is truncated. A key equal to the truncated bound sorts below the original one.
     let low = match &range.low {
         Bound::Included(key) if key.len() <= key_bytes_max => Bound::Included(row(key)),
         Bound::Included(key) | Bound::Excluded(key) => Bound::Excluded(row(key)),

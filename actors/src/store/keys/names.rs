@@ -1,14 +1,13 @@
-//! Partitions that have rows, tombstones included: their names, by their place.
+//! The bucket and key of every partition that has rows (tombstones included), by hash.
 //!
 //! ```text
 //! hash[16]  →  bucket[32] ‖ 0 ‖ partition key                                the rest is in its row in `partitions`
 //!              bucket[32] ‖ 2 ‖ rows u64 BE ‖ digest u64 BE ‖ stored bytes u64 BE ‖ partition key
 //!                                                                            it holds only tombstones, and has no such row
-//!              bucket[32] ‖ 1 ‖ rows u64 BE ‖ digest u64 BE ‖ partition key  the same in formats 3 and 4
 //! ```
 //!
-//! So a write to a partition that stays listed changes no row here, and a listing does not come across the partitions
-//! that a queue left behind.
+//! A write to a partition that stays listed changes no row here. A listing never visits partitions with only
+//! tombstones, such as those a queue leaves behind.
 
 use crate::ids::{BucketId, Partition, PartitionHash, PartitionKey};
 use crate::store::counters::PartitionCounters;
@@ -20,11 +19,11 @@ const LISTED: u8 = 0;
 const UNLISTED_V4: u8 = 1;
 const UNLISTED: u8 = 2;
 
-/// What a row says.
+/// A decoded row.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Names {
     pub(crate) partition: Partition,
-    /// What the partition holds, if no other row tells.
+    /// The partition's state, if it has no index row.
     pub(crate) unlisted: Option<PartitionState>,
 }
 
@@ -43,7 +42,7 @@ pub(crate) fn encode(partition: &Partition, unlisted: Option<PartitionState>, ro
     row.extend_from_slice(partition.key.as_str().as_bytes());
 }
 
-/// What [`encode`] wrote; `None` if the bytes are nothing that it writes.
+/// The inverse of [`encode`]; `None` if the row is malformed.
 pub(crate) fn decode(hash: PartitionHash, row: &[u8]) -> Option<Names> {
     let (bucket, row) = row.split_first_chunk::<32>()?;
     let (unlisted, name) = split_state(row)?;
@@ -51,7 +50,7 @@ pub(crate) fn decode(hash: PartitionHash, row: &[u8]) -> Option<Names> {
     Some(Names { partition: Partition { bucket: BucketId(*bucket), key, hash }, unlisted })
 }
 
-/// The place that a row's key names.
+/// The partition hash in a row's key.
 pub(crate) fn hash_of(key: &[u8]) -> Option<PartitionHash> {
     key.try_into().ok().map(PartitionHash)
 }

@@ -1,14 +1,12 @@
-//! Partitions that hold a value or a conflict, with what they hold.
+//! The index: the state of each partition that holds a value or a conflict.
 //!
 //! ```text
 //! bucket[32] ‖ partition key  →  postcard(PartitionState): entries, conflicts, values, bytes, rows as varints ‖ digest u64 LE
 //!                                ‖ stored bytes as a varint
 //! ```
 //!
-//! Rows of formats 3 and 4 end after the digest; their stored bytes read as zero.
-//!
-//! A partition whose counters are all zero has no row: a listing never shows it. Its rows and its digest then lie in its
-//! row of the keyspace [`names`](super::names).
+//! A partition whose counters are all zero has no row here and is never listed. Its state is then in
+//! [`names`](super::names).
 
 use super::raw_bounds;
 use crate::ids::{BucketId, Partition, PartitionHash, PartitionKey};
@@ -24,14 +22,14 @@ const BUCKET_BYTES: usize = 32;
 /// Six varints of up to ten bytes, and the digest.
 pub(crate) const ROW_BYTES_MAX: usize = 68;
 
-/// Writes the key of a partition's row over whatever `key` held.
+/// Replaces the content of `key` with a partition's key.
 pub(crate) fn write_key(key: &mut Vec<u8>, partition: &Partition) {
     key.clear();
     key.extend_from_slice(&partition.bucket.0);
     key.extend_from_slice(partition.key.as_str().as_bytes());
 }
 
-/// The partition key of a row; `None` if the bytes are not the key of one.
+/// The partition key in a row's key; `None` if the key is malformed.
 pub(crate) fn partition_key(key: &[u8]) -> Option<&str> {
     let name = std::str::from_utf8(key.get(BUCKET_BYTES..)?).ok()?;
     (1..=PARTITION_KEY_BYTES_MAX).contains(&name.len()).then_some(name)
@@ -44,7 +42,7 @@ pub(crate) fn partition_of(key: &[u8]) -> Option<Partition> {
     Some(Partition::new(BucketId(*bucket), key))
 }
 
-/// The place of the partition that a row's key names; `None` as for [`partition_key`].
+/// The hash of the partition in a row's key; `None` as for [`partition_key`].
 pub(crate) fn hash_of(key: &[u8]) -> Option<PartitionHash> {
     partition_key(key).map(|_| PartitionHash::of_bytes(key))
 }
@@ -60,7 +58,7 @@ pub(crate) fn encode(state: PartitionState, row: &mut [u8; ROW_BYTES_MAX]) -> &[
     postcard::to_slice(&(state, state.stored_bytes), row).map_or(&[], |row| row)
 }
 
-/// What [`encode`] wrote; `None` if the bytes are nothing that it writes.
+/// The inverse of [`encode`]; `None` if the row is malformed.
 pub(crate) fn decode(row: &[u8]) -> Option<PartitionState> {
     let (state, rest) = postcard::take_from_bytes(row).ok()?;
     let (stored_bytes, rest) =

@@ -1,4 +1,4 @@
-//! What a shard keeps beside its items.
+//! Shard metadata.
 //!
 //! ```text
 //! shard u16 BE  →  postcard: epoch varint, actors [varint], watermark varint, clock [(actor varint, time varint)],
@@ -6,7 +6,7 @@
 //!                  ‖ CRC32C of key and all before, u32 BE
 //! ```
 //!
-//! A clock that a disk moved ahead would declare dead what the shard never saw.
+//! The row has a checksum because a clock that disk damage advanced would declare unseen writes overwritten.
 
 use crate::causality::Context;
 use crate::ids::{ActorId, ShardIndex};
@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) const NAME: &str = "shards";
 
-/// In the place of a row that is lost: it cannot be read, as a damaged one.
+/// The value that marks a shard's data as lost. Like a damaged row, it cannot be decoded.
 pub(crate) const UNKNOWN: &[u8] = &[];
 
 /// The key of a shard's row.
@@ -24,12 +24,12 @@ pub(crate) fn key(shard: ShardIndex) -> [u8; 2] {
     [(shard.index() >> 8) as u8, shard.index() as u8]
 }
 
-/// The shard of a row; `None` if the bytes are not the key of one.
+/// The shard in a row's key; `None` if the key is malformed.
 pub(crate) fn shard_of(key: &[u8]) -> Option<ShardIndex> {
     ShardIndex::new(u16::from_be_bytes(key.try_into().ok()?).into())
 }
 
-/// Epoch, actors, watermark, clock, state, and how far deletions are forgotten.
+/// The fields of [`ShardMeta`] in their stored order.
 #[derive(Serialize, Deserialize)]
 struct Row(Epoch, Vec<ActorId>, u64, Vec<(ActorId, u64)>, ShardState, Position);
 
@@ -47,7 +47,7 @@ fn checksum(shard: ShardIndex, body: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&key(shard)), body)
 }
 
-/// What [`encode`] wrote; `None` if the bytes are nothing that it writes.
+/// The inverse of [`encode`]; `None` if the row is malformed or damaged.
 pub(crate) fn decode(shard: ShardIndex, row: &[u8]) -> Option<ShardMeta> {
     let (body, sum) = row.split_last_chunk()?;
     if u32::from_be_bytes(*sum) != checksum(shard, body) {

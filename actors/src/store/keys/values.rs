@@ -1,10 +1,10 @@
-//! Values that are too long for the rows of their items.
+//! Out-of-line values.
 //!
 //! ```text
 //! hash[16] ‖ sort key ‖ actor u64 BE ‖ time u64 BE  →  the value's bytes
 //! ```
 //!
-//! A dot names one value, so that a row is written once and never changed. Its checksum lies in the row of the item.
+//! A dot identifies one value, so a row is never changed. Its checksum is in the item's row.
 
 use crate::causality::Dot;
 

@@ -1,4 +1,4 @@
-//! The shell of a lane: an actor with a thread of its own, which a commit blocks.
+//! The lane's shell: an actor on its own thread, which blocks during a commit.
 
 use super::batch::Batch;
 use super::core::{Effect, Event, LaneCore};
@@ -16,19 +16,19 @@ use std::time::Instant;
 #[rtype(result = "()")]
 pub struct Drain;
 
-/// Asks whether a write that grows would find room. Answered after what was queued before it: a disk that takes no writes takes no
-/// question, either.
+/// Checks whether a growing write would be accepted. It queues behind earlier batches, so a hung disk also blocks the
+/// answer.
 #[derive(Debug, Clone, Copy, Message)]
 #[rtype(result = "Result<(), CommitError>")]
 pub struct LookForRoom;
 
-/// Places in the mailbox that are not for batches.
+/// Mailbox slots for messages other than batches.
 const DRAINS_MAX: usize = 16;
 
-/// Runs when the environment can no longer be trusted: it is to end the process.
+/// Called when the store is broken. It should end the process.
 pub type OnBroken = Box<dyn Fn(&CommitError) + Send>;
 
-/// The actor.
+/// The single writer of a store.
 pub struct LaneActor {
     core: LaneCore<Persist>,
     store: Arc<dyn Store>,
@@ -41,7 +41,8 @@ pub struct LaneActor {
 impl LaneActor {
     /// Starts the lane of `store` on an arbiter that nothing else runs on.
     pub fn start_on(arbiter: &ArbiterHandle, store: Arc<dyn Store>, on_broken: OnBroken) -> Addr<LaneActor> {
-        // Made at its full length: `start_in_arbiter` begins with 16 places, and early senders found no room.
+        // The mailbox is created at full capacity: `start_in_arbiter` starts with 16 slots, which rejected early
+        // senders.
         let (sender, mailbox) = channel(LANE_BATCHES_MAX + DRAINS_MAX);
         arbiter.spawn_fn(move || {
             let (core, started_at) = (LaneCore::default(), monotonic_now());
@@ -59,7 +60,7 @@ impl LaneActor {
         }
     }
 
-    /// Runs one effect. A commit is the last of its step, and what became of it is the next event.
+    /// Runs one effect. A commit is the last effect of its step, and its outcome is the next event.
     fn run(&mut self, effect: Effect<Persist>, ctx: &mut Context<LaneActor>) -> Option<Event<Persist>> {
         match effect {
             Effect::ScheduleFlush => {

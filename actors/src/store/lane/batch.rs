@@ -2,19 +2,19 @@
 
 use super::{Fence, Owner};
 
-/// A batch and what the core must know of it. The payload `B` is carried through untouched.
+/// A batch with the properties that the core schedules by. The core does not inspect the payload.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Batch<B> {
-    /// Whose batch it is.
+    /// The sender.
     pub owner: Owner,
-    /// What it builds on: earlier batches of the owner with the same fence.
+    /// The batch depends on the owner's earlier batches with the same fence.
     pub fence: Fence,
-    /// Its place in the lane's queue: larger than that of every batch that arrived before.
+    /// The arrival order, strictly increasing.
     pub order: u64,
-    /// Whether it needs room beyond what it gives back.
+    /// Whether the batch grows the store.
     pub grows: bool,
-    /// About how much of the group's budget it takes.
+    /// The approximate size of its rows.
     pub bytes: usize,
-    /// The writes, and where the answer goes.
+    /// The writes and the reply address.
     pub payload: B,
 }

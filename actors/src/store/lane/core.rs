@@ -1,4 +1,4 @@
-//! What a lane does with its queue: when to commit, what to refuse, and what to try again.
+//! The lane's core: decides when to commit, which batches to refuse, and which to retry.
 
 #[cfg(test)]
 mod tests;
@@ -11,38 +11,38 @@ use crate::mutation::{Mutation, is_on};
 use crate::store::{CommitError, Failure};
 use std::collections::{BTreeMap, VecDeque};
 
-/// What happens to a lane.
+/// An input of the lane.
 #[derive(PartialEq, Eq, Debug)]
 pub enum Event<B> {
     /// A batch came out of the mailbox.
     Arrived(Batch<B>),
-    /// The mailbox is empty, or the lane is asked to finish what it has.
+    /// The mailbox is empty, or a drain was requested.
     Flush,
-    /// The group of the last [`Effect::Commit`] was tried.
+    /// The last [`Effect::Commit`] finished.
     Committed {
         /// The group, in the same order.
         group: Vec<Batch<B>>,
-        /// What became of it.
+        /// The commit's result.
         outcome: Result<(), CommitError>,
     },
 }
 
-/// What a lane wants done. Effects are run in order.
+/// An action for the shell. Effects run in order.
 #[derive(PartialEq, Eq, Debug)]
 pub enum Effect<B> {
-    /// Send [`Event::Flush`] once the mailbox was drained. At most one is on its way. After a commit that left batches
-    /// waiting, too: what came in meanwhile may be smaller.
+    /// Send [`Event::Flush`] once the mailbox is drained. At most one is pending. Also follows a commit that left
+    /// batches waiting, because smaller ones may have arrived meanwhile.
     ScheduleFlush,
     /// Store the group in one transaction, then send [`Event::Committed`]. Always the last effect of a step, and the
     /// only one that blocks.
     Commit(Vec<Batch<B>>),
-    /// Have the next opening begin a new epoch, however this one is closed: a shard minted dots for a batch that is
-    /// refused, and no disk will remember them. Before the refusal is answered.
+    /// Make the next opening begin a new epoch, because a shard minted dots for a refused batch. Precedes the refusal's
+    /// answer.
     EndEpoch,
-    /// Answer a batch: success after the commit that held it, a refusal after every earlier batch of its owner
-    /// was answered. An owner that learns of a refusal goes on from what is stored.
+    /// Answer a batch: a success after its commit, a refusal after all earlier batches of its owner were answered.
+    /// After a refusal the owner continues from the stored state.
     Answer(Batch<B>, Result<(), PersistError>),
-    /// Have the process exit: the environment may no longer be trusted. Before any answer that says so.
+    /// End the process, because the store is broken. Precedes every answer that reports the failure.
     ReportBroken(Failure),
 }
 
@@ -50,26 +50,25 @@ pub enum Effect<B> {
 #[derive(Debug)]
 pub struct LaneCore<B> {
     pending: Queue<B>,
-    /// Groups that found no room, still to be tried without what grows, or in parts; before anything pending.
+    /// Groups that ran out of space, to be retried without growing batches or in halves. They precede `pending`.
     retries: VecDeque<Vec<Batch<B>>>,
-    /// Refused, and to be answered once nothing that came earlier is still to be tried.
+    /// Refused batches, answered once no earlier batch awaits a retry.
     refusals: Vec<(Batch<B>, PersistError)>,
     flush_is_scheduled: bool,
     is_committing: bool,
-    /// Of each owner that had a batch refused, fence and place of that batch: what came later under that fence is
-    /// refused too.
+    /// The fence and arrival order of each owner's refused batch. Later batches under that fence are refused too.
     refused: BTreeMap<Owner, (Fence, u64)>,
     condition: Condition,
 }
 
-/// Whether the environment takes writes.
+/// Whether the store accepts writes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Condition {
-    /// It does.
+    /// All writes are accepted.
     Sound,
-    /// The last growing group found no room.
+    /// The last growing group ran out of space.
     Full { cause: CommitError, probe_at_ms: u64 },
-    /// A commit failed in a way after which nothing may be trusted.
+    /// A commit failed fatally.
     Broken(Failure),
 }
 
@@ -88,7 +87,7 @@ impl<B> Default for LaneCore<B> {
 }
 
 impl<B> LaneCore<B> {
-    /// Takes one event, at `now_ms` of a monotone clock.
+    /// Handles one event. `now_ms` comes from a monotonic clock.
     pub fn step(&mut self, now_ms: u64, event: Event<B>) -> Vec<Effect<B>> {
         let mut effects = Vec::new();
         match event {
@@ -111,7 +110,8 @@ impl<B> LaneCore<B> {
         self.pending.is_empty() && self.retries.is_empty() && self.refusals.is_empty() && !self.is_committing
     }
 
-    /// A group is only made of a mailbox that was drained: the small batches at its end are to be seen.
+    /// Queues a batch. Groups are formed only once the mailbox is drained, so that small batches at its end are
+    /// included.
     fn arrived(&mut self, batch: Batch<B>, effects: &mut Vec<Effect<B>>) {
         self.pending.push(batch);
         self.schedule_flush(effects);
@@ -137,7 +137,7 @@ impl<B> LaneCore<B> {
         }
     }
 
-    /// After a commit: what it left to try, and then what came in meanwhile.
+    /// After a commit, runs pending retries and then schedules the batches that arrived meanwhile.
     fn go_on(&mut self, now_ms: u64, effects: &mut Vec<Effect<B>>) {
         self.retry(now_ms, effects);
         if !self.is_committing {
@@ -173,7 +173,7 @@ impl<B> LaneCore<B> {
         effects.extend(self.refusals.drain(..).map(|(batch, error)| Effect::Answer(batch, Err(error))));
     }
 
-    /// Refuses those that cannot be stored, in order, and gives back the others.
+    /// Refuses the batches that cannot be stored, in order, and returns the others.
     fn admit(&mut self, now_ms: u64, group: Vec<Batch<B>>) -> Vec<Batch<B>> {
         let refuses_growth = match &mut self.condition {
             Condition::Sound => None,
@@ -207,11 +207,11 @@ impl<B> LaneCore<B> {
         })
     }
 
-    /// Refuses a batch, and with it what builds on it.
+    /// Refuses a batch and fences off the batches that depend on it.
     fn refuse(&mut self, batch: Batch<B>, error: PersistError) {
         let refusal = (batch.fence, batch.order);
         let known = self.refused.entry(batch.owner).or_insert(refusal);
-        // A batch that was tried again may be refused after later ones of its fence were.
+        // A retried batch may be refused after later batches of its fence were.
         if batch.fence > known.0 || (batch.fence == known.0 && batch.order < known.1) {
             *known = refusal;
         }
@@ -243,7 +243,8 @@ impl<B> LaneCore<B> {
         }
     }
 
-    /// Nothing of the group is stored. What grows is refused; the rest is tried again, in halves if it was alone.
+    /// Handles a group that ran out of space. Growing batches are refused and the others retried. A group without
+    /// growing batches is retried in halves.
     fn found_no_room(&mut self, now_ms: u64, mut group: Vec<Batch<B>>, cause: CommitError) {
         if group.iter().any(|batch| batch.grows) {
             let probe_at_ms = now_ms.saturating_add(FULL_PROBE_INTERVAL_MS);

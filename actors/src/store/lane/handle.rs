@@ -1,4 +1,4 @@
-//! What writers hold of a lane: its address, and the bytes that it has room for.
+//! The writers' handle of a lane: its address and its capacity in bytes.
 
 use super::{Fence, Persist, PersistAll, PersistError, Persisted};
 use crate::limits::{LANE_BATCHES_MAX, LANE_BYTES_MAX};
@@ -18,8 +18,8 @@ pub struct LaneHandle {
     openings: Arc<AtomicU64>,
 }
 
-/// Room for one batch in a lane, held from before the batch is made until its writer has heard of the outcome.
-/// Dropping it gives the room back.
+/// Lane capacity for one batch, held from before the batch is built until its writer receives the outcome. Dropping it
+/// frees the capacity.
 #[derive(Debug)]
 pub struct Room {
     _bytes: OwnedSemaphorePermit,
@@ -27,7 +27,7 @@ pub struct Room {
 }
 
 impl Room {
-    /// The batch holds a write that somebody may follow.
+    /// Attaches the timing record of the write in the batch.
     #[must_use]
     pub fn for_write(self, followed: Option<FollowedWrite>) -> Room {
         Room { followed, ..self }
@@ -46,8 +46,7 @@ impl Room {
 #[error("the lane has stopped")]
 pub struct LaneGone;
 
-/// Every batch takes at least this much of [`LANE_BYTES_MAX`], so that a lane that has room in bytes has room in its
-/// mailbox.
+/// The minimum share of [`LANE_BYTES_MAX`] for a batch. It guarantees a mailbox slot for every permit.
 const BATCH_BYTES_MIN: usize = LANE_BYTES_MAX / LANE_BATCHES_MAX;
 
 fn permits(bytes: usize) -> u32 {
@@ -64,19 +63,19 @@ impl LaneHandle {
         }
     }
 
-    /// A fence above every one that was sent under so far, for an owner that begins.
+    /// A fence above all earlier ones, for a new owner.
     pub fn fresh_fence(&self) -> Fence {
         Fence::first(self.openings.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Takes room for a batch of `bytes` ([`crate::store::Write::bytes`]); `None` if too much waits for the disk already. A batch of
-    /// more than [`LANE_BYTES_MAX`] is let in when nothing else waits.
+    /// Reserves capacity for a batch of `bytes` ([`crate::store::Write::bytes`]); `None` if the lane is full. A batch
+    /// larger than [`LANE_BYTES_MAX`] is admitted when the lane is empty.
     pub fn reserve(&self, bytes: usize) -> Option<Room> {
         let room = Arc::clone(&self.room).try_acquire_many_owned(permits(bytes)).ok()?;
         Some(Room { _bytes: room, followed: None })
     }
 
-    /// Takes room for a batch of `bytes` as soon as there is some, before anybody who asks later.
+    /// Waits for capacity for a batch of `bytes`. Waiters are served in order.
     ///
     /// # Errors
     /// [`LaneGone`].
@@ -85,7 +84,7 @@ impl LaneHandle {
         async { room.await.map(|room| Room { _bytes: room, followed: None }).map_err(|_| LaneGone) }
     }
 
-    /// Bytes of batches that are on their way to the disk.
+    /// Bytes of reserved capacity.
     pub fn waiting_bytes(&self) -> usize {
         LANE_BYTES_MAX - self.room.available_permits()
     }
@@ -98,7 +97,8 @@ impl LaneHandle {
         self.lane.try_send(PersistAll(vec![persist])).map_err(|_| LaneGone)
     }
 
-    /// Sends batches of several writers, those of each in the order in which they are to be stored. If the lane is gone, each writer hears so.
+    /// Sends batches of several writers, each writer's in order. If the lane has stopped, each batch is answered with
+    /// [`PersistError::Stopping`].
     pub fn send_all(&self, batches: Vec<Persist>) {
         if let Err(SendError::Full(batches) | SendError::Closed(batches)) =
             self.lane.try_send(PersistAll(batches))

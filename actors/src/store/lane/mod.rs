@@ -1,4 +1,4 @@
-//! The lane of an environment: the one writer, and the queue before it.
+//! The lane: a store's single writer and its queue.
 //!
 //! ```text
 //! writers ── Persist ──▶ mailbox ──▶ pending ── one transaction, one fsync ──▶ disk
@@ -9,11 +9,11 @@
 //! While a commit blocks the lane's thread, the next group collects in the mailbox: the busier the lane, the larger the
 //! groups (*group commit*). Nothing waits for a timer.
 //!
-//! Laws, each a test of [`core`]:
+//! Invariants, each tested in [`core`]:
 //!
-//! * batches of an owner are applied, and answered, in the order in which they came;
-//! * a batch is answered once, after the transaction that holds it, or when none will;
-//! * no batch is kept that builds on a refused one (the fence).
+//! * an owner's batches are applied and answered in arrival order;
+//! * a batch is answered once, after its commit or when it is refused;
+//! * a batch that depends on a refused one is refused too (the fence).
 
 pub mod actor;
 mod batch;
@@ -34,11 +34,11 @@ use tokio::sync::mpsc;
 /// The sender of a batch. The batches of one owner are stored in order; a refusal fences off only its owner.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Owner {
-    /// A shard: items and what the shard keeps beside them.
+    /// A shard, which writes items and its metadata.
     Shard(ShardIndex),
     /// The control plane of this node.
     Control,
-    /// Whoever corrects what partitions are kept with.
+    /// The repair of partition states.
     Repair,
 }
 
@@ -46,15 +46,15 @@ pub enum Owner {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct BatchId(pub u64);
 
-/// What a batch may build on: earlier batches of the same owner under the same fence.
+/// Marks which batches depend on each other: a batch may depend on its owner's earlier batches with the same fence.
 ///
-/// A fence is never used twice in the life of a process: an owner that is made anew, as a shard that comes back, begins
-/// above everything that its predecessor ever sent, late batches included.
+/// A process never reuses a fence. A recreated owner, such as a shard that returns to this node, starts above every
+/// fence of its predecessor, whose batches may still arrive.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Fence {
-    /// Which object of this process sends under it.
+    /// Which instance of the owner sends under the fence.
     opening: u64,
-    /// How often that object was refused a batch.
+    /// How many refusals that instance has received.
     refusals: u64,
 }
 
@@ -64,7 +64,7 @@ impl Fence {
         Fence { opening, refusals: 0 }
     }
 
-    /// The fence after a refusal: nothing under it builds on what was sent before.
+    /// The fence after a refusal. Batches under it do not depend on earlier ones.
     #[must_use]
     pub const fn raised(self) -> Fence {
         Fence { refusals: self.refusals + 1, ..self }
@@ -79,23 +79,23 @@ pub struct PersistAll(pub Vec<Persist>);
 /// A batch to be stored: all of its writes in one transaction, or none.
 #[derive(Debug)]
 pub struct Persist {
-    /// Whose batch it is.
+    /// The sender.
     pub owner: Owner,
-    /// Raised by the owner whenever a batch of it was refused. Once one is, every later batch up to its fence is.
+    /// The owner raises it after each refusal. A refusal also refuses later batches with this or a lower fence.
     pub fence: Fence,
     /// Comes back in [`Persisted`].
     pub batch: BatchId,
     /// The writes, in order.
     pub writes: Vec<Write>,
-    /// The room that the batch takes in the lane until its owner has heard of the outcome.
+    /// The batch's lane capacity, held until the owner receives the outcome.
     pub room: Room,
-    /// Who hears of the outcome. No more answers wait there than the lane has room for batches.
+    /// Receives the outcome. The lane's capacity bounds the number of undelivered outcomes.
     pub done: Arc<dyn OnPersisted>,
 }
 
-/// Hears what became of batches, on the lane's thread: it must not block.
+/// Receives the outcomes of batches. It runs on the lane's thread and must not block.
 pub trait OnPersisted: fmt::Debug + Send + Sync {
-    /// The lane is done with a batch.
+    /// Delivers one outcome.
     fn persisted(&self, persisted: Persisted);
 }
 
@@ -106,24 +106,24 @@ impl OnPersisted for mpsc::UnboundedSender<Persisted> {
     }
 }
 
-/// A lane is done with a batch. Batches of one owner come back in the order in which they were handed over.
+/// The outcome of a batch. An owner receives its outcomes in the order of sending.
 #[derive(Debug)]
 pub struct Persisted {
     /// Which batch.
     pub batch: BatchId,
     /// Whether it is durable.
     pub outcome: Result<(), PersistError>,
-    /// The batch's room in the lane, free again once this is dropped.
+    /// The batch's lane capacity, freed when this is dropped.
     pub room: Room,
 }
 
 /// A batch is not known to be stored.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PersistError {
-    /// Not stored: there is no room.
+    /// Not stored: the store is full.
     #[error(transparent)]
     Full(CommitError),
-    /// Not stored: a batch that it builds on was refused.
+    /// Not stored: a batch that it depends on was refused.
     #[error("a write that this one builds on found no room: try again")]
     Fenced,
     /// The store failed while the batch was under way: it may or may not be stored.

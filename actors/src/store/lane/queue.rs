@@ -1,8 +1,8 @@
-//! Which of the batches that wait go into the next transaction.
+//! Selects the waiting batches for the next commit.
 //!
-//! The oldest, however large it is, so that each has its turn; then the smallest, up to [`GROUP_BYTES_MAX`], so that a
-//! small write does not wait for all the large ones that came before it. Batches of one owner keep their order: a batch is
-//! looked at once those before it are taken.
+//! The oldest batch is always taken, however large, so that none starves. The smallest ones follow, up to
+//! [`GROUP_BYTES_MAX`], so that a small write does not wait for all large ones before it. An owner's batches keep their
+//! order: a batch is a candidate only after its predecessors are taken.
 
 use super::Owner;
 use super::batch::Batch;
@@ -48,7 +48,7 @@ impl<B> Queue<B> {
         self.0.len() <= GROUP_BATCHES_MAX && bytes <= GROUP_BYTES_MAX
     }
 
-    /// The places of the group's batches.
+    /// The indices of the next group's batches.
     fn choose(&self) -> BTreeSet<usize> {
         let mut of_owner: BTreeMap<Owner, VecDeque<usize>> = BTreeMap::new();
         for (at, batch) in self.0.iter().enumerate() {
@@ -88,7 +88,7 @@ mod tests {
         Batch { owner, fence: Fence::first(0), order, grows: true, bytes, payload: () }
     }
 
-    /// The groups that are made of batches of these shards and sizes, by place.
+    /// Checks the groups, as indices, that batches of these shards and sizes form.
     fn check(batches: &[(usize, usize)], groups: &[&[u64]]) {
         let mut queue = Queue::default();
         for (order, &(shard, bytes)) in (0..).zip(batches) {

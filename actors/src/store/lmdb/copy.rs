@@ -1,7 +1,7 @@
-//! Writing what a store holds at one moment into a new environment, row by row: what a backup is made of.
+//! Backups: copies a snapshot row by row into a new environment.
 //!
-//! LMDB's own copy cannot tell of which moment it is, so that what the journal holds beyond it could not be added. Rows
-//! that come in order fill their pages, and what was freed in the original takes no room in the copy.
+//! LMDB's own copy does not report which transaction it captured, so the journal's rows could not be added to it.
+//! Copying in key order also fills pages completely and omits free ones.
 
 use super::destination::Destination;
 use super::env::lock;
@@ -14,19 +14,19 @@ use std::fs;
 use std::ops::{Bound, ControlFlow};
 use std::path::Path;
 
-/// The format of a copy that is not finished. Every version refuses it.
+/// The format number of an unfinished copy. Every version refuses it.
 const UNFINISHED: u32 = 0;
 
-/// There is no copy.
+/// A copy or compaction failed.
 #[derive(Debug, thiserror::Error)]
 pub enum CopyError {
-    /// Whoever asked for it does not want it any more.
+    /// The caller cancelled it.
     #[error("it was given up")]
     GivenUp,
-    /// There is too little room for it on the disk.
+    /// The disk has too little free space.
     #[error("the disk has no room for it: it takes up to {needed} bytes")]
     NoRoom {
-        /// What it takes, and what has to stay free.
+        /// Its size plus the space that must stay free.
         needed: u64,
     },
     /// The original cannot be read.
@@ -38,8 +38,8 @@ pub enum CopyError {
 }
 
 impl LmdbStore {
-    /// Writes the rows of `view` into a new environment in `dir`. What an environment knows of itself is left out, so that
-    /// whoever opens the copy begins a new epoch and a new journal.
+    /// Writes the rows of `view` into a new environment in `dir`. The store's own metadata is omitted, so the copy
+    /// opens with a new epoch and a new journal.
     pub(in crate::store) fn copy(
         view: &impl RowView,
         dir: &Path,
@@ -71,7 +71,7 @@ impl LmdbStore {
         }
         let format = environment::encode_format(FORMAT);
         copy.append(&rows)?.apply(&[environment_row(FORMAT_KEY, &format)])?.close()?;
-        // Locks of this process, which whoever opens the copy makes for itself.
+        // The lock files belong to this process. Opening the copy creates new ones.
         drop(in_use);
         ["lock.mdb", "in-use"].iter().try_for_each(|name| fs::remove_file(dir.join(name))).map_err(io)?;
         witness::sync_dir(dir).map_err(io)?;

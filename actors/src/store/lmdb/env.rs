@@ -14,12 +14,13 @@ use std::path::Path;
 
 pub(super) type RowTable<'e> = Database<'e, Bytes, Bytes>;
 
-/// How an environment is opened.
+/// Options for opening an environment.
 #[derive(Clone, Debug)]
 pub struct LmdbOptions {
     /// Size of the memory map in bytes: what the environment can grow to. Rounded up to whole pages.
     pub map_size: usize,
-    /// Drawn at random for this very call: the epoch if a new one begins, and the nonce of the next clean close.
+    /// A random number, new for each call. It becomes the epoch if a new one begins, and the nonce of the next clean
+    /// close.
     pub fresh_epoch: Epoch,
     /// The slice of the shards that the environment holds.
     pub lane: LaneId,
@@ -31,12 +32,12 @@ pub(super) struct FolderLock(File);
 
 impl Drop for FolderLock {
     fn drop(&mut self) {
-        // A child of this process that has not run its program yet has the file open, too: closing it here would not do.
+        // Closing the file would not release the lock while a forked child that has not called `exec` yet shares it.
         let _ = self.0.unlock();
     }
 }
 
-/// Takes a folder for this process alone. LMDB's own lock admits several.
+/// Locks a folder exclusively. LMDB's own lock admits several processes.
 pub(super) fn lock(dir: &Path) -> Result<FolderLock, OpenError> {
     let path = dir.join("in-use");
     let file = File::options().create(true).truncate(false).write(true).open(path);

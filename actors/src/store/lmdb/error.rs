@@ -1,4 +1,4 @@
-//! Why an environment was not opened.
+//! Errors of opening a store.
 
 use super::loss::Loss;
 use crate::store::journal::JournalError;
@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 /// The environment was not opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// A process has it open.
+    /// Another process has it open.
     #[error("{} is in use by another process: stop that one, or choose another folder", dir.display())]
     InUse {
         /// The environment's folder.
@@ -23,7 +23,7 @@ pub enum OpenError {
         dir: PathBuf,
         /// The format that is stored.
         found: u32,
-        /// The newest one that is known.
+        /// The format that this version reads.
         supported: u32,
     },
     /// It holds another slice of the shards than the one asked for.
@@ -36,7 +36,7 @@ pub enum OpenError {
         /// What was asked for.
         expected: LaneId,
     },
-    /// Something that was stored is not there any more. Nothing was made in its place.
+    /// Stored data is missing. No empty store was created in its place.
     #[error(
         "{}: {loss}. Restore it from a backup; to give up everything that is stored here and in the other lanes, the \
          buckets and access keys included, remove {}",
@@ -47,7 +47,7 @@ pub enum OpenError {
         dir: PathBuf,
         /// What is missing.
         loss: Loss,
-        /// What has to be removed to begin with nothing.
+        /// The folder to remove in order to start empty.
         home: PathBuf,
     },
     /// Its rows cannot be read.
@@ -61,15 +61,15 @@ pub enum OpenError {
         /// The row's key.
         row: &'static str,
     },
-    /// A file beside the environment failed.
+    /// An operation on a file in the folder failed.
     #[error("{}: {source}", dir.display())]
     Io {
         /// The environment's folder.
         dir: PathBuf,
-        /// What the system said.
+        /// The I/O error.
         source: io::Error,
     },
-    /// The journal beside it cannot be opened.
+    /// The journal cannot be opened.
     #[error("{}: {source}", path.display())]
     Journal {
         /// The journal.
@@ -102,12 +102,12 @@ pub enum OpenError {
     Lmdb {
         /// The environment's folder.
         dir: PathBuf,
-        /// What LMDB said.
+        /// LMDB's error.
         source: heed::Error,
     },
 }
 
-/// Why the transaction of an opening is given up.
+/// Why the opening transaction was aborted.
 pub(super) enum Refusal {
     Known(OpenError),
     Lmdb(heed::Error),

@@ -1,11 +1,11 @@
-//! Letting the file grow in steps, ahead of what is used.
+//! Growing the data file ahead of its use.
 //!
-//! A commit that makes the file longer has the file system write its own records too, and wait for them. So zeros are
-//! written behind the last page now and then: the commits after that only write over blocks that are there already.
+//! A commit that extends the file also waits for file system metadata. Zeros are therefore appended in steps, so that
+//! most commits only overwrite allocated blocks.
 //!
-//! What the tree will need for rows that are acknowledged already is *reserved* further ahead: the file system allocates
-//! blocks behind the file's end without making it longer. Whoever else fills the disk cannot take them. As rows are counted at their
-//! worst, most of that is left over, and is given back once no row waits.
+//! Space for acknowledged rows that are not in the tree yet is *reserved* further ahead: the file system allocates
+//! blocks past the end of the file, where no other process can take them. Rows are counted at their worst case, so most
+//! of a reservation is left over. It is released once no row waits.
 
 use crate::limits::{STORE_GROWTH_BYTES, STORE_RESERVATION_BYTES};
 use rustix::fs::{FallocateFlags, fallocate};
@@ -16,24 +16,24 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// The environment's file, for making it longer. LMDB has its own handle.
+/// A handle for growing the data file. LMDB has its own.
 #[derive(Debug)]
 pub(super) struct Growth {
     file: File,
     /// Up to where the file is known to have blocks.
     reserved_bytes: AtomicU64,
-    /// Whether the file system can allocate blocks that nothing was written to.
+    /// Whether the file system supports preallocation.
     can_reserve: AtomicBool,
 }
 
-/// What became of a reservation.
+/// The outcome of a reservation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Reservation {
-    /// The blocks are the file's.
+    /// The blocks are allocated.
     Made,
-    /// The file system has no room for them.
+    /// The disk is full.
     NoRoom,
-    /// The file system knows no such thing.
+    /// The file system cannot preallocate.
     Unsupported,
 }
 
@@ -42,13 +42,13 @@ impl Growth {
     pub(super) fn open(dir: &Path) -> io::Result<Growth> {
         let file = File::options().write(true).open(dir.join("data.mdb"))?;
         let found = file.metadata()?;
-        // A copy may have got holes; what lies behind the end is allocated once more, which costs nothing.
+        // A copied file may be sparse. Blocks past the end are allocated again, which costs nothing.
         let has_holes = found.blocks().saturating_mul(512) < found.len();
         let reserved_bytes = AtomicU64::new(if has_holes { 0 } else { found.len() });
         Ok(Growth { file, reserved_bytes, can_reserve: AtomicBool::new(true) })
     }
 
-    /// Sees to it that the first `bytes` of the file have blocks on the disk, whether or not it is that long.
+    /// Allocates blocks for the first `bytes` of the file without changing its length.
     pub(super) fn reserve(&self, bytes: u64) -> Reservation {
         let reserved = self.reserved_bytes.load(Ordering::Relaxed);
         if bytes <= reserved {
@@ -58,7 +58,7 @@ impl Growth {
             return Reservation::Unsupported;
         }
         let mut outcome = Err(Errno::NOSPC);
-        // Some more if there is room, so that it is not asked for every few rows.
+        // Rounds up if there is space, to avoid a system call every few rows.
         for upto in [bytes.next_multiple_of(STORE_RESERVATION_BYTES), bytes] {
             outcome = fallocate(&self.file, FallocateFlags::KEEP_SIZE, reserved, upto - reserved);
             if outcome.is_ok() {
@@ -82,28 +82,27 @@ impl Growth {
         }
     }
 
-    /// Has the file system take back what it allocated behind the file's end, if that is worth it. Nobody may count on it any more; and for
-    /// the caller see [`Growth::ahead_of`].
+    /// Frees the blocks past the end of the file, if there are many. No pending row may depend on them, and the caller
+    /// must hold LMDB's write lock.
     ///
     /// # Errors
-    /// What the system said.
+    /// The I/O error.
     pub(super) fn give_back(&self) -> io::Result<()> {
         let found = self.file.metadata()?;
         let behind = found.blocks().saturating_mul(512).saturating_sub(found.len());
         if behind > 2 * STORE_RESERVATION_BYTES {
-            // Its length stays as it is: all that goes are blocks that are not part of it.
+            // Truncating to the same length frees only the blocks past the end.
             self.file.set_len(found.len())?;
             self.reserved_bytes.store(found.len(), Ordering::Relaxed);
         }
         Ok(())
     }
 
-    /// Adds a step if less than half of one is left behind the pages that were ever used, within the map. What is
-    /// written lies behind every page of LMDB as long as the caller holds LMDB's write lock: a transaction that is not
-    /// committed has written nothing.
+    /// Appends a step of zeros, within the map size, if less than half a step is unused. The caller must hold LMDB's
+    /// write lock, so that no page is written past the end meanwhile.
     ///
     /// # Errors
-    /// There may be no room. Nothing depends on the step.
+    /// The disk may be full. The step is only an optimisation.
     pub(super) fn ahead_of(&self, used_bytes: u64, map_bytes: u64) -> io::Result<()> {
         let length = self.file.metadata()?.len();
         let longer = (length + STORE_GROWTH_BYTES).min(map_bytes);
@@ -116,16 +115,16 @@ impl Growth {
         Ok(())
     }
 
-    /// Makes the file at least `used_bytes` long. LMDB does not write the last pages of a transaction if it took and freed
-    /// them again: its root page then counts pages that the file does not have. For the caller see [`Growth::ahead_of`].
+    /// Extends the file to at least `used_bytes`. LMDB does not write trailing pages that a transaction allocated and
+    /// freed again, so its root page can count pages that the file lacks. The caller must be the only writer.
     ///
     /// # Errors
-    /// What the system said.
+    /// The I/O error.
     pub(super) fn cover(&self, used_bytes: u64) -> io::Result<()> {
         if self.file.metadata()?.len() >= used_bytes {
             return Ok(());
         }
-        // The pages have no content, and are going to be written one day.
+        // The pages are empty now, but will be written later.
         let _ = self.reserve(used_bytes);
         self.file.set_len(used_bytes)?;
         self.file.sync_all()

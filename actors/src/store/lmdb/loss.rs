@@ -1,7 +1,7 @@
 //! Detects lost data before a new store is made in its place, and before a damaged file is mapped.
 //!
-//! LMDB makes an empty file into a new environment without a word, and maps one that was cut short: the process then dies
-//! by SIGBUS at the first page that is missing.
+//! LMDB silently turns an empty file into a new environment. It also maps a truncated file, and the process then dies
+//! of SIGBUS at the first missing page.
 //!
 //! ```text
 //! data.mdb:    meta page 0 ‖ meta page 1 ‖ pages …           integers as the machine has them
@@ -20,19 +20,19 @@ const META_BYTES: usize = 152;
 const PAGE_BYTES_DEFAULT: u64 = 4096;
 const PAGE_BYTES: std::ops::RangeInclusive<u32> = 256..=65_536;
 
-/// What was lost.
+/// The part of a store's files that is lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Loss {
-    /// The folder of an environment that was made.
+    /// The folder of a store that once existed.
     #[error("the folder is missing")]
     Folder,
-    /// The file, where one was.
+    /// The data file.
     #[error("`data.mdb` is missing from it")]
     Missing,
-    /// The content of the file, where there was some.
+    /// The whole content of the data file.
     #[error("`data.mdb` in it is empty")]
     Empty,
-    /// Its beginning: no root page is where one must be.
+    /// The root pages at the start of the data file.
     #[error("`data.mdb` in it does not begin as a store does")]
     Damaged,
     /// The end of the file.
@@ -40,13 +40,13 @@ pub enum Loss {
     Short {
         /// Its length.
         bytes: u64,
-        /// The end of the last page that its last commit knows of.
+        /// The end of the last page that its last commit uses.
         needed_bytes: u64,
     },
 }
 
-/// Refuses an environment's folder from which something is missing. It may also be new, unless `was_made` says that an
-/// environment was finished there. Removing `home` is what begins with nothing.
+/// Refuses a store's folder from which data is missing. An absent store counts as new unless `was_made` is set. The
+/// error names `home` as the folder to remove in order to start empty.
 pub(in crate::store) fn check(home: &Path, dir: &Path, was_made: bool) -> Result<(), OpenError> {
     match find(dir, was_made).map_err(|source| OpenError::io(dir, source))? {
         None => Ok(()),
@@ -75,8 +75,8 @@ fn find(dir: &Path, was_made: bool) -> io::Result<Option<Loss>> {
     })
 }
 
-/// Whether an environment was made in the folder: both files come after its first commit. (`in-use` and `lock.mdb` come
-/// before, and are left by a first opening that was cut short.)
+/// Whether the folder once held an environment: both files are created after its first commit. (`in-use` and `lock.mdb`
+/// are created earlier, so an interrupted first opening leaves them too.)
 fn has_traces(dir: &Path) -> io::Result<bool> {
     Ok(fs::exists(dir.join(reserve::NAME))? || fs::exists(dir.join(witness::NAME))?)
 }
@@ -96,7 +96,7 @@ fn needed_bytes(file: &File, bytes: u64) -> io::Result<Option<u64>> {
     Ok(Some(newest.last_page.saturating_add(1).saturating_mul(u64::from(first.page_bytes))))
 }
 
-/// One of the two roots. The one with the larger transaction is in force.
+/// One of the two root pages. The one with the larger transaction number is current.
 #[derive(Clone, Copy)]
 struct Meta {
     page_bytes: u32,

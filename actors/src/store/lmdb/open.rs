@@ -81,7 +81,7 @@ impl LmdbStore {
     }
 }
 
-/// Looks whether the environment may be opened, and decides which epoch it is in; one transaction.
+/// Checks the format and the lane, and chooses the epoch, in one transaction.
 fn set_up(
     dir: &Path,
     env: &Env<WithoutTls>,
@@ -116,7 +116,7 @@ fn check_format(dir: &Path, txn: &mut RwTxn<'_>, environment: RowTable<'_>) -> R
     Ok(())
 }
 
-/// An environment stays the lane that it was made as.
+/// Refuses an environment that was created for another lane.
 fn check_lane(dir: &Path, txn: &mut RwTxn<'_>, table: RowTable<'_>, expected: LaneId) -> Result<(), Refusal> {
     let found = match table.get(txn, environment::LANE_KEY)? {
         Some(row) => environment::decode_lane(row).ok_or_else(|| corrupt(dir, "lane"))?,
@@ -129,8 +129,8 @@ fn check_lane(dir: &Path, txn: &mut RwTxn<'_>, table: RowTable<'_>, expected: La
     Ok(())
 }
 
-/// Resumes the epoch if the environment was closed cleanly and is the very file that was closed; begins a new one
-/// otherwise. Either way the proof of the clean close is gone when this returns and commits.
+/// Resumes the epoch if the same file was closed cleanly, and begins a new one otherwise. In both cases it removes the
+/// evidence of the clean close.
 fn begin_epoch(
     dir: &Path,
     txn: &mut RwTxn<'_>,

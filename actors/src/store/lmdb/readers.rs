@@ -1,10 +1,10 @@
-//! Readers of other processes, such as `mdb_copy`. One that was killed never gave back its snapshot: no page that was
-//! replaced since could be used again, and the map filled up.
+//! Stale readers. A killed process such as `mdb_copy` never releases its snapshot, which keeps replaced pages from
+//! being reused until the map is full.
 
 use heed::{Env, WithoutTls};
 use std::path::Path;
 
-/// Forgets the readers whose processes are gone. Whether there were any.
+/// Releases the snapshots of dead processes.
 pub(super) fn clear(env: &Env<WithoutTls>, dir: &Path) -> bool {
     match env.clear_stale_readers() {
         Ok(0) => false,

@@ -1,11 +1,11 @@
-//! Room that is kept so that deletions go through when nothing else does.
+//! Space that is held back so that deletions succeed in a full store.
 //!
-//! *On the disk:* a file of zeros beside the environment. When the disk is full it is removed, and what it held is for
-//! deletions. It comes back once the disk has room again; until then writes that grow must fit into pages that the
-//! environment already owns.
+//! *On the disk:* a file of zeros next to the environment. It is removed when the disk is full, which frees its space
+//! for deletions, and recreated once there is space again. Until then growing writes must fit into the data file's free
+//! pages.
 //!
-//! *In the map:* writes that grow are refused when they would leave fewer free pages than the reserve. LMDB changes no
-//! page in place, so that without free pages not even a deletion can be written.
+//! *In the map:* growing writes are refused if they would leave fewer free pages than the reserve. LMDB copies pages on
+//! write, so even a deletion needs free pages.
 
 use crate::limits::{STORE_HEADROOM_BYTES, STORE_RESERVE_BYTES_MAX};
 use rustix::fs::{FallocateFlags, StatVfs, fallocate, statvfs};
@@ -18,10 +18,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 pub(super) const NAME: &str = "reserve";
 
-/// Of a small disk or map, one part in this many is kept.
+/// The reserve is at most one part in this many of the disk or map.
 const PARTS: u64 = 8;
 
-/// A disk with less than this left may have cut a write short.
+/// With less free space than this, a short write is attributed to a full disk.
 const FULL_BYTES_MAX: u64 = 1 << 20;
 
 /// The file of zeros. Only the lane's thread uses it.
@@ -38,13 +38,13 @@ impl DiskReserve {
         let disk = statvfs(dir)?;
         let bytes = STORE_RESERVE_BYTES_MAX.min(disk.f_blocks.saturating_mul(disk.f_frsize) / PARTS);
         let path = dir.join(NAME);
-        // A copy that was restored may have the length and no blocks.
+        // A restored copy may be sparse.
         let holds = |file: fs::Metadata| file.len() == bytes && file.blocks().saturating_mul(512) >= bytes;
         let is_held = fs::metadata(&path).is_ok_and(holds);
         Ok(DiskReserve { path, bytes, is_held: AtomicBool::new(is_held) })
     }
 
-    /// Takes the reserve, if it is not held and the disk has room for twice as much. Whether it is held now.
+    /// Creates the reserve if it is not held and twice its size is free. Returns whether it is held.
     pub(super) fn take(&self) -> bool {
         if self.is_held.load(Ordering::Relaxed) {
             return true;
@@ -52,7 +52,7 @@ impl DiskReserve {
         let has_room = self.disk().is_some_and(|disk| available(&disk) >= 2 * self.bytes);
         if has_room && let Err(error) = allocate(&self.path, self.bytes) {
             log::debug!("{}: {error}", self.path.display());
-            // What was allocated of it is not enough, and would be missing elsewhere.
+            // A partial reserve is useless and only takes space.
             self.release();
             return false;
         }
@@ -60,17 +60,17 @@ impl DiskReserve {
         has_room
     }
 
-    /// Whether the disk has this much left beside the reserve.
+    /// Whether the disk has this much free space in addition to the reserve.
     pub(super) fn has_left(&self, bytes: u64) -> bool {
         bytes == 0 || self.disk().is_some_and(|disk| available(&disk) >= bytes)
     }
 
-    /// Whether the disk has much more left than the reserve needs.
+    /// Whether the free space is much larger than the reserve.
     pub(super) fn is_ample(&self) -> bool {
         self.has_left(4 * self.bytes + STORE_HEADROOM_BYTES)
     }
 
-    /// Gives the reserve to the writes that come next.
+    /// Frees the reserve for the next writes.
     pub(super) fn release(&self) {
         self.is_held.store(false, Ordering::Relaxed);
         match fs::remove_file(&self.path) {
@@ -80,7 +80,7 @@ impl DiskReserve {
         }
     }
 
-    /// Whether a transaction failed for want of room on the disk.
+    /// Whether a transaction failed because the disk is full.
     pub(super) fn was_missing(&self, error: &heed::Error) -> bool {
         let heed::Error::Io(cause) = error else { return false };
         let is_full = || self.disk().is_some_and(|disk| available(&disk) < FULL_BYTES_MAX);
@@ -96,7 +96,7 @@ impl DiskReserve {
     }
 }
 
-/// How many bytes of a map (or of the part of it that is on a full disk) are kept for deletions.
+/// The bytes kept for deletions in a map, or in the data file on a full disk.
 pub(super) fn map_reserve_bytes(map_bytes: u64) -> u64 {
     STORE_RESERVE_BYTES_MAX.min(map_bytes / PARTS)
 }
@@ -109,7 +109,7 @@ fn allocate(path: &Path, bytes: u64) -> io::Result<()> {
     let mut file = File::create(path)?;
     match fallocate(&file, FallocateFlags::empty(), 0, bytes) {
         Ok(()) => Ok(()),
-        // A file system that cannot promise room has to be given the zeros.
+        // Without preallocation the zeros must be written.
         Err(Errno::OPNOTSUPP | Errno::NOSYS) => {
             let zeros = [0; 1 << 16];
             let mut left = bytes;

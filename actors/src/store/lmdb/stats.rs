@@ -1,4 +1,4 @@
-//! How full an environment is.
+//! Page usage of an environment.
 
 use super::{LmdbStore, Table, Tables};
 use crate::store::StoreError;
@@ -7,15 +7,15 @@ use heed::{DatabaseStat, Env, RoTxn, WithoutTls};
 /// How full an environment is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StoreStats {
-    /// Bytes of pages that hold something.
+    /// Bytes of pages in use.
     pub used_bytes: u64,
-    /// What it can grow to.
+    /// The size limit.
     pub map_bytes: u64,
-    /// Bytes of the file: pages that hold something and pages that may be used again.
+    /// Bytes of all pages, used and free.
     pub file_bytes: u64,
     /// Items, tombstones included.
     pub items: u64,
-    /// Partitions that hold anything countable.
+    /// Partitions that the index lists.
     pub partitions: u64,
 }
 
@@ -37,7 +37,7 @@ impl LmdbStore {
     }
 }
 
-/// What an environment owns, as of its last commit.
+/// An environment's size as of its last commit.
 pub(super) struct PageUse {
     pub(super) map_bytes: u64,
     pub(super) file_bytes: u64,
@@ -58,7 +58,7 @@ impl PageUse {
         }
     }
 
-    /// Bytes of pages that hold something in a transaction. The list of free pages is reckoned, as LMDB does not tell.
+    /// Bytes of pages in use in `txn`. The size of the free list is estimated, because LMDB does not report it.
     pub(super) fn used_bytes(&self, tables: &Tables, txn: &RoTxn<'_>) -> heed::Result<u64> {
         let Tables { items, partitions, shards, control, environment, names, values } = tables;
         let mut used = self.root_pages;

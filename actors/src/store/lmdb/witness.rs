@@ -1,4 +1,4 @@
-//! The file that testifies to a clean close, and what it is held against: see `store/epoch.rs`.
+//! The witness file, which proves a clean close (see `store/epoch.rs`).
 //!
 //! ```text
 //! closed-cleanly:  nonce u64 BE ‖ inode u64 BE ‖ change time in ns i128 BE
@@ -12,7 +12,7 @@ use std::path::Path;
 
 pub(super) const NAME: &str = "closed-cleanly";
 
-/// Says that `dir/data.mdb`, as it is now, was closed under `nonce`.
+/// Records that `dir/data.mdb`, in its current state, was closed with `nonce`.
 pub(super) fn write(dir: &Path, nonce: u64) -> io::Result<()> {
     let mut file = File::create(dir.join(NAME))?;
     file.write_all(&encode(Witness { nonce, file: testimony(dir)? }))?;
@@ -20,12 +20,12 @@ pub(super) fn write(dir: &Path, nonce: u64) -> io::Result<()> {
     sync_dir(dir)
 }
 
-/// Reads the file. One that is missing, unreadable or of another length testifies nothing.
+/// Reads the witness; `None` if it is missing, unreadable or malformed.
 pub(super) fn read(dir: &Path) -> Option<Witness> {
     decode(&fs::read(dir.join(NAME)).ok()?)
 }
 
-/// Takes the proof away: from here on only another clean close makes a new one.
+/// Removes the witness durably.
 pub(super) fn remove(dir: &Path) -> io::Result<()> {
     match fs::remove_file(dir.join(NAME)) {
         Ok(()) => sync_dir(dir),
@@ -39,7 +39,7 @@ pub(in crate::store) fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// Which file `dir/data.mdb` is now.
+/// The current identity of `dir/data.mdb`.
 pub(super) fn testimony(dir: &Path) -> io::Result<Testimony> {
     let metadata = fs::metadata(dir.join("data.mdb"))?;
     let changed_ns = i128::from(metadata.ctime()) * 1_000_000_000 + i128::from(metadata.ctime_nsec());

@@ -1,8 +1,9 @@
-//! Tells of most keys that are not in a set that they are not.
+//! A scalable Bloom filter.
 //!
-//! Each key sets two bits of one word of the newest layer, and a layer that is full is followed by a larger one: nothing is ever added twice
-//! (P. S. Almeida, C. Baquero, N. Preguiça, D. Hutchison: "Scalable Bloom Filters", Information Processing Letters 101, 2007). The copies of
-//! a filter share their layers: what is added to one may seem to be in another, which costs its reader a search, and nothing else.
+//! Each key sets two bits in one word of the newest layer. A full layer is followed by a larger one, so keys are never
+//! rehashed (P. S. Almeida, C. Baquero, N. Preguiça, D. Hutchison: "Scalable Bloom Filters", Information Processing
+//! Letters 101, 2007). Clones share their layers: a key added to one clone may be a false positive in another, which
+//! only costs a search.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,26 +11,26 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// Words of the first layer.
 const WORDS_MIN: usize = 512;
 
-/// Words of the largest ones: 2 MiB.
+/// Words of the largest layers: 2 MiB.
 const WORDS_MAX: usize = 1 << 18;
 
-/// By how much each layer is larger than the one before.
+/// The size ratio between successive layers.
 const GROWTH: usize = 8;
 
-/// Keys that a layer takes for each of its words. They set at most six of 64 bits; one other key in a hundred finds its bits set.
+/// Keys for each word of a layer. They set at most six of its 64 bits, for about 1 % false positives.
 const KEYS_PER_WORD: usize = 3;
 
 /// A set of keys that only grows.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Filter {
     newest: Option<Arc<Layer>>,
-    /// Keys that the newest layer still takes.
+    /// The remaining capacity of the newest layer, in keys.
     room: usize,
 }
 
 #[derive(Debug)]
 struct Layer {
-    /// A power of two of them.
+    /// The length is a power of two.
     words: Box<[AtomicU64]>,
     older: Option<Arc<Layer>>,
 }
@@ -57,11 +58,11 @@ impl Filter {
     fn add_to(&mut self, layer: &Layer, key: &[u8]) {
         self.room -= 1;
         let (hash, bits) = place(key);
-        // Readers get the filter with its table, which is published afterwards.
+        // Relaxed ordering suffices: readers get the filter with its memtable, which is published afterwards.
         layer.word(hash).fetch_or(bits, Ordering::Relaxed);
     }
 
-    /// Whether a key may be in the set; if not, it is not.
+    /// `false` means that the key is certainly absent.
     pub(super) fn may_hold(&self, key: &[u8]) -> bool {
         let (hash, bits) = place(key);
         let mut layers = std::iter::successors(self.newest.as_deref(), |layer| layer.older.as_deref());
@@ -69,7 +70,7 @@ impl Filter {
     }
 }
 
-/// What names a key's word, and its bits in there.
+/// The hash that selects a key's word, and the key's bits in that word.
 fn place(key: &[u8]) -> (u64, u64) {
     // A multiplication spreads the sum over the high bits (Knuth's multiplicative hashing).
     let hash = u64::from(crc32c::crc32c(key)).wrapping_mul(0x9e37_79b9_7f4a_7c15);

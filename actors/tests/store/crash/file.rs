@@ -1,4 +1,4 @@
-//! The journal's file: what was synced, what was only written, and every moment at which a machine could stop.
+//! A journal file that records a crash point at every write and sync.
 
 use super::moment::Moments;
 use std::collections::BTreeMap;
@@ -13,13 +13,13 @@ pub(crate) struct CrashFile {
     moments: Arc<Moments>,
 }
 
-/// What lies on a disk, and what is on its way there.
+/// The file's durable content and its unsynced sectors.
 #[derive(Clone, Debug)]
 pub(crate) struct FileState {
     synced: Vec<u8>,
-    /// What a reader of this life sees.
+    /// The content that the running process reads.
     written: Vec<u8>,
-    /// Sectors that were written since the last sync, by their place.
+    /// Sectors written since the last sync, by offset.
     unsynced: BTreeMap<usize, Vec<u8>>,
 }
 
@@ -36,7 +36,7 @@ impl FileState {
         FileState { written: bytes.clone(), synced: bytes, unsynced: BTreeMap::new() }
     }
 
-    /// What is left if of the sectors under way those arrived of which `keeps` says so.
+    /// The file after a crash. `keeps` decides for each unsynced sector whether it survives.
     pub(crate) fn after_crash(&self, mut keeps: impl FnMut() -> bool) -> FileState {
         let mut bytes = self.synced.clone();
         for (at, sector) in self.unsynced.iter().filter(|_| keeps()) {

@@ -1,8 +1,7 @@
-//! Crashes at any moment. A journal's file and a tree's remember what was synced and what was not; the disk then loses,
-//! keeps or tears whatever was under way, sector by sector, and the store that is opened on what is left has to hold
-//! every group that was acknowledged, and of the others each as a whole or not at all.
+//! Crashes at every point. The journal and tree files track which sectors are synced, and a crash keeps or loses each
+//! of the others. The reopened store must hold every acknowledged group, and each other group completely or not at all.
 //!
-//! `TROUPE_TEST_CRASH_IMAGES` says how many such disks are tried.
+//! `TROUPE_TEST_CRASH_IMAGES` sets the number of crash images.
 
 #[path = "../../effort/mod.rs"]
 mod effort;
@@ -27,21 +26,21 @@ use troupe_actors::store::journalled::{Durability, JournalledStore};
 use troupe_actors::store::lmdb::{LmdbStore, OpenError};
 use troupe_actors::store::{Store, Write};
 
-/// In an optimised build, and in another one.
+/// For optimised and unoptimised builds.
 const IMAGES_DEFAULT: [usize; 2] = [10_000, 2_000];
 
-/// Images within which each mistake must be found.
+/// Each mutation must be detected within this many images.
 const MUTATION_IMAGES_MAX: usize = 3_000;
 
-/// So short that it goes round every few groups.
+/// Small enough to wrap around every few groups.
 const HEADER: Header = Header { environment: 0xC4A5, capacity: 12 << 10 };
 
-/// Steps of one life.
+/// The most operations between two crashes.
 const STEPS_MAX: usize = 14;
 
 type CrashStore = JournalledStore<CrashTree, CrashFile>;
 
-/// A disk, and what the store on it may hold.
+/// A sequence of crashes of one store, and the states that it may hold.
 struct Story {
     random: StdRng,
     durability: Durability,
@@ -51,7 +50,8 @@ struct Story {
 }
 
 impl Story {
-    /// Lives one after the other, each on what a crash left of the one before.
+    /// Runs the store repeatedly, each time from a crash image of the previous run. Returns the number of images
+    /// checked.
     fn tell(seed: u64, dir: &Path, new_tree: &[u8], images_max: usize) -> usize {
         let mut random = StdRng::seed_from_u64(seed);
         let durability = if random.random_bool(0.5) { Durability::Commit } else { Durability::Relaxed };
@@ -63,7 +63,7 @@ impl Story {
         story.images
     }
 
-    /// Opens the store on a disk, works with it, tries the crashes of all moments, and returns one of them.
+    /// Opens the store, runs some operations, checks a crash image for each crash point, and returns one of the images.
     fn live(&mut self, dir: &Path, disk: &(Vec<u8>, FileState)) -> (Vec<u8>, FileState) {
         let (store, moments) = self.open(dir, disk, self.models.len() - 1).unwrap();
         for _ in 0..self.random.random_range(1..=STEPS_MAX) {
@@ -91,7 +91,7 @@ impl Story {
         disk
     }
 
-    /// The store on this disk holds what was promised at this moment. Returns how many groups that are.
+    /// Checks that a crash image holds every group acknowledged at that point. Returns the number of groups in it.
     fn check(&mut self, dir: &Path, disk: &(Vec<u8>, FileState), moment: &Moment, all: &[Model]) -> usize {
         self.images += 1;
         let (store, _) = self.open(dir, disk, 0).unwrap_or_else(|error| panic!("not opened: {error}"));
@@ -118,7 +118,7 @@ impl Story {
     ) -> Result<(CrashStore, Arc<Moments>), troupe_actors::store::journal::JournalError> {
         clear(dir);
         fs::write(dir.join("data.mdb"), tree).unwrap();
-        // A process that another test starts holds the lock that it inherited until it runs its program.
+        // A process forked by another test holds the inherited lock until it calls `exec`.
         let tree = loop {
             match LmdbStore::open(dir, &options(1)) {
                 Err(OpenError::InUse { .. }) => std::thread::yield_now(),
@@ -130,7 +130,7 @@ impl Story {
         let tree = CrashTree::new(tree, dir, Arc::clone(&moments));
         let file = CrashFile::new(journal.clone(), Arc::clone(&moments));
         let store = JournalledStore::new(tree, file, HEADER, self.durability)?;
-        // What was shown once must stay.
+        // A group that was visible once must survive.
         moments.promise(store.last_commit().sequence as usize);
         Ok((store, moments))
     }
@@ -168,20 +168,20 @@ impl Story {
     }
 }
 
-/// Leaves the folder with its reserve alone, which takes time to make.
+/// Removes the store but keeps the reserve file, which is slow to create.
 fn clear(dir: &Path) {
     for name in ["data.mdb", "lock.mdb", "closed-cleanly"] {
         let _ = fs::remove_file(dir.join(name));
     }
 }
 
-/// A folder in memory where there is one: each image is synced several times.
+/// A folder in memory if possible, because each image is synced several times.
 fn folder() -> tempfile::TempDir {
     let in_memory = Path::new("/dev/shm");
     if in_memory.is_dir() { tempfile::tempdir_in(in_memory).unwrap() } else { tempfile::tempdir().unwrap() }
 }
 
-/// Tells stories until so many images were tried.
+/// Runs scenarios until `images_max` images are checked.
 fn tell(first_seed: u64, images_max: usize) {
     let dir = folder();
     drop(LmdbStore::open(dir.path(), &options(1)).unwrap());

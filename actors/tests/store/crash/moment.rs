@@ -1,24 +1,24 @@
-//! The moments at which a machine could stop: what of journal and tree is on the disk then, and what was promised.
+//! Crash points: the disk's state and the acknowledged groups at each point where a machine could stop.
 
 use super::file::FileState;
 use super::tree::TreeState;
 use std::sync::{Mutex, MutexGuard};
 
-/// A moment.
+/// One crash point.
 #[derive(Clone, Debug)]
 pub(crate) struct Moment {
     pub(crate) journal: FileState,
     pub(crate) tree: TreeState,
-    /// Groups that must be there.
+    /// The number of groups that must survive.
     pub(crate) promised: usize,
 }
 
-/// The moments of one life of a store.
+/// Collects the crash points of one run of a store.
 pub(crate) struct Moments(Mutex<State>);
 
 struct State {
     now: Moment,
-    /// Those that were not looked at yet.
+    /// Crash points that are not checked yet.
     past: Vec<Moment>,
 }
 
@@ -37,12 +37,12 @@ impl Moments {
         self.change(|now| now.tree = tree);
     }
 
-    /// From now on so many groups must be there.
+    /// From now on this many groups must survive.
     pub(crate) fn promise(&self, promised: usize) {
         self.change(|now| now.promised = promised);
     }
 
-    /// Every moment since this was asked the last time.
+    /// Drains the recorded crash points.
     pub(crate) fn take(&self) -> Vec<Moment> {
         std::mem::take(&mut self.lock().past)
     }

@@ -1,5 +1,6 @@
-//! The tree's file. LMDB writes it by itself, so that its states before and after each transaction are taken: the pages
-//! of the new one are on their way while the old root counts; once they are synced, the root follows in one sector.
+//! Crash points of the tree's file. LMDB writes the file itself, so they are derived from its content before and after
+//! each transaction: first the new pages are in flight under the old root, then they are synced, then the root follows
+//! in one sector.
 
 use super::moment::Moments;
 use std::fs;
@@ -13,11 +14,11 @@ use troupe_actors::store::{CommitError, Epoch, StoreError};
 
 const PAGE_BYTES: usize = 4096;
 
-/// What lies on a disk, and what is on its way there.
+/// The file's durable content and the pages in flight.
 #[derive(Clone, Debug)]
 pub(crate) struct TreeState {
     bytes: Arc<Vec<u8>>,
-    /// The file after the pages of a transaction are there, and before its root is.
+    /// The file with a transaction's pages and without its root.
     coming: Option<Arc<Vec<u8>>>,
 }
 
@@ -26,7 +27,7 @@ impl TreeState {
         TreeState { bytes: Arc::new(read(dir)), coming: None }
     }
 
-    /// What is left if of the sectors under way those arrived of which `keeps` says so.
+    /// The file after a crash. `keeps` decides for each sector in flight whether it survives.
     pub(crate) fn after_crash(&self, mut keeps: impl FnMut() -> bool) -> Vec<u8> {
         let mut bytes = self.bytes.to_vec();
         let Some(coming) = &self.coming else { return bytes };
@@ -40,7 +41,7 @@ impl TreeState {
     }
 }
 
-/// The file up to its last page that is not empty: behind it LMDB's growth lies.
+/// The file without the trailing zero pages that it was grown by.
 fn read(dir: &Path) -> Vec<u8> {
     let mut bytes = fs::read(dir.join("data.mdb")).unwrap();
     let pages = bytes.chunks(PAGE_BYTES).rposition(|page| page != &[0; PAGE_BYTES][..page.len()]);
@@ -48,7 +49,7 @@ fn read(dir: &Path) -> Vec<u8> {
     bytes
 }
 
-/// An LMDB environment whose transactions are watched.
+/// An LMDB tree that records crash points for each transaction.
 pub(crate) struct CrashTree {
     tree: LmdbStore,
     dir: PathBuf,

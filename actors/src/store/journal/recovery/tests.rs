@@ -1,4 +1,4 @@
-//! What is found again after crashes, and what is refused.
+//! Recovery after crashes, and the refusal of corrupt journals.
 
 use super::super::Header;
 use super::super::log::{Journal, Known, ReplayError};
@@ -12,11 +12,11 @@ use std::sync::{Arc, Mutex};
 const CAPACITY: u64 = 16 * SECTOR_BYTES as u64;
 const HEADER: Header = Header { environment: 0x7e57, capacity: CAPACITY };
 
-/// A disk that keeps apart what was synced and the sectors that were written since.
+/// A disk that separates synced content from the sectors written since.
 #[derive(Clone, Debug)]
 struct Disk(Arc<Mutex<(Vec<u8>, Unsynced)>>);
 
-/// Sectors by their place.
+/// Sectors by offset.
 type Unsynced = BTreeMap<u64, Vec<u8>>;
 
 impl Disk {
@@ -24,7 +24,7 @@ impl Disk {
         Disk(Arc::new(Mutex::new((vec![0; (HEADER_BYTES + CAPACITY) as usize], BTreeMap::new()))))
     }
 
-    /// What a crash leaves: of the sectors that were not synced, those that `keeps` says.
+    /// The disk after a crash. `keeps` decides for each unsynced sector whether it survives.
     fn crash(&self, mut keeps: impl FnMut() -> bool) -> Disk {
         let mut state = self.0.lock().unwrap().clone();
         for (offset, sector) in std::mem::take(&mut state.1) {
@@ -63,7 +63,7 @@ impl JournalFile for Disk {
     }
 }
 
-/// Opens the journal on a disk, and returns the records that were shown, by the value of their only row.
+/// Opens the journal, and returns the value of the only row of each replayed record.
 fn replay(disk: &Disk, known: Known) -> Result<(Journal<Disk>, Vec<u64>), ReplayError> {
     let mut shown = Vec::new();
     let journal = Journal::replay(disk.clone(), HEADER, known, |bytes, _| {
@@ -197,18 +197,18 @@ fn records_of_another_environment_are_not_seen() {
     assert_eq!(scan(&disk, HEADER.environment + 1, CAPACITY).unwrap(), []);
 }
 
-/// What happens to a journal.
+/// An operation on a journal.
 #[derive(Clone, Debug)]
 enum Step {
     Append {
         sectors: usize,
     },
     Sync,
-    /// The tree takes over so many of the synced records.
+    /// A checkpoint applies this many synced records.
     Apply {
         records: u64,
     },
-    /// The machine stops; of the sectors that were not synced, those whose bit is set are kept.
+    /// The machine stops. Unsynced sectors survive if their bit is set.
     Crash {
         kept: u64,
     },
@@ -226,13 +226,13 @@ fn step() -> impl Strategy<Value = Step> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 2000, ..ProptestConfig::default() })]
 
-    /// Every record that was synced is shown, in order; of the others, a run that follows them.
+    /// Every synced record is replayed in order, followed by a prefix of the others.
     #[test]
     fn whatever_a_crash_leaves_all_that_was_synced_is_found(steps in prop::collection::vec(step(), 1..60)) {
         let mut disk = Disk::new();
         let (mut journal, _) = replay(&disk, known(Stamp::default(), 0)).unwrap();
         let (mut openings, mut contents) = (1, 0);
-        // Of each record that the tree lacks: its stamp, its content, and the head behind it.
+        // For each record that the tree lacks: its stamp, its content, and the head after it.
         let mut live: Vec<(Stamp, u64, u64)> = Vec::new();
         let (mut applied, mut synced) = (Stamp::default(), 0);
         for step in steps {
@@ -267,7 +267,7 @@ proptest! {
                     live.truncate(shown.len());
                     synced = live.len();
                     journal = again;
-                    // Heads are counted anew.
+                    // Positions restart with the new ring.
                     let mut ends = Vec::new();
                     let found = scan(&disk, HEADER.environment, CAPACITY).unwrap();
                     for (stamp, _, _) in &live {

@@ -68,8 +68,8 @@ fn everything_that_queued_up_is_one_group_and_is_answered_after_it() {
     check(&mut core, 0, Event::Arrived(a), &[Effect::ScheduleFlush]);
 }
 
-/// A group was made as soon as there was enough for one, and the next one right after its commit: a small write at the end
-/// of the mailbox waited for all the large ones before it.
+/// Regression: groups were formed as soon as enough batches had arrived, so a small write at the end of the mailbox
+/// waited for all large ones before it.
 #[test]
 fn a_group_is_only_made_of_a_mailbox_that_was_drained() {
     let large = |order, name, shard| Batch { bytes: GROUP_BYTES_MAX, ..put(order, name, shard, 0) };
@@ -193,7 +193,7 @@ fn after_a_failure_that_says_nothing_of_what_is_stored_no_write_is_taken() {
     check(&mut core, 0, Event::Flush, &[Effect::EndEpoch, broken(b)]);
 }
 
-/// A batch of a shard object that is gone may still be under way when its successor begins.
+/// A stopped shard's batch may still be in flight when its successor starts.
 #[test]
 fn a_shard_that_was_made_anew_is_not_refused_for_what_its_predecessor_sent() {
     let under = |fence, order, name| Batch { fence, ..delete(order, name, 1, 0) };
