@@ -13,17 +13,16 @@ mod archive;
 mod backups;
 mod certificates;
 mod control;
+mod damaged_rows;
+mod data_loss;
 mod disk;
 mod entropy;
 mod error;
 mod first_layout;
-mod healing;
 pub mod identity;
 mod index;
 mod known_peers;
 mod lanes;
-mod looks;
-mod memory;
 mod metrics;
 mod new_cluster;
 mod operator;
@@ -32,6 +31,7 @@ mod quotas;
 mod removed;
 mod repair;
 mod replicas;
+mod row_check;
 mod rpc;
 mod served;
 mod serving;
@@ -53,10 +53,10 @@ use crate::watchdog::Beats;
 use actix::Arbiter;
 use admin::{AdminParts, AdminServers};
 use certificates::Certificates;
+use data_loss::{DataLossWatch, ShardsOfNode};
 use disk::Disk;
 use entropy::AntiEntropy;
 use lanes::Lanes;
-use memory::{Memory, ShardsOfNode};
 use operator::OperatorService;
 use rpc::Rpc;
 use served::Prober;
@@ -107,7 +107,7 @@ pub struct Node {
     shard_arbiters: Vec<Arbiter>,
     rpc: Rpc,
     membership: Membership,
-    memory: Memory,
+    data_loss: DataLossWatch,
     entropy: AntiEntropy,
     admin: AdminServers,
     k2v: K2vStop,
@@ -164,7 +164,7 @@ impl Node {
         let disk = Disk::default();
         let watching = disk.watch(dir, &lanes);
         let mut rpc = Rpc::bind(config, &identity, None, &lanes.stores, disk.clone())?;
-        let opened = Memory::open(dir, &rpc)?;
+        let opened = DataLossWatch::open(dir, &rpc)?;
         let control = control::start(config, &identity, &lanes).await?;
         let configured = first_layout::parameters(config)?;
         for warning in unlike_configured(control.snapshot().layout.version(), configured) {
@@ -175,7 +175,7 @@ impl Node {
         let membership = rpc.start_membership(id, inbox);
         rpc.follow_layout(id, control.clone());
         let of_node = ShardsOfNode { node: id, control: control.clone(), shards: shards.clone() };
-        let memory = Memory::start(opened, &rpc, &membership_service, of_node.clone()).await;
+        let data_loss = DataLossWatch::start(opened, &rpc, &membership_service, of_node.clone()).await;
         let (replicas, replica_service) = replicas::start(id, &shards, &control, rpc.peers());
         let (entropy_service, entropy_inbox) = antientropy::inbox();
         let operator = OperatorService::default();
@@ -191,8 +191,8 @@ impl Node {
         rpc.start(services)?;
         control.connect(rpc.peers(), rpc.on_cluster()).await;
 
-        let watched = memory.watched.clone();
-        let (incarnation, delay) = (watched.incarnation.clone(), config.requests.tombstone_delay);
+        let status = data_loss.status.clone();
+        let (incarnation, delay) = (status.incarnation.clone(), config.requests.tombstone_delay);
         let entropy =
             AntiEntropy::start(entropy_inbox, of_node.clone(), rpc.peers(), incarnation, delay, &beats)?;
 
@@ -218,7 +218,7 @@ impl Node {
             control: control.clone(),
             peering,
             membership: membership_seen,
-            memory: watched,
+            data_loss: status,
             prober: prober.clone(),
             variables: Variables::start(dir, entropy_seen.clone(), upkeep.repairs.clone()),
             entropy: entropy_seen,
@@ -276,7 +276,7 @@ impl Node {
             shard_arbiters,
             rpc,
             membership,
-            memory,
+            data_loss,
             entropy,
             admin,
             k2v,
@@ -353,7 +353,7 @@ impl Node {
             shard_arbiters,
             rpc,
             membership,
-            memory,
+            data_loss,
             entropy,
             admin,
             k2v,
@@ -374,7 +374,7 @@ impl Node {
         }
         admin.stop().await;
         membership.leave().await;
-        memory.stop();
+        data_loss.stop();
         rpc.stop().await;
         entropy.stop().await;
         // What the shards have minted is in the lanes' queues once they answered, and no shard mints any more after.

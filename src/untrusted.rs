@@ -148,7 +148,7 @@ pub fn frames(input: &[u8]) {
 pub fn peer_message(input: &[u8]) {
     let merges = MergeRequest::decode(&input.to_vec().into()).unwrap_or_default();
     let mut states: Vec<_> = merges.into_iter().flat_map(|merge| merge.states.items).collect();
-    if let Ok(antientropy::Question::Push(_, pushed)) = antientropy::Question::decode(input) {
+    if let Ok(antientropy::EntropyRequest::Push(_, pushed)) = antientropy::EntropyRequest::decode(input) {
         states.extend(pushed.items);
     }
     states.iter().for_each(|state| item(state.encoded()));

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::interval;
-use troupe_actors::antientropy::Hurry;
+use troupe_actors::antientropy::CompareNow;
 use troupe_actors::clock::WallMs;
 use troupe_actors::ids::{BucketId, NodeId};
 use troupe_actors::limits::SHARD_COUNT;
@@ -179,13 +179,13 @@ impl NodeView for StoreView {
                     .to_owned()
             })
         };
-        self.memory.warning().or_else(recalls)
+        self.data_loss.warning().or_else(recalls)
     }
 
     fn accept_data_loss(&self) -> BoxFuture<'static, ()> {
-        let (memory, control) = (self.memory.clone(), self.control.clone());
+        let (data_loss, control) = (self.data_loss.clone(), self.control.clone());
         async move {
-            memory.incarnation.trust().await;
+            data_loss.incarnation.trust().await;
             control.accept_lost_promises().await;
         }
         .boxed()
@@ -219,9 +219,9 @@ impl NodeView for StoreView {
 
     fn launch_repair(&self, repair: RepairType) -> Result<(), String> {
         match repair {
-            RepairType::Tables => self.entropy.hurry(Hurry::All),
-            RepairType::Rebalance => self.entropy.hurry(Hurry::Incomplete),
-            RepairType::ClearResyncQueue => self.entropy.hurry(Hurry::Anew),
+            RepairType::Tables => self.entropy.compare_now(CompareNow::All),
+            RepairType::Rebalance => self.entropy.compare_now(CompareNow::Incomplete),
+            RepairType::ClearResyncQueue => self.entropy.compare_now(CompareNow::Restart),
             of_this_node => return self.upkeep.repairs.order(of_this_node),
         }
         Ok(())

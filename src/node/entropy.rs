@@ -1,6 +1,6 @@
 //! The thread and the metrics of anti-entropy and tombstone collection.
 
-use super::memory::ShardsOfNode;
+use super::data_loss::ShardsOfNode;
 use super::{NodeError, lanes, vital};
 use crate::admin::Gauge;
 use crate::watchdog::Beats;
@@ -8,16 +8,16 @@ use actix::Arbiter;
 use rand::Rng;
 use std::sync::Arc;
 use std::time::Duration;
-use troupe_actors::antientropy::actor::{CurrentLayout, EntropyParts};
-use troupe_actors::antientropy::forgetting::actor::ForgettingParts;
-use troupe_actors::antientropy::{Entropy, EntropyInbox, Forgetting};
+use troupe_actors::antientropy::tombstones::actor::CollectorParts;
+use troupe_actors::antientropy::{CurrentLayout, EntropyParts};
+use troupe_actors::antientropy::{Entropy, EntropyInbox, TombstoneCollector};
 use troupe_actors::incarnation::Incarnation;
 use troupe_actors::transport::Peers;
 
 /// The running actors. They block on store reads, so they have a thread of their own.
 pub(super) struct AntiEntropy {
     pub(super) handle: Entropy,
-    pub(super) forgetting: Forgetting,
+    pub(super) forgetting: TombstoneCollector,
     arbiter: Arbiter,
 }
 
@@ -33,25 +33,25 @@ impl AntiEntropy {
     ) -> Result<AntiEntropy, NodeError> {
         let arbiter = vital::arbiter(beats, "anti-entropy")?;
         let ShardsOfNode { node, control, shards } = of_node;
-        let seen = control.clone();
+        let layout_source = control.clone();
         let on_synced = move |version, synced| {
             let control = control.clone();
             actix_rt::spawn(async move { control.synced(version, synced).await });
         };
-        let layout: CurrentLayout = Arc::new(move || seen.snapshot().layout.clone());
+        let layout: CurrentLayout = Arc::new(move || layout_source.snapshot().layout.clone());
         let forgetting =
-            ForgettingParts { node, shards: shards.clone(), layout: layout.clone(), delay: tombstone_delay };
+            CollectorParts { node, shards: shards.clone(), layout: layout.clone(), delay: tombstone_delay };
         let parts = EntropyParts {
             node,
             boot: rand::rng().next_u64(),
             shards,
             peers,
             layout,
-            answered: Arc::new(move || incarnation.shown().answered.clone()),
+            voided_by: Arc::new(move || incarnation.status().answered.clone()),
             on_synced: Arc::new(on_synced),
         };
         let handle = Entropy::start(inbox, parts, &arbiter.handle())?;
-        let forgetting = Forgetting::start(forgetting, &arbiter.handle());
+        let forgetting = TombstoneCollector::start(forgetting, &arbiter.handle());
         Ok(AntiEntropy { handle, forgetting, arbiter })
     }
 
@@ -62,7 +62,7 @@ impl AntiEntropy {
 }
 
 /// Adds the gauges of both actors.
-pub(super) fn add_gauges(entropy: &Entropy, forgetting: &Forgetting, gauges: &mut Vec<Gauge>) {
+pub(super) fn add_gauges(entropy: &Entropy, forgetting: &TombstoneCollector, gauges: &mut Vec<Gauge>) {
     let progress = entropy.progress();
     let mut add = |name, help, value: u64| gauges.push(Gauge { name, help, value: value as f64 });
     add("entropy_comparisons", "Comparisons that ended with equal replicas.", progress.comparisons);
@@ -77,15 +77,11 @@ pub(super) fn add_gauges(entropy: &Entropy, forgetting: &Forgetting, gauges: &mu
         "Shards that this node gained and is still receiving.",
         progress.receiving as u64,
     );
-    add(
-        "shards_amnesiac",
-        "Shards that are recovering from data loss.",
-        progress.amnesiac as u64,
-    );
+    add("shards_amnesiac", "Shards that are recovering from data loss.", progress.recovering as u64);
     add("shards_dropping", "Shards that this node is removing.", progress.dropping as u64);
-    let of_deletions = forgetting.progress();
-    add("tombstones_kept", "Tombstones that the last pass kept.", of_deletions.kept);
-    add("tombstones_forgotten", "Tombstones collected since the start.", of_deletions.forgotten);
+    let collection = forgetting.progress();
+    add("tombstones_kept", "Tombstones that the last pass kept.", collection.kept);
+    add("tombstones_forgotten", "Tombstones collected since the start.", collection.forgotten);
     add(
         "entropy_never_compared",
         "Shards and peers not compared since the start.",

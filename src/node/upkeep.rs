@@ -1,11 +1,11 @@
 //! What looks after the stores of a running node: snapshots, quotas, repairs.
 
 use super::backups::Backups;
+use super::data_loss::ShardsOfNode;
 use super::lanes::Lanes;
-use super::memory::ShardsOfNode;
 use super::repair::{Parts, Repairs};
 use super::totals::Totals;
-use super::{healing, looks, quotas};
+use super::{damaged_rows, quotas, row_check};
 use crate::config::Config;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -38,7 +38,7 @@ impl Upkeep {
         if let Some(interval) = config.snapshots.interval {
             backups.keep_taking(interval);
         }
-        looks::look_through_all(shards.clone());
+        row_check::verify_all_shards(shards.clone());
         let totals = Totals { node, control: control.clone(), shards, peers };
         quotas::hold_to(totals.clone());
         let lanes: Vec<LaneHandle> = lanes.iter().map(|(_, lane)| lane.clone()).collect();
@@ -51,7 +51,7 @@ impl Upkeep {
             runtime: Handle::current(),
             is_leaving: Arc::clone(is_leaving),
         });
-        healing::keep_healing(stores.clone(), repairs.clone());
+        damaged_rows::keep_replacing(stores.clone(), repairs.clone());
         Upkeep { backups, totals, repairs, lanes }
     }
 

@@ -1,8 +1,8 @@
 //! A running node, as its operators look at it.
 
 use super::certificates::Certificates;
+use super::data_loss::DataLossStatus;
 use super::index::Index;
-use super::memory::Watched;
 use super::rpc::Peering;
 use super::served::Prober;
 use super::upkeep::Upkeep;
@@ -11,7 +11,7 @@ use crate::metrics::{CallMetrics, CountedPeers, Top};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use troupe_actors::antientropy::{Entropy, Forgetting};
+use troupe_actors::antientropy::{Entropy, TombstoneCollector};
 use troupe_actors::control::Control;
 use troupe_actors::membership::Membership;
 use troupe_actors::replication::replicas::Replicas;
@@ -29,10 +29,10 @@ pub(super) struct StoreView {
     pub(super) control: Control,
     pub(super) peering: Peering,
     pub(super) membership: Membership,
-    pub(super) memory: Watched,
+    pub(super) data_loss: DataLossStatus,
     pub(super) prober: Prober,
     pub(super) entropy: Entropy,
-    pub(super) forgetting: Forgetting,
+    pub(super) forgetting: TombstoneCollector,
     pub(super) variables: Variables,
     pub(super) upkeep: Upkeep,
     /// Set when clients can connect.

@@ -5,7 +5,7 @@ use super::repair::{self, Kind, Standing};
 use super::view::StoreView;
 use crate::admin::model::{WorkerInfoResp, WorkerLastError, WorkerStateResp};
 use crate::config::Bytes;
-use troupe_actors::antientropy::{ForgettingProgress, Progress};
+use troupe_actors::antientropy::{CollectionProgress, EntropyProgress};
 use troupe_actors::control;
 use troupe_actors::ids::NodeId;
 use troupe_actors::limits::SHARD_COUNT;
@@ -49,7 +49,7 @@ fn short(node: NodeId) -> String {
     node.to_string().chars().take(16).collect()
 }
 
-fn anti_entropy(progress: &Progress) -> WorkerInfoResp {
+fn anti_entropy(progress: &EntropyProgress) -> WorkerInfoResp {
     let is_busy = progress.running + progress.waiting > 0;
     let mut worker = worker(WorkerInfoResp::ANTI_ENTROPY, is_busy);
     if is_busy && progress.throttled_ms > 0 {
@@ -79,22 +79,22 @@ fn anti_entropy(progress: &Progress) -> WorkerInfoResp {
 }
 
 /// Shards on their way here and off, and those that lost their memory.
-fn hand_over(progress: &Progress) -> WorkerInfoResp {
-    let Progress { held, receiving, amnesiac, dropping, .. } = *progress;
+fn hand_over(progress: &EntropyProgress) -> WorkerInfoResp {
+    let EntropyProgress { held, receiving, recovering, dropping, .. } = *progress;
     let mut worker = worker(WorkerInfoResp::HAND_OVER, progress.is_handing_over());
     worker.progress =
-        Some(format!("{}/{held} shards complete", held - (receiving + amnesiac + dropping).min(held)));
-    worker.queue_length = Some((receiving + amnesiac + dropping) as u64);
+        Some(format!("{}/{held} shards complete", held - (receiving + recovering + dropping).min(held)));
+    worker.queue_length = Some((receiving + recovering + dropping) as u64);
     worker.freeform = vec![
         format!("{receiving} shards come from their older replicas"),
-        format!("{amnesiac} shards lost their memory and are compared with all other replicas"),
+        format!("{recovering} shards lost their memory and are compared with all other replicas"),
         format!("{dropping} shards are removed"),
     ];
     worker
 }
 
 /// Deletions whose place is given back.
-fn forgetting(progress: ForgettingProgress) -> WorkerInfoResp {
+fn forgetting(progress: CollectionProgress) -> WorkerInfoResp {
     let mut worker = worker("Forgetting of deletions", progress.shards.is_some());
     worker.progress = progress.shards.map(|shards| format!("{shards}/{SHARD_COUNT} shards"));
     worker.freeform = vec![
@@ -193,7 +193,7 @@ fn snapshots(progress: &SnapshotProgress) -> WorkerInfoResp {
 }
 
 /// One for each node with replicas of the same shards.
-fn comparisons(progress: &Progress) -> impl Iterator<Item = WorkerInfoResp> {
+fn comparisons(progress: &EntropyProgress) -> impl Iterator<Item = WorkerInfoResp> {
     progress.peers.iter().map(|(node, peer)| {
         let mut worker =
             worker(format!("Comparison with {}", short(*node)), peer.is_up && peer.differing > 0);

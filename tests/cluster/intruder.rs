@@ -8,7 +8,7 @@ use std::time::Duration;
 use troupe_actors::causality::{Context, Dot, Item, Value};
 use troupe_actors::control::{ControlMessage, ControlState, Envelope, Lifetime};
 use troupe_actors::ids::{ActorId, BucketId, Partition, PartitionKey, SortKey};
-use troupe_actors::incarnation::{self, Life, Memory};
+use troupe_actors::incarnation::{self, CommitReport, IncarnationId};
 use troupe_actors::shard::message::MergeRequest;
 use troupe_actors::shard::{ItemState, States};
 use troupe_actors::transport::{Refusal, Subsystem};
@@ -58,7 +58,8 @@ pub(crate) fn forge(addr: SocketAddr, secret: &str, bucket: &str) -> Option<Vec<
     let deleted = ControlState { buckets: [(bucket, Lifetime::Deleted)].into(), ..ControlState::default() };
     tell(&mut member, ControlMessage::Rows { is_news: true, rows: deleted.to_rows() });
     tell(&mut member, ControlMessage::Wanted { buckets: (0..=u8::MAX).collect() });
-    let memory = Memory { life: Life { number: 99, id: 1 }, boot: 1, stores: Vec::new() };
+    let memory =
+        CommitReport { incarnation: IncarnationId { number: 99, id: 1 }, boot: 1, stores: Vec::new() };
     let loss = membership::Message::Incarnation(incarnation::Message::Contradiction(memory)).encode();
     member.say(&[&[TELL, Subsystem::Membership as u8][..], &loss].concat());
     let requests = requests(bucket);
@@ -111,7 +112,7 @@ fn requests(bucket: BucketId) -> [(Subsystem, Vec<u8>); 4] {
     let read = replication::message::Message::ItemDigest { partition: hash, sort_key: FORGED };
     [
         (Subsystem::Merge, MergeRequest::encode(shard, &states)),
-        (Subsystem::AntiEntropy, antientropy::Question::Push(shard, states).encode()),
+        (Subsystem::AntiEntropy, antientropy::EntropyRequest::Push(shard, states).encode()),
         (Subsystem::Replication, read.encode()),
         (Subsystem::Operator, br#""CreateMetadataSnapshot""#.to_vec()),
     ]

@@ -3,7 +3,7 @@ use crate::world::node_id;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use troupe_actors::ids::{NodeId, ShardIndex};
-use troupe_actors::incarnation::{Life, Memory, Message};
+use troupe_actors::incarnation::{CommitReport, IncarnationId, Message};
 use troupe_actors::layout::{Layout, LayoutParameters, LayoutVersion, NodeRole, StagedRole};
 use troupe_actors::limits::SHARD_COUNT;
 use troupe_actors::transport::Environment;
@@ -31,12 +31,12 @@ fn measure_one(count: usize) {
     let least_and_most = (shards.iter().min().unwrap(), shards.iter().max().unwrap());
     let bytes = second.encode().len();
     let sharing = sharing(&first, count);
-    let memory = Memory {
-        life: Life { number: 1, id: u64::MAX },
+    let memory = CommitReport {
+        incarnation: IncarnationId { number: 1, id: u64::MAX },
         boot: 1_700_000_000_000,
         stores: vec![Environment { id: u64::MAX, sequence: 1 << 40 }],
     };
-    let pulse = troupe_actors::membership::Message::Incarnation(Message::Pulse(memory)).encode().len();
+    let pulse = troupe_actors::membership::Message::Incarnation(Message::Heartbeat(memory)).encode().len();
     println!(
         "| {count} | {first_took:.2} s | {second_took:.2} s | {moved} of {} | {}, {} | {} KB | {sharing:.0} | {:.0} |",
         SHARD_COUNT * usize::from(REPLICATION_FACTOR),

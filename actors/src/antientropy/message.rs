@@ -23,7 +23,7 @@ use std::collections::BTreeSet;
 
 /// One replica's summary of a shard at the start of a comparison.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Side {
+pub struct ComparisonSide {
     /// Its current actor id. If the id changes, the replica may have lost data.
     pub actor: ActorId,
     /// The newest time of `actor` that was committed when the round began.
@@ -32,7 +32,7 @@ pub struct Side {
     pub is_complete: bool,
     /// The shard's digest, read after `committed`.
     pub digest: u64,
-    /// The logical time of the replica's shard clock. Returned in [`Question::Finish`].
+    /// The logical time of the replica's shard clock. Returned in [`EntropyRequest::Finish`].
     pub learned: Moment,
     /// Actors with values in flight, here or elsewhere, that `digest` does not include.
     pub under_way: BTreeSet<ActorId>,
@@ -42,9 +42,9 @@ pub struct Side {
     pub clock: Option<Context>,
 }
 
-/// The start of a round in the responder's logical time. Returned in [`Question::Finish`].
+/// The start of a round in the responder's logical time. Returned in [`EntropyRequest::Finish`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub struct Began {
+pub struct RoundStart {
     /// The run of the responder's process.
     pub boot: u64,
     /// The number of events that the responder had handled.
@@ -53,13 +53,13 @@ pub struct Began {
 
 /// A request from the initiator of a comparison or round.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Question {
+pub enum EntropyRequest {
     /// Exchanges shard summaries. Both replicas learn which shards are equal.
-    Compare(Vec<(ShardIndex, Side)>),
+    Compare(Vec<(ShardIndex, ComparisonSide)>),
     /// The digests of a shard's segments.
     Segments(ShardIndex),
     /// Lists these spans: item by item if they are small, otherwise as digests of runs.
-    Look(ShardIndex, Vec<Span>),
+    List(ShardIndex, Vec<Span>),
     /// The current digests of these items.
     Digests(ShardIndex, Vec<ItemKey>),
     /// The states of these items.
@@ -71,26 +71,26 @@ pub enum Question {
         /// The shard.
         shard: ShardIndex,
         /// When the round began.
-        began: Began,
+        began: RoundStart,
         /// The initiator's side at the start of the round.
-        asker: Side,
+        asker: ComparisonSide,
         /// The responder's side at the start of the round.
-        asked: Side,
+        asked: ComparisonSide,
     },
 }
 
-/// The response to a [`Question`].
+/// The response to a [`EntropyRequest`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Answer {
-    /// To [`Question::Compare`]: the same shards; `None` for one that this node does not hold.
-    Compared(Began, Vec<Option<Side>>),
-    /// To [`Question::Segments`].
+pub enum EntropyResponse {
+    /// To [`EntropyRequest::Compare`]: the same shards; `None` for one that this node does not hold.
+    Compared(RoundStart, Vec<Option<ComparisonSide>>),
+    /// To [`EntropyRequest::Segments`].
     Segments(ActorId, Vec<u64>),
-    /// To [`Question::Look`]: as many spans as fit, in order, and at least a part of the first.
-    Looked(ActorId, Vec<Part>),
-    /// To [`Question::Digests`]; `None` for an item that holds neither a value nor a tombstone.
+    /// To [`EntropyRequest::List`]: as many spans as fit, in order, and at least a part of the first.
+    Listed(ActorId, Vec<SpanListing>),
+    /// To [`EntropyRequest::Digests`]; `None` for an item that holds neither a value nor a tombstone.
     Digests(ActorId, Vec<Option<u64>>),
-    /// To [`Question::Fetch`]: as many states as fit, in order, and at least one.
+    /// To [`EntropyRequest::Fetch`]: as many states as fit, in order, and at least one.
     Fetched {
         /// The responder's actor id.
         actor: ActorId,
@@ -99,38 +99,38 @@ pub enum Answer {
         /// The states, stripped by `clock`; `None` for an item without a row.
         states: Vec<Option<ItemState>>,
     },
-    /// To [`Question::Push`].
+    /// To [`EntropyRequest::Push`].
     Pushed(ActorId),
-    /// To [`Question::Finish`].
+    /// To [`EntropyRequest::Finish`].
     Finished,
     /// The shard is not held here or could not be read, or a merge failed. The round ends.
     Declined,
-    /// To [`Question::Push`]: nothing was stored, because the disk is full.
-    NoRoom(ActorId),
+    /// To [`EntropyRequest::Push`]: nothing was stored, because the disk is full.
+    DiskFull(ActorId),
 }
 
 /// The contents of a span, or of a prefix of it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Part {
+pub struct SpanListing {
     /// The items.
-    pub rows: Rows,
+    pub rows: ListedRows,
     /// The last key covered; `None` if the whole span is.
     pub through: Option<ItemKey>,
 }
 
 /// The items of a listing.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Rows {
+pub enum ListedRows {
     /// Each item with its digest, ascending.
     Items(Vec<(ItemKey, u64)>),
     /// Runs of items: the last key of each and the XOR of its digests, ascending.
     Runs(Vec<(ItemKey, u64)>),
 }
 
-impl Rows {
+impl ListedRows {
     fn keys(&self) -> &[(ItemKey, u64)] {
         match self {
-            Rows::Items(rows) | Rows::Runs(rows) => rows,
+            ListedRows::Items(rows) | ListedRows::Runs(rows) => rows,
         }
     }
 }
@@ -140,31 +140,32 @@ impl Rows {
 #[error("the message is malformed or exceeds its bounds")]
 pub struct MalformedMessage;
 
-impl Question {
+impl EntropyRequest {
     /// Encodes the request.
     pub fn encode(&self) -> Vec<u8> {
         postcard::to_allocvec(self).expect("sequences know their lengths, and a vector grows")
     }
 
-    /// Reads what [`Question::encode`] wrote.
+    /// Reads what [`EntropyRequest::encode`] wrote.
     ///
     /// # Errors
     /// [`MalformedMessage`].
-    pub fn decode(body: &[u8]) -> Result<Question, MalformedMessage> {
-        let (question, rest) = postcard::take_from_bytes::<Question>(body).map_err(|_| MalformedMessage)?;
+    pub fn decode(body: &[u8]) -> Result<EntropyRequest, MalformedMessage> {
+        let (question, rest) =
+            postcard::take_from_bytes::<EntropyRequest>(body).map_err(|_| MalformedMessage)?;
         if rest.is_empty() && question.is_within_bounds() { Ok(question) } else { Err(MalformedMessage) }
     }
 
     /// The shard that the request is about; `None` if it covers several.
     pub fn shard(&self) -> Option<ShardIndex> {
         match self {
-            Question::Compare(_) => None,
-            Question::Segments(shard)
-            | Question::Look(shard, _)
-            | Question::Digests(shard, _)
-            | Question::Fetch(shard, _)
-            | Question::Push(shard, _)
-            | Question::Finish { shard, .. } => Some(*shard),
+            EntropyRequest::Compare(_) => None,
+            EntropyRequest::Segments(shard)
+            | EntropyRequest::List(shard, _)
+            | EntropyRequest::Digests(shard, _)
+            | EntropyRequest::Fetch(shard, _)
+            | EntropyRequest::Push(shard, _)
+            | EntropyRequest::Finish { shard, .. } => Some(*shard),
         }
     }
 
@@ -176,17 +177,19 @@ impl Question {
                 && keys.iter().all(|key| key.partition.shard() == shard)
         };
         match self {
-            Question::Compare(sides) => {
+            EntropyRequest::Compare(sides) => {
                 sides.len() <= SHARD_COUNT && sides.iter().all(|(shard, _)| is_shard(*shard))
             }
-            Question::Segments(shard) | Question::Finish { shard, .. } => is_shard(*shard),
-            Question::Look(shard, spans) => {
+            EntropyRequest::Segments(shard) | EntropyRequest::Finish { shard, .. } => is_shard(*shard),
+            EntropyRequest::List(shard, spans) => {
                 is_shard(*shard)
                     && (1..=ENTROPY_SPANS_MAX).contains(&spans.len())
                     && spans.iter().all(|span| span.is_well_formed(*shard))
             }
-            Question::Digests(shard, keys) | Question::Fetch(shard, keys) => is_here(*shard, keys),
-            Question::Push(shard, states) => {
+            EntropyRequest::Digests(shard, keys) | EntropyRequest::Fetch(shard, keys) => {
+                is_here(*shard, keys)
+            }
+            EntropyRequest::Push(shard, states) => {
                 is_shard(*shard)
                     && states.items.len() <= ENTROPY_KEYS_MAX
                     && states.items.iter().all(|state| state.partition.shard() == *shard)
@@ -195,53 +198,57 @@ impl Question {
     }
 }
 
-impl Answer {
+impl EntropyResponse {
     /// Encodes the response.
     pub fn encode(&self) -> Vec<u8> {
         postcard::to_allocvec(self).expect("sequences know their lengths, and a vector grows")
     }
 
-    /// Reads what [`Answer::encode`] wrote.
+    /// Reads what [`EntropyResponse::encode`] wrote.
     ///
     /// # Errors
     /// [`MalformedMessage`].
-    pub fn decode(body: &[u8]) -> Result<Answer, MalformedMessage> {
-        let (answer, rest) = postcard::take_from_bytes::<Answer>(body).map_err(|_| MalformedMessage)?;
+    pub fn decode(body: &[u8]) -> Result<EntropyResponse, MalformedMessage> {
+        let (answer, rest) =
+            postcard::take_from_bytes::<EntropyResponse>(body).map_err(|_| MalformedMessage)?;
         if rest.is_empty() && answer.is_within_bounds() { Ok(answer) } else { Err(MalformedMessage) }
     }
 
     /// The responder's actor id in the shard, if the response includes it.
     pub fn actor(&self) -> Option<ActorId> {
         match self {
-            Answer::Segments(actor, _)
-            | Answer::Looked(actor, _)
-            | Answer::Digests(actor, _)
-            | Answer::Fetched { actor, .. }
-            | Answer::Pushed(actor)
-            | Answer::NoRoom(actor) => Some(*actor),
-            Answer::Compared(..) | Answer::Finished | Answer::Declined => None,
+            EntropyResponse::Segments(actor, _)
+            | EntropyResponse::Listed(actor, _)
+            | EntropyResponse::Digests(actor, _)
+            | EntropyResponse::Fetched { actor, .. }
+            | EntropyResponse::Pushed(actor)
+            | EntropyResponse::DiskFull(actor) => Some(*actor),
+            EntropyResponse::Compared(..) | EntropyResponse::Finished | EntropyResponse::Declined => None,
         }
     }
 
     fn is_within_bounds(&self) -> bool {
         match self {
-            Answer::Compared(_, sides) => sides.len() <= SHARD_COUNT,
-            Answer::Segments(_, digests) => digests.len() == SHARD_SEGMENTS,
-            Answer::Looked(_, parts) => {
-                parts.len() <= ENTROPY_SPANS_MAX && parts.iter().all(Part::is_within_bounds)
+            EntropyResponse::Compared(_, sides) => sides.len() <= SHARD_COUNT,
+            EntropyResponse::Segments(_, digests) => digests.len() == SHARD_SEGMENTS,
+            EntropyResponse::Listed(_, parts) => {
+                parts.len() <= ENTROPY_SPANS_MAX && parts.iter().all(SpanListing::is_within_bounds)
             }
-            Answer::Digests(_, digests) => digests.len() <= ENTROPY_KEYS_MAX,
-            Answer::Fetched { states, .. } => states.len() <= ENTROPY_KEYS_MAX,
-            Answer::Pushed(_) | Answer::NoRoom(_) | Answer::Finished | Answer::Declined => true,
+            EntropyResponse::Digests(_, digests) => digests.len() <= ENTROPY_KEYS_MAX,
+            EntropyResponse::Fetched { states, .. } => states.len() <= ENTROPY_KEYS_MAX,
+            EntropyResponse::Pushed(_)
+            | EntropyResponse::DiskFull(_)
+            | EntropyResponse::Finished
+            | EntropyResponse::Declined => true,
         }
     }
 }
 
-impl Part {
+impl SpanListing {
     fn is_within_bounds(&self) -> bool {
         let rows_max = match self.rows {
-            Rows::Items(_) => ENTROPY_LIST_ROWS,
-            Rows::Runs(_) => ENTROPY_SCAN_ROWS_MAX / ENTROPY_LIST_ROWS + 1,
+            ListedRows::Items(_) => ENTROPY_LIST_ROWS,
+            ListedRows::Runs(_) => ENTROPY_SCAN_ROWS_MAX / ENTROPY_LIST_ROWS + 1,
         };
         let rows = self.rows.keys();
         rows.len() <= rows_max

@@ -1,55 +1,48 @@
-//! Replicas that drifted apart become equal again.
+//! Anti-entropy: makes replicas equal again after they missed writes.
 //!
 //! ```text
-//!                 one round: one shard, one other replica
-//! schedule ──▶ Compare: digests of many shards ──▶ equal: raise the shard clock
-//!                          │ still different at a second look
+//! schedule ──▶ compare the digests of many shards ──▶ equal: raise the shard clock
+//!                          │ different twice in a row
 //!                          ▼
-//!              segments ─▶ spans ─▶ items ─▶ states, merged on both sides ─▶ stored: raise the shard clock
+//!   round:     segments ─▶ spans ─▶ items ─▶ states, merged on both sides ─▶ durable: raise the shard clock
 //! ```
 //!
-//! What is compared are live dots, never contexts: replicas whose clocks differ are equal all the same. A round claims
-//! no more than it has seen: when it began, both sides said what they had committed; once all that it brought is stored,
-//! each side knows every dot of the other's actor up to that time, and its clock says so.
+//! Digests cover live dots and not contexts, so replicas with different clocks can be equal. At the start of a round, each
+//! side reports up to which time it has committed its own dots. Once the round's merges are durable, each side has every dot of
+//! the other's actor up to that time, and raises its clock to it.
+//!
+//! | folder | operation |
+//! |---|---|
+//! | `compare` | schedules and compares digests; its actor also runs the next three |
+//! | `round` | repairs one shard with one peer |
+//! | `catch_up` | tracks the comparisons that a replica needs after a layout change or data loss |
+//! | `removal` | removes a shard that has moved to other nodes |
+//! | [`tombstones`] | collects old tombstones |
 
-pub mod actor;
-mod answer;
-mod answering;
-mod asking;
-mod bounds;
+mod catch_up;
 mod compare;
-mod core;
-mod differing;
-mod effect;
-mod event;
-pub mod forgetting;
-mod handle;
 mod message;
-mod news;
-mod pace;
-mod progress;
-mod repair;
+mod removal;
 mod replica;
 mod round;
-mod rounds;
-mod schedule;
 mod span;
-mod standing;
 mod stored;
 #[cfg(test)]
 mod tests;
+pub mod tombstones;
 
-pub use self::core::EntropyCore;
-pub use answer::AnswerLimits;
-pub use bounds::EntropyLimits;
-pub use effect::Effect;
-pub use event::{AskId, EntropyView, Event, Hurry, MergeId, MergeOutcome, RequestId};
-pub use forgetting::{Forgetting, ForgettingProgress};
-pub use handle::{Entropy, EntropyInbox, EntropyService, inbox};
-pub use message::{Answer, Began, MalformedMessage, Part, Question, Rows, Side};
-pub use pace::Rate;
-pub use progress::{Failure, PeerProgress, Progress};
-pub use replica::{Found, Replica, ShardSummary};
+pub use catch_up::{ShardTask, ShardView};
+pub use compare::{
+    AskId, CompareNow, CurrentLayout, Effect, Entropy, EntropyCore, EntropyInbox, EntropyLimits,
+    EntropyParts, EntropyProgress, EntropyService, EntropyView, Event, MergeId, MergeOutcome, PeerProgress,
+    Rate, RequestId, RoundFailure, inbox,
+};
+pub use message::{
+    ComparisonSide, EntropyRequest, EntropyResponse, ListedRows, MalformedMessage, RoundStart, SpanListing,
+};
+pub use removal::rows_of;
+pub use replica::{FetchedStates, LocalReplica, ShardSummary};
+pub use round::ResponseLimits;
 pub use span::Span;
-pub use standing::{Held, ShardView};
-pub use stored::{StoredReplica, StoredShards, rows_of};
+pub use stored::{StoredReplica, StoredShards};
+pub use tombstones::{CollectionProgress, TombstoneCollector};

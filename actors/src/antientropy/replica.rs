@@ -28,7 +28,7 @@ pub struct ShardSummary {
 
 /// Requested states, with the clock that fills them.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Found {
+pub struct FetchedStates {
     /// The shard's clock: the one that belongs to the snapshot.
     pub clock: Context,
     /// The states of as many requested keys as fit, in order; `None` where there is no row.
@@ -36,7 +36,7 @@ pub struct Found {
 }
 
 /// Read access to this node's shards.
-pub trait Replica {
+pub trait LocalReplica {
     /// A shard's summary. The commit position is read before the digest.
     ///
     /// # Errors
@@ -71,5 +71,10 @@ pub trait Replica {
     ///
     /// # Errors
     /// [`StoreError`].
-    fn states(&self, shard: ShardIndex, keys: &[ItemKey], bytes_max: usize) -> Result<Found, StoreError>;
+    fn states(
+        &self,
+        shard: ShardIndex,
+        keys: &[ItemKey],
+        bytes_max: usize,
+    ) -> Result<FetchedStates, StoreError>;
 }

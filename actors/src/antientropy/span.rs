@@ -29,7 +29,7 @@ impl Span {
     }
 
     /// The rest of the span after `key`.
-    pub fn behind(&self, key: ItemKey) -> Span {
+    pub fn after_key(&self, key: ItemKey) -> Span {
         Span { segment: self.segment, after: Some(key), last: self.last.clone() }
     }
 
@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn a_span_holds_what_lies_behind_its_first_bound_up_to_its_last() {
+    fn a_span_excludes_its_lower_bound_and_includes_its_upper() {
         let shard = ShardIndex::new(0).unwrap();
         let (a, b, c) = (key([0; 16], "a"), key([0; 16], "b"), key([0; 16], "c"));
         let span = Span { segment: 0, after: Some(a.clone()), last: Some(b.clone()) };

@@ -1,9 +1,9 @@
 //! The shards of a running node, as anti-entropy reads them.
 
-use super::replica::{Found, Replica, ShardSummary};
+use super::replica::{FetchedStates, LocalReplica, ShardSummary};
 use super::span::Span;
 use crate::ids::{ActorId, ItemKey, Partition, PartitionHash, ShardIndex, SortKey};
-use crate::limits::{ENTROPY_REMOVED_ROWS, SHARD_SEGMENTS};
+use crate::limits::SHARD_SEGMENTS;
 use crate::mutation::{Mutation, is_on};
 use crate::shard::{ItemState, Moment, Shards, View};
 use crate::store::digest::item_digest;
@@ -62,7 +62,7 @@ impl StoredShards for Shards {
     }
 }
 
-/// The [`Replica`] of a node with real stores.
+/// The [`LocalReplica`] of a node with real stores.
 pub struct StoredReplica<S> {
     /// Its shards.
     pub shards: S,
@@ -80,13 +80,13 @@ impl<S: StoredShards> StoredReplica<S> {
     /// A digest (of one item, or the XOR of many) as it is reported to peers. A shard that lost its clock reports
     /// different digests for equal rows. That forces a merge: a peer may know that the rows overwrote an older value,
     /// which a third replica still holds.
-    fn shown(&self, shard: ShardIndex, digest: u64) -> u64 {
+    fn reported_digest(&self, shard: ShardIndex, digest: u64) -> u64 {
         let differs = self.shards.is_clockless(shard) && !is_on(Mutation::ClocklessRowsTakenForEqual);
         digest.rotate_left(u32::from(differs))
     }
 }
 
-impl<S: StoredShards> Replica for StoredReplica<S> {
+impl<S: StoredShards> LocalReplica for StoredReplica<S> {
     fn summary(&self, shard: ShardIndex) -> Result<ShardSummary, StoreError> {
         let learned = self.shards.moment(shard);
         // Read before and after the view. A value that is no longer in flight is in the view, and the second read finds
@@ -95,7 +95,7 @@ impl<S: StoredShards> Replica for StoredReplica<S> {
         let view = self.shards.view(shard)?;
         let (actor, committed) = (view.actor, view.committed);
         // Read last: a commit updates the digests before the shard learns of it.
-        let digest = self.shown(shard, self.shards.store(shard).digests().shard(shard));
+        let digest = self.reported_digest(shard, self.shards.store(shard).digests().shard(shard));
         let may_vote = self.shards.may_vote(shard);
         under_way.append(&mut self.shards.under_way(shard));
         Ok(ShardSummary { actor, committed, learned, may_vote, digest, under_way })
@@ -103,7 +103,7 @@ impl<S: StoredShards> Replica for StoredReplica<S> {
 
     fn segments(&self, shard: ShardIndex) -> Result<Vec<u64>, StoreError> {
         let digests: [u64; SHARD_SEGMENTS] = self.shards.store(shard).digests().segments(shard);
-        Ok(digests.map(|digest| self.shown(shard, digest)).to_vec())
+        Ok(digests.map(|digest| self.reported_digest(shard, digest)).to_vec())
     }
 
     fn scan(
@@ -128,7 +128,7 @@ impl<S: StoredShards> Replica for StoredReplica<S> {
             }
             match digest_of(partition, name, &shown) {
                 0 => ControlFlow::Continue(()),
-                digest => visit(key, self.shown(shard, digest)),
+                digest => visit(key, self.reported_digest(shard, digest)),
             }
         })
     }
@@ -138,12 +138,17 @@ impl<S: StoredShards> Replica for StoredReplica<S> {
         let digest = |key: &ItemKey| {
             let item = snapshot.item(key)?;
             let digest = item.map_or(0, |item| item_digest(key.partition, key.sort_key.as_str(), &item));
-            Ok((digest != 0).then_some(self.shown(shard, digest)))
+            Ok((digest != 0).then_some(self.reported_digest(shard, digest)))
         };
         keys.iter().map(digest).collect()
     }
 
-    fn states(&self, shard: ShardIndex, keys: &[ItemKey], bytes_max: usize) -> Result<Found, StoreError> {
+    fn states(
+        &self,
+        shard: ShardIndex,
+        keys: &[ItemKey],
+        bytes_max: usize,
+    ) -> Result<FetchedStates, StoreError> {
         let view = self.shards.view(shard)?;
         let mut partition: Option<Partition> = None;
         let (mut states, mut bytes) = (Vec::new(), 0);
@@ -165,39 +170,6 @@ impl<S: StoredShards> Replica for StoredReplica<S> {
             }
             states.push(state);
         }
-        Ok(Found { clock: view.clock, states })
+        Ok(FetchedStates { clock: view.clock, states })
     }
-}
-
-/// The first [`ENTROPY_REMOVED_ROWS`] rows of a shard, or fewer. Empty if no row is left.
-///
-/// # Errors
-/// [`StoreError`].
-pub fn rows_of(
-    shards: &impl StoredShards,
-    shard: ShardIndex,
-) -> Result<Vec<(Partition, SortKey)>, StoreError> {
-    let store = shards.store(shard);
-    let digests = store.digests().segments(shard);
-    let snapshot = store.snapshot()?;
-    let mut keys: Vec<ItemKey> = Vec::new();
-    let take = |keys: &mut Vec<ItemKey>, partition, name: &str| {
-        keys.extend(SortKey::new(name).map(|sort_key| ItemKey { partition, sort_key }));
-        if keys.len() < ENTROPY_REMOVED_ROWS { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-    };
-    // Segments with a non-zero digest come first: a full scan also walks rows whose removal is not checkpointed yet.
-    for segment in Segment::all_of(shard).filter(|segment| digests[usize::from(segment.index)] != 0) {
-        snapshot.scan_segment(segment, None, &mut |partition, name, _| take(&mut keys, partition, name))?;
-        if keys.len() >= ENTROPY_REMOVED_ROWS {
-            break;
-        }
-    }
-    if keys.is_empty() {
-        snapshot.scan_shard(shard, &mut |partition, name, _| take(&mut keys, partition, name))?;
-    }
-    let mut rows = Vec::with_capacity(keys.len());
-    for ItemKey { partition, sort_key } in keys {
-        rows.extend(snapshot.partition(partition)?.map(|stored| (stored.partition, sort_key)));
-    }
-    Ok(rows)
 }

@@ -1,9 +1,9 @@
 //! The shell of [`IncarnationCore`]: the file, the timer, and messages to peers.
 
 use super::core::{Effect, Event, IncarnationCore};
-use super::handle::{Incarnation, IncarnationInbox, Remembering, Shown};
-use super::standing::Standing;
-use super::state::{State, StateError};
+use super::data_state::DataState;
+use super::handle::{Incarnation, IncarnationInbox, IncarnationStatus, LocalShards};
+use super::record::{IncarnationRecord, RecordError};
 use crate::aside;
 use crate::transport::{Environment, Peers};
 use crate::whole_file;
@@ -23,18 +23,18 @@ const FILE: &str = "incarnation";
 const TICK: Duration = Duration::from_secs(1);
 
 /// Encodes a message for the membership subsystem, which carries it.
-pub type Wrap = fn(super::Message) -> Bytes;
+pub type EncodeMessage = fn(super::Message) -> Bytes;
 
 /// What the incarnation actor depends on.
 pub struct IncarnationParts {
     /// The transport to the peers.
     pub peers: Peers,
     /// The message encoder.
-    pub wrap: Wrap,
+    pub wrap: EncodeMessage,
     /// Returns this node's stores with their newest durable commits.
     pub stores: Arc<dyn Fn() -> Vec<Environment> + Send + Sync>,
     /// The shards.
-    pub remembering: Arc<dyn Remembering>,
+    pub shards: Arc<dyn LocalShards>,
 }
 
 /// The incarnation file cannot be read, decoded or written.
@@ -50,22 +50,22 @@ pub enum IncarnationError {
     },
     /// The contents are invalid.
     #[error("{}: {source}", path.display())]
-    State {
+    Record {
         /// The file.
         path: PathBuf,
         /// The cause.
-        source: StateError,
+        source: RecordError,
     },
 }
 
 /// A core whose file durably records that the node is verifying its data. Must be created before any commit.
 #[derive(Debug)]
-pub struct Opened {
+pub struct OpenedIncarnation {
     core: IncarnationCore,
     home: PathBuf,
 }
 
-impl Opened {
+impl OpenedIncarnation {
     /// Reads the file in `home` and records that the node is verifying. `boot` numbers this start; `fresh_id` is
     /// random.
     ///
@@ -76,30 +76,31 @@ impl Opened {
         stores: Vec<Environment>,
         boot: u64,
         fresh_id: u64,
-    ) -> Result<Opened, IncarnationError> {
+    ) -> Result<OpenedIncarnation, IncarnationError> {
         let path = home.join(FILE);
         let kept = match std::fs::read(&path) {
-            Ok(bytes) => {
-                Some(State::decode(&bytes).map_err(|source| IncarnationError::State { path, source })?)
-            }
+            Ok(bytes) => Some(
+                IncarnationRecord::decode(&bytes)
+                    .map_err(|source| IncarnationError::Record { path, source })?,
+            ),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(source) => return Err(IncarnationError::Io { path, source }),
         };
         let core = IncarnationCore::new(kept, stores, boot, fresh_id);
         write(home, core.state())?;
-        Ok(Opened { core, home: home.to_owned() })
+        Ok(OpenedIncarnation { core, home: home.to_owned() })
     }
 
     /// The id of this node's incarnation, which changes when data loss is detected.
-    pub fn life(&self) -> u64 {
-        self.core.state().life.id
+    pub fn incarnation(&self) -> u64 {
+        self.core.state().incarnation.id
     }
 
     /// Starts the actor on the current arbiter.
     pub fn start(self, inbox: IncarnationInbox, parts: IncarnationParts) -> Incarnation {
         let IncarnationInbox { mut events, sender } = inbox;
-        let shown = Arc::new(ArcSwap::from_pointee(shown(&self.core)));
-        let published = Arc::clone(&shown);
+        let status = Arc::new(ArcSwap::from_pointee(status(&self.core)));
+        let published = Arc::clone(&status);
         IncarnationActor::create(|context| {
             context.add_stream(poll_fn(move |waker| events.poll_recv(waker)));
             context.run_interval(TICK, IncarnationActor::tick);
@@ -107,11 +108,11 @@ impl Opened {
                 core: self.core,
                 home: self.home,
                 parts,
-                shown: published,
+                status: published,
                 is_comparing: false,
             }
         });
-        Incarnation { shown, events: sender }
+        Incarnation { status, events: sender }
     }
 }
 
@@ -120,7 +121,7 @@ struct IncarnationActor {
     core: IncarnationCore,
     home: PathBuf,
     parts: IncarnationParts,
-    shown: Arc<ArcSwap<Shown>>,
+    status: Arc<ArcSwap<IncarnationStatus>>,
     /// Comparisons are under way that end a loss.
     is_comparing: bool,
 }
@@ -129,7 +130,7 @@ impl Actor for IncarnationActor {
     type Context = Context<Self>;
 
     fn started(&mut self, context: &mut Context<Self>) {
-        self.look_at_links(context);
+        self.check_links(context);
     }
 }
 
@@ -141,16 +142,16 @@ impl StreamHandler<Event> for IncarnationActor {
 
 impl IncarnationActor {
     fn tick(&mut self, context: &mut Context<Self>) {
-        if self.is_comparing && self.parts.remembering.is_complete() {
+        if self.is_comparing && self.parts.shards.is_complete() {
             self.is_comparing = false;
-            self.run(Event::Complete, context);
+            self.run(Event::Recovered, context);
         }
-        self.look_at_links(context);
+        self.check_links(context);
         self.run(Event::Tick, context);
     }
 
     /// Finds link changes that were dropped because the inbox was full.
-    fn look_at_links(&mut self, context: &mut Context<Self>) {
+    fn check_links(&mut self, context: &mut Context<Self>) {
         for (peer, link) in self.parts.peers.links().iter() {
             if link.is_up != self.core.is_linked(*peer) {
                 self.run(if link.is_up { Event::LinkUp(*peer) } else { Event::LinkDown(*peer) }, context);
@@ -162,33 +163,33 @@ impl IncarnationActor {
         let effects = self.core.step(&(self.parts.stores)(), event);
         for effect in effects {
             match effect {
-                Effect::Tell { to, message } => {
+                Effect::Send { to, message } => {
                     // Lost messages are resent at the next tick.
                     let body = (self.parts.wrap)(message);
                     let _ = self.parts.peers.tell(to, crate::transport::Subsystem::Membership, body);
                 }
                 Effect::Save(state) => self.save(state, context),
-                Effect::Reborn(peer) => {
-                    let told = self.parts.remembering.peer_is_reborn(peer);
+                Effect::VoidAcks(peer) => {
+                    let told = self.parts.shards.void_acks(peer);
                     self.then(told, context, move |actor, context| {
-                        actor.run(Event::RebornTold(peer), context);
+                        actor.run(Event::AcksVoided(peer), context);
                     });
                 }
-                Effect::LostMemory => {
-                    let told = self.parts.remembering.lost_memory();
+                Effect::Recover => {
+                    let told = self.parts.shards.recover();
                     self.then(told, context, |actor, _| actor.is_comparing = true);
                 }
-                Effect::StopWaiting => {
+                Effect::AcceptLoss => {
                     self.is_comparing = false;
-                    let told = self.parts.remembering.stop_waiting();
+                    let told = self.parts.shards.accept_loss();
                     self.then(told, context, |_, _| {});
                 }
-                Effect::Show(standing) => log_standing(self.shown.load().standing, standing),
+                Effect::Publish(data_state) => log_change(self.status.load().data, data_state),
             }
         }
-        let now = shown(&self.core);
-        if **self.shown.load() != now {
-            self.shown.store(Arc::new(now));
+        let now = status(&self.core);
+        if **self.status.load() != now {
+            self.status.store(Arc::new(now));
         }
     }
 
@@ -201,7 +202,7 @@ impl IncarnationActor {
         context.spawn(told.into_actor(self).map(move |(), actor, context| then(actor, context)));
     }
 
-    fn save(&mut self, state: State, context: &mut Context<Self>) {
+    fn save(&mut self, state: IncarnationRecord, context: &mut Context<Self>) {
         let home = self.home.clone();
         let path = home.join(FILE);
         let written = aside::run(move || write(&home, &state)).map(|written| {
@@ -219,24 +220,24 @@ impl IncarnationActor {
     }
 }
 
-fn shown(core: &IncarnationCore) -> Shown {
-    let life = core.state().life.id;
-    Shown { standing: core.standing(), life, answered: core.answered().collect() }
+fn status(core: &IncarnationCore) -> IncarnationStatus {
+    let incarnation = core.state().incarnation.id;
+    IncarnationStatus { data: core.data_state(), incarnation, answered: core.answered().collect() }
 }
 
-fn log_standing(before: Standing, now: Standing) {
+fn log_change(before: DataState, now: DataState) {
     match (before, now) {
-        (_, Standing::Lost(_)) => log::warn!("this node {now}; until then it votes in no read"),
-        (Standing::Lost(_), Standing::Whole) => {
+        (_, DataState::Lost(_)) => log::warn!("this node {now}; until then it votes in no read"),
+        (DataState::Lost(_), DataState::Intact) => {
             log::info!("this node has recovered its lost data from its peers: it votes in reads again");
         }
         // Every start passes through these.
-        (_, Standing::Asking | Standing::Whole) => log::debug!("this node's data: {now}"),
+        (_, DataState::Verifying | DataState::Intact) => log::debug!("this node's data: {now}"),
     }
 }
 
 /// Replaces the file atomically and durably.
-fn write(home: &Path, state: &State) -> Result<(), IncarnationError> {
+fn write(home: &Path, state: &IncarnationRecord) -> Result<(), IncarnationError> {
     whole_file::replace(home, FILE, &state.encode())
         .map_err(|source| IncarnationError::Io { path: home.join(FILE), source })
 }

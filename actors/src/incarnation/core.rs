@@ -1,7 +1,7 @@
-use super::life::{Life, Memory};
-use super::message::{Answer, Message};
-use super::standing::{Loss, Standing};
-use super::state::{Saved, State};
+use super::data_state::{DataLoss, DataState};
+use super::message::{Message, QueryReply};
+use super::record::{IncarnationRecord, SavedState};
+use super::report::{CommitReport, IncarnationId};
 use crate::ids::NodeId;
 use crate::limits::{ANSWERS_AWAITED_TICKS, HEARD_SAVE_TICKS, MEMBERS_MAX};
 use crate::mutation::{Mutation, is_on};
@@ -20,46 +20,46 @@ pub enum Event {
     /// The last link to a peer went down.
     LinkDown(NodeId),
     /// A peer sent a message.
-    Told {
+    Received {
         /// The sender, authenticated by the link.
         from: NodeId,
         /// The message.
         message: Message,
     },
-    /// An [`Effect::Reborn`] has finished.
-    RebornTold(NodeId),
+    /// An [`Effect::VoidAcks`] has finished.
+    AcksVoided(NodeId),
     /// The last [`Effect::Save`] is durable.
     Saved,
     /// A second has passed.
     Tick,
-    /// Every local shard has recovered since the last [`Effect::LostMemory`].
-    Complete,
+    /// Every local shard has recovered since the last [`Effect::Recover`].
+    Recovered,
     /// An operator accepted the possible data loss.
-    Trusted,
+    LossAccepted,
 }
 
 /// What the shell must do, in order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect {
     /// Send a message, which may be lost.
-    Tell {
+    Send {
         /// The recipient.
         to: NodeId,
         /// The message.
         message: Message,
     },
     /// Durably replace the saved record, then report [`Event::Saved`]. At most one save is in flight.
-    Save(State),
-    /// Make every shard void `peer`'s acknowledgements of unanswered writes, then report [`Event::RebornTold`]. The
+    Save(IncarnationRecord),
+    /// Make every shard void `peer`'s acknowledgements of unanswered writes, then report [`Event::AcksVoided`]. The
     /// peer's query is answered only after that.
-    Reborn(NodeId),
-    /// Make every shard recover from its other replicas, then report [`Event::Complete`]. A comparison counts if it
+    VoidAcks(NodeId),
+    /// Make every shard recover from its other replicas, then report [`Event::Recovered`]. A comparison counts if it
     /// began after its peer appeared in [`IncarnationCore::answered`]. Only emitted once the loss is durably recorded.
-    LostMemory,
+    Recover,
     /// End the recovery of all shards, because an operator accepted the loss.
-    StopWaiting,
+    AcceptLoss,
     /// Publish the new state, which decides whether the node votes. If it ends voting, it precedes the other effects.
-    Show(Standing),
+    Publish(DataState),
 }
 
 /// Detects whether this node has lost data.
@@ -68,51 +68,56 @@ pub struct IncarnationCore {
     boot: u64,
     /// The seed of the next incarnation's id.
     fresh_id: u64,
-    state: State,
+    state: IncarnationRecord,
     stores: Vec<Environment>,
     replicas: BTreeSet<BTreeSet<NodeId>>,
     linked: BTreeSet<NodeId>,
     /// Peers whose link went down or was replaced since this start. Their acknowledgements may come from an earlier
     /// boot.
-    parted: BTreeSet<NodeId>,
+    reconnected: BTreeSet<NodeId>,
     /// The peers that replied since this start, and whether each reply counts.
     answered: BTreeMap<NodeId, bool>,
     /// The boot of each peer that the shards know of.
     boots: BTreeMap<NodeId, u64>,
     /// Peers whose query waits until the shards know of their current boot.
-    reborn: BTreeMap<NodeId, u64>,
+    voiding: BTreeMap<NodeId, u64>,
     is_saving: bool,
     /// The state changed during a save.
     has_more_to_save: bool,
     /// Heartbeats wait for this. Otherwise a restart would resume verifying from an old position, and take the commits
     /// reported since for lost.
-    is_standing_durable: bool,
+    is_state_durable: bool,
     /// Peers' reports changed. Saving them is not urgent.
-    has_heard_more: bool,
+    has_unsaved_reports: bool,
     ticks: u32,
     /// Ticks left before a majority suffices. The peer that knows of a later commit may reply last.
-    patience: u32,
-    /// [`Effect::LostMemory`] waits until the loss is durable.
-    is_loss_unsaid: bool,
+    grace_ticks: u32,
+    /// [`Effect::Recover`] waits until the loss is durable.
+    is_recovery_pending: bool,
 }
 
 impl IncarnationCore {
     /// The core for a node's `boot`-th start. `kept` is its saved record, and `fresh_id` is random.
     ///
     /// [`IncarnationCore::state`] must be made durable before anything is committed to the stores.
-    pub fn new(kept: Option<State>, stores: Vec<Environment>, boot: u64, fresh_id: u64) -> IncarnationCore {
+    pub fn new(
+        kept: Option<IncarnationRecord>,
+        stores: Vec<Environment>,
+        boot: u64,
+        fresh_id: u64,
+    ) -> IncarnationCore {
         let has_nothing = stores.iter().all(|store| store.sequence == 0);
         let mut state = kept.map_or_else(
-            || State {
-                life: Life { number: 0, id: fresh_id },
-                saved: Saved::Asking { since: stores.clone(), is_new: has_nothing },
+            || IncarnationRecord {
+                incarnation: IncarnationId { number: 0, id: fresh_id },
+                saved: SavedState::Verifying { since: stores.clone(), is_new: has_nothing },
                 starts: Vec::new(),
                 heard: BTreeMap::new(),
             },
             |kept| resumed(kept, &stores),
         );
         state.started(boot);
-        let is_loss_unsaid = matches!(state.saved, Saved::Lost(_));
+        let is_recovery_pending = matches!(state.saved, SavedState::Lost(_));
         IncarnationCore {
             boot,
             fresh_id: fresh_id.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(1),
@@ -120,31 +125,31 @@ impl IncarnationCore {
             stores,
             replicas: BTreeSet::new(),
             linked: BTreeSet::new(),
-            parted: BTreeSet::new(),
+            reconnected: BTreeSet::new(),
             answered: BTreeMap::new(),
             boots: BTreeMap::new(),
-            reborn: BTreeMap::new(),
+            voiding: BTreeMap::new(),
             is_saving: false,
             has_more_to_save: false,
-            is_standing_durable: true,
-            has_heard_more: false,
+            is_state_durable: true,
+            has_unsaved_reports: false,
             ticks: 0,
-            patience: ANSWERS_AWAITED_TICKS,
-            is_loss_unsaid,
+            grace_ticks: ANSWERS_AWAITED_TICKS,
+            is_recovery_pending,
         }
     }
 
     /// The record to save.
-    pub fn state(&self) -> &State {
+    pub fn state(&self) -> &IncarnationRecord {
         &self.state
     }
 
     /// Whether this node's data is known to be intact.
-    pub fn standing(&self) -> Standing {
+    pub fn data_state(&self) -> DataState {
         match &self.state.saved {
-            Saved::Asking { .. } => Standing::Asking,
-            Saved::Lost(loss) => Standing::Lost(*loss),
-            Saved::Whole { .. } => Standing::Whole,
+            SavedState::Verifying { .. } => DataState::Verifying,
+            SavedState::Lost(loss) => DataState::Lost(*loss),
+            SavedState::Intact { .. } => DataState::Intact,
         }
     }
 
@@ -167,73 +172,73 @@ impl IncarnationCore {
             Event::Replicas(replicas) => {
                 self.replicas = replicas;
                 // The loss also affects shards that the node learns of only now.
-                self.is_loss_unsaid |= matches!(self.state.saved, Saved::Lost(_));
+                self.is_recovery_pending |= matches!(self.state.saved, SavedState::Lost(_));
                 self.decide(&mut effects);
             }
             Event::LinkUp(peer) => {
-                self.parted.extend(self.linked.replace(peer));
-                effects.push(Effect::Tell { to: peer, message: Message::Question(self.memory()) });
+                self.reconnected.extend(self.linked.replace(peer));
+                effects.push(Effect::Send { to: peer, message: Message::Query(self.report()) });
             }
             Event::LinkDown(peer) => {
                 self.linked.remove(&peer);
-                self.parted.insert(peer);
+                self.reconnected.insert(peer);
             }
-            Event::Told { from, message } => match message {
-                Message::Question(memory) => self.asked(from, &memory, &mut effects),
-                Message::Answer(answer) => self.answer_came(from, &answer, &mut effects),
-                Message::Pulse(memory) => self.pulse_came(from, memory, &mut effects),
+            Event::Received { from, message } => match message {
+                Message::Query(report) => self.query_received(from, &report, &mut effects),
+                Message::Reply(answer) => self.reply_received(from, &answer, &mut effects),
+                Message::Heartbeat(report) => self.heartbeat_received(from, report, &mut effects),
                 Message::Contradiction(heard) => _ = self.compare(&heard, &mut effects),
             },
-            Event::RebornTold(peer) => {
-                if let Some(boot) = self.reborn.remove(&peer) {
+            Event::AcksVoided(peer) => {
+                if let Some(boot) = self.voiding.remove(&peer) {
                     self.boots.insert(peer, boot);
                     self.answer(peer, &mut effects);
                 }
             }
             Event::Saved => self.saved(&mut effects),
             Event::Tick => self.tick(&mut effects),
-            Event::Complete => {
-                if matches!(self.state.saved, Saved::Lost(_)) && !self.is_loss_unsaid {
-                    self.become_whole(&mut effects);
+            Event::Recovered => {
+                if matches!(self.state.saved, SavedState::Lost(_)) && !self.is_recovery_pending {
+                    self.become_intact(&mut effects);
                 }
             }
-            Event::Trusted => self.trusted(&mut effects),
+            Event::LossAccepted => self.accept_loss(&mut effects),
         }
         effects
     }
 
     /// This node's report. While verifying, it reports the commits that it had when verification began.
-    fn memory(&self) -> Memory {
+    fn report(&self) -> CommitReport {
         let stores = match &self.state.saved {
-            Saved::Asking { since, .. } => since.clone(),
-            Saved::Lost(_) | Saved::Whole { .. } => self.stores.clone(),
+            SavedState::Verifying { since, .. } => since.clone(),
+            SavedState::Lost(_) | SavedState::Intact { .. } => self.stores.clone(),
         };
-        Memory { life: self.state.life, boot: self.boot, stores }
+        CommitReport { incarnation: self.state.incarnation, boot: self.boot, stores }
     }
 
-    fn asked(&mut self, from: NodeId, memory: &Memory, effects: &mut Vec<Effect>) {
+    fn query_received(&mut self, from: NodeId, report: &CommitReport, effects: &mut Vec<Effect>) {
         let shares_shards = self.replicas.iter().any(|others| others.contains(&from));
         // The peer's acknowledgements all came over this link, so they are of this boot. Voiding them would fail writes
         // in flight.
-        if !self.parted.contains(&from) {
-            self.boots.entry(from).or_insert(memory.boot);
+        if !self.reconnected.contains(&from) {
+            self.boots.entry(from).or_insert(report.boot);
         }
-        let is_known = self.boots.get(&from) == Some(&memory.boot) || is_on(Mutation::RebornPeerNotAnnounced);
+        let is_known = self.boots.get(&from) == Some(&report.boot) || is_on(Mutation::RebornPeerNotAnnounced);
         if is_known || !shares_shards {
             self.answer(from, effects);
-        } else if self.reborn.insert(from, memory.boot).is_none() {
-            effects.push(Effect::Reborn(from));
+        } else if self.voiding.insert(from, report.boot).is_none() {
+            effects.push(Effect::VoidAcks(from));
         }
     }
 
     fn answer(&self, to: NodeId, effects: &mut Vec<Effect>) {
         let heard = self.state.heard.get(&to).cloned();
         // Reports received since the loss are reliable, so two replicas can verify each other.
-        let is_lost = matches!(self.state.saved, Saved::Lost(_)) && heard.is_none();
-        effects.push(Effect::Tell { to, message: Message::Answer(Answer { heard, is_lost }) });
+        let is_lost = matches!(self.state.saved, SavedState::Lost(_)) && heard.is_none();
+        effects.push(Effect::Send { to, message: Message::Reply(QueryReply { heard, is_lost }) });
     }
 
-    fn answer_came(&mut self, from: NodeId, answer: &Answer, effects: &mut Vec<Effect>) {
+    fn reply_received(&mut self, from: NodeId, answer: &QueryReply, effects: &mut Vec<Effect>) {
         self.answered.insert(from, !answer.is_lost);
         if answer.heard.as_ref().is_none_or(|heard| self.compare(heard, effects)) {
             self.decide(effects);
@@ -241,12 +246,13 @@ impl IncarnationCore {
     }
 
     /// Checks a peer's record of this node. Returns `false` if it proves data loss.
-    fn compare(&mut self, heard: &Memory, effects: &mut Vec<Effect>) -> bool {
-        let memory = self.memory();
-        let agrees = !heard.contradicts(memory.life, &memory.stores) || is_on(Mutation::LaterCommitIgnored);
+    fn compare(&mut self, heard: &CommitReport, effects: &mut Vec<Effect>) -> bool {
+        let report = self.report();
+        let agrees =
+            !heard.contradicts(report.incarnation, &report.stores) || is_on(Mutation::LaterCommitIgnored);
         // An unknown boot means that a copy of this disk ran as this node. It may have acknowledged writes that are
         // missing here, whatever the commit numbers are.
-        let is_own = heard.life != memory.life || self.state.has_started_as(heard.boot);
+        let is_own = heard.incarnation != report.incarnation || self.state.has_started_as(heard.boot);
         let agrees = agrees && (is_own || is_on(Mutation::RunOfACopyIgnored));
         if !agrees {
             self.lose(heard, effects);
@@ -254,21 +260,21 @@ impl IncarnationCore {
         agrees
     }
 
-    fn pulse_came(&mut self, from: NodeId, memory: Memory, effects: &mut Vec<Effect>) {
+    fn heartbeat_received(&mut self, from: NodeId, report: CommitReport, effects: &mut Vec<Effect>) {
         let known = self.state.heard.len();
         match self.state.heard.entry(from) {
-            Entry::Occupied(heard) if *heard.get() == memory => {}
-            Entry::Occupied(heard) if heard.get().contradicts(memory.life, &memory.stores) => {
+            Entry::Occupied(heard) if *heard.get() == report => {}
+            Entry::Occupied(heard) if heard.get().contradicts(report.incarnation, &report.stores) => {
                 let message = Message::Contradiction(heard.get().clone());
-                effects.push(Effect::Tell { to: from, message });
+                effects.push(Effect::Send { to: from, message });
             }
             Entry::Occupied(mut heard) => {
-                heard.insert(memory);
-                self.has_heard_more = true;
+                heard.insert(report);
+                self.has_unsaved_reports = true;
             }
             Entry::Vacant(place) if known < MEMBERS_MAX => {
-                place.insert(memory);
-                self.has_heard_more = true;
+                place.insert(report);
+                self.has_unsaved_reports = true;
             }
             Entry::Vacant(_) => {}
         }
@@ -277,8 +283,8 @@ impl IncarnationCore {
     /// Declares the data intact if a majority has replied, and either all peers have or the wait is over.
     fn decide(&mut self, effects: &mut Vec<Effect>) {
         let have_all = self.replicas.iter().flatten().all(|peer| self.answered.contains_key(peer));
-        if self.has_majority() && (have_all || self.patience == 0) {
-            self.become_whole(effects);
+        if self.has_majority() && (have_all || self.grace_ticks == 0) {
+            self.become_intact(effects);
         }
     }
 
@@ -288,55 +294,55 @@ impl IncarnationCore {
             let answered = others.iter().filter(|peer| self.answered.get(peer) == Some(&true)).count();
             answered >= others.len().div_ceil(2)
         };
-        let is_asking = matches!(self.state.saved, Saved::Asking { .. });
-        is_asking && !self.replicas.is_empty() && self.replicas.iter().all(is_enough)
+        let is_verifying = matches!(self.state.saved, SavedState::Verifying { .. });
+        is_verifying && !self.replicas.is_empty() && self.replicas.iter().all(is_enough)
     }
 
-    fn become_whole(&mut self, effects: &mut Vec<Effect>) {
-        self.state.saved = Saved::Whole { stores: self.stores.clone() };
-        self.is_standing_durable = is_on(Mutation::ToldBeforeItIsDurable);
-        effects.push(Effect::Show(Standing::Whole));
+    fn become_intact(&mut self, effects: &mut Vec<Effect>) {
+        self.state.saved = SavedState::Intact { stores: self.stores.clone() };
+        self.is_state_durable = is_on(Mutation::ToldBeforeItIsDurable);
+        effects.push(Effect::Publish(DataState::Intact));
         self.save(effects);
     }
 
-    fn lose(&mut self, heard: &Memory, effects: &mut Vec<Effect>) {
-        let is_new = matches!(self.state.saved, Saved::Asking { is_new: true, .. });
-        let memory = self.memory();
-        let loss = match heard.contradicts(memory.life, &memory.stores) {
-            _ if is_new => Loss::Wiped,
-            true => rolled_back(heard, &memory.stores),
-            false => Loss::Copied,
+    fn lose(&mut self, heard: &CommitReport, effects: &mut Vec<Effect>) {
+        let is_new = matches!(self.state.saved, SavedState::Verifying { is_new: true, .. });
+        let report = self.report();
+        let loss = match heard.contradicts(report.incarnation, &report.stores) {
+            _ if is_new => DataLoss::Wiped,
+            true => rolled_back(heard, &report.stores),
+            false => DataLoss::Copied,
         };
-        self.next_life(heard.life.number);
+        self.next_incarnation(heard.incarnation.number);
         // The peers' reports may be as old as the disk.
         self.state.heard.clear();
-        self.state.saved = Saved::Lost(loss);
-        (self.is_loss_unsaid, self.is_standing_durable) = (true, false);
-        effects.push(Effect::Show(Standing::Lost(loss)));
+        self.state.saved = SavedState::Lost(loss);
+        (self.is_recovery_pending, self.is_state_durable) = (true, false);
+        effects.push(Effect::Publish(DataState::Lost(loss)));
         self.save(effects);
     }
 
-    fn trusted(&mut self, effects: &mut Vec<Effect>) {
+    fn accept_loss(&mut self, effects: &mut Vec<Effect>) {
         // Shards of an intact node may be recovering, too, if rows were missing.
-        effects.push(Effect::StopWaiting);
-        if matches!(self.state.saved, Saved::Whole { .. }) {
+        effects.push(Effect::AcceptLoss);
+        if matches!(self.state.saved, SavedState::Intact { .. }) {
             return;
         }
-        self.next_life(self.state.life.number);
-        self.is_loss_unsaid = false;
-        self.become_whole(effects);
+        self.next_incarnation(self.state.incarnation.number);
+        self.is_recovery_pending = false;
+        self.become_intact(effects);
     }
 
-    fn next_life(&mut self, heard: u64) {
-        let number = self.state.life.number.max(heard).saturating_add(1);
-        self.state.life = Life { number, id: self.fresh_id ^ number };
+    fn next_incarnation(&mut self, heard: u64) {
+        let number = self.state.incarnation.number.max(heard).saturating_add(1);
+        self.state.incarnation = IncarnationId { number, id: self.fresh_id ^ number };
     }
 
     fn save(&mut self, effects: &mut Vec<Effect>) {
         self.has_more_to_save = self.is_saving;
         if !self.is_saving {
             self.is_saving = true;
-            self.has_heard_more = false;
+            self.has_unsaved_reports = false;
             effects.push(Effect::Save(self.state.clone()));
         }
     }
@@ -347,47 +353,47 @@ impl IncarnationCore {
             self.save(effects);
             return;
         }
-        self.is_standing_durable = true;
+        self.is_state_durable = true;
         // An empty disk has no layout. Until the node receives one it has no shards, and recovery would end at once.
-        if !self.replicas.is_empty() && std::mem::take(&mut self.is_loss_unsaid) {
-            effects.push(Effect::LostMemory);
+        if !self.replicas.is_empty() && std::mem::take(&mut self.is_recovery_pending) {
+            effects.push(Effect::Recover);
         }
     }
 
     fn tick(&mut self, effects: &mut Vec<Effect>) {
         self.ticks = self.ticks.saturating_add(1);
         if self.has_majority() {
-            self.patience = self.patience.saturating_sub(1);
+            self.grace_ticks = self.grace_ticks.saturating_sub(1);
             self.decide(effects);
         }
-        if self.is_loss_unsaid && !self.is_saving {
+        if self.is_recovery_pending && !self.is_saving {
             self.saved(effects);
         }
-        if self.has_heard_more && !self.is_saving && self.ticks.is_multiple_of(HEARD_SAVE_TICKS) {
+        if self.has_unsaved_reports && !self.is_saving && self.ticks.is_multiple_of(HEARD_SAVE_TICKS) {
             self.save(effects);
         }
         // Repeat the query until each peer's reply counts: recovery needs all of them.
         let is_open = |peer: &&NodeId| self.answered.get(peer) != Some(&true);
         for peer in self.linked.iter().filter(is_open) {
-            effects.push(Effect::Tell { to: *peer, message: Message::Question(self.memory()) });
+            effects.push(Effect::Send { to: *peer, message: Message::Query(self.report()) });
         }
-        if self.is_standing_durable && !matches!(self.state.saved, Saved::Asking { .. }) {
+        if self.is_state_durable && !matches!(self.state.saved, SavedState::Verifying { .. }) {
             let peers: BTreeSet<NodeId> = self.replicas.iter().flatten().copied().collect();
             for peer in peers.intersection(&self.linked) {
-                effects.push(Effect::Tell { to: *peer, message: Message::Pulse(self.memory()) });
+                effects.push(Effect::Send { to: *peer, message: Message::Heartbeat(self.report()) });
             }
         }
     }
 }
 
 /// The record at the next start. A node that was intact must verify its data again.
-fn resumed(kept: State, stores: &[Environment]) -> State {
+fn resumed(kept: IncarnationRecord, stores: &[Environment]) -> IncarnationRecord {
     let saved = match kept.saved {
-        Saved::Lost(_) if is_on(Mutation::LossForgottenByRestart) => {
-            Saved::Asking { since: stores.to_vec(), is_new: false }
+        SavedState::Lost(_) if is_on(Mutation::LossForgottenByRestart) => {
+            SavedState::Verifying { since: stores.to_vec(), is_new: false }
         }
-        Saved::Lost(loss) => Saved::Lost(loss),
-        Saved::Asking { since, is_new } if !is_on(Mutation::AskingSinceTheLastStart) => {
+        SavedState::Lost(loss) => SavedState::Lost(loss),
+        SavedState::Verifying { since, is_new } if !is_on(Mutation::AskingSinceTheLastStart) => {
             let has = |had: &Environment| stores.iter().any(|store| store.id == had.id);
             let is_new = is_new || !since.iter().all(has);
             // A store may have been rolled back since.
@@ -395,21 +401,21 @@ fn resumed(kept: State, stores: &[Environment]) -> State {
                 let had = since.iter().find(|had| had.id == store.id).map_or(0, |had| had.sequence);
                 Environment { id: store.id, sequence: store.sequence.min(had) }
             };
-            Saved::Asking { since: stores.iter().map(earlier).collect(), is_new }
+            SavedState::Verifying { since: stores.iter().map(earlier).collect(), is_new }
         }
-        Saved::Asking { .. } => Saved::Asking { since: stores.to_vec(), is_new: false },
-        Saved::Whole { stores: had } => {
+        SavedState::Verifying { .. } => SavedState::Verifying { since: stores.to_vec(), is_new: false },
+        SavedState::Intact { stores: had } => {
             let has = |had: &Environment| stores.iter().any(|store| store.id == had.id);
-            Saved::Asking { since: stores.to_vec(), is_new: !had.iter().all(has) }
+            SavedState::Verifying { since: stores.to_vec(), is_new: !had.iter().all(has) }
         }
     };
-    State { saved, ..kept }
+    IncarnationRecord { saved, ..kept }
 }
 
 /// Describes the rollback by the store that is farthest behind.
-fn rolled_back(heard: &Memory, stores: &[Environment]) -> Loss {
+fn rolled_back(heard: &CommitReport, stores: &[Environment]) -> DataLoss {
     let mine = |id| stores.iter().find(|own| own.id == id).map_or(0, |own| own.sequence);
     let pairs = heard.stores.iter().map(|store| (store.sequence, mine(store.id)));
     let (heard, mine) = pairs.max_by_key(|(heard, mine)| heard.saturating_sub(*mine)).unwrap_or_default();
-    Loss::RolledBack { heard, mine }
+    DataLoss::RolledBack { heard, mine }
 }

@@ -1,6 +1,6 @@
 use super::core::Event;
+use super::data_state::DataState;
 use super::message::Message;
-use super::standing::Standing;
 use crate::ids::NodeId;
 use crate::limits::MEMBERSHIP_INBOX_MAX;
 use arc_swap::ArcSwap;
@@ -11,11 +11,11 @@ use tokio::sync::mpsc;
 
 /// A snapshot of what the incarnation actor knows.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Shown {
+pub struct IncarnationStatus {
     /// Whether the node's data is intact.
-    pub standing: Standing,
+    pub data: DataState,
     /// The id of the incarnation. Anything bound to it becomes invalid when the node loses data.
-    pub life: u64,
+    pub incarnation: u64,
     /// The peers that replied since this start, and so have voided the acknowledgements of earlier incarnations. A
     /// comparison counts towards recovery only if it began after that.
     pub answered: BTreeSet<NodeId>,
@@ -24,19 +24,19 @@ pub struct Shown {
 /// A handle to the incarnation actor. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Incarnation {
-    pub(super) shown: Arc<ArcSwap<Shown>>,
+    pub(super) status: Arc<ArcSwap<IncarnationStatus>>,
     pub(super) events: mpsc::Sender<Event>,
 }
 
 impl Incarnation {
     /// The current status.
-    pub fn shown(&self) -> Arc<Shown> {
-        self.shown.load_full()
+    pub fn status(&self) -> Arc<IncarnationStatus> {
+        self.status.load_full()
     }
 
     /// Whether this node counts towards the quorum of a read.
     pub fn may_vote(&self) -> bool {
-        self.shown.load().standing.may_vote()
+        self.status.load().data.may_vote()
     }
 
     /// The live layout versions changed: see [`Event::Replicas`].
@@ -47,7 +47,7 @@ impl Incarnation {
 
     /// Ends verification and recovery, because an operator accepted the possible data loss.
     pub async fn trust(&self) {
-        let _ = self.events.send(Event::Trusted).await;
+        let _ = self.events.send(Event::LossAccepted).await;
     }
 }
 
@@ -70,8 +70,8 @@ pub fn inbox() -> (IncarnationPort, IncarnationInbox) {
 
 impl IncarnationPort {
     /// Delivers a peer's message. If the queue is full the message is dropped, and the peer resends it.
-    pub fn told(&self, from: NodeId, message: Message) {
-        let _ = self.0.try_send(Event::Told { from, message });
+    pub fn deliver(&self, from: NodeId, message: Message) {
+        let _ = self.0.try_send(Event::Received { from, message });
     }
 
     /// Reports a link change. If the queue is full, the next tick finds the change.
@@ -81,17 +81,17 @@ impl IncarnationPort {
 }
 
 /// The local shards, as the incarnation actor uses them.
-pub trait Remembering: Send + Sync + 'static {
+pub trait LocalShards: Send + Sync + 'static {
     /// `peer` has restarted and may have lost data. Resolves once its acknowledgements of unanswered writes are void.
-    fn peer_is_reborn(&self, peer: NodeId) -> BoxFuture<'static, ()>;
+    fn void_acks(&self, peer: NodeId) -> BoxFuture<'static, ()>;
 
     /// This node lost its memory: every shard has to be compared with all other replicas, by comparisons that begin after this
     /// returns.
-    fn lost_memory(&self) -> BoxFuture<'static, ()>;
+    fn recover(&self) -> BoxFuture<'static, ()>;
 
-    /// An operator says not to wait for the comparisons that [`Remembering::lost_memory`] began.
-    fn stop_waiting(&self) -> BoxFuture<'static, ()>;
+    /// An operator says not to wait for the comparisons that [`LocalShards::recover`] began.
+    fn accept_loss(&self) -> BoxFuture<'static, ()>;
 
-    /// Whether the comparisons that [`Remembering::lost_memory`] began are over.
+    /// Whether the comparisons that [`LocalShards::recover`] began are over.
     fn is_complete(&self) -> bool;
 }

@@ -11,7 +11,7 @@
 //!
 //! The order of the variants is the wire format: only append.
 
-use super::life::Memory;
+use super::report::CommitReport;
 use crate::limits::MEMORY_STORES_MAX;
 use serde::{Deserialize, Serialize};
 
@@ -19,33 +19,33 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Message {
     /// Sends the node's report and requests the peer's record of it.
-    Question(Memory),
+    Query(CommitReport),
     /// The reply to a query.
-    Answer(Answer),
+    Reply(QueryReply),
     /// The node's report, sent every second once verification has ended.
-    Pulse(Memory),
+    Heartbeat(CommitReport),
     /// The reply to a heartbeat that contradicts this recorded report.
-    Contradiction(Memory),
+    Contradiction(CommitReport),
 }
 
 /// A peer's record of the querying node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Answer {
+pub struct QueryReply {
     /// The newest report that the peer has of the node, if any.
-    pub heard: Option<Memory>,
+    pub heard: Option<CommitReport>,
     /// The peer lost data and has had no report from the node since, so this reply does not count towards a majority.
     pub is_lost: bool,
 }
 
 impl Message {
     /// Whether the message lists no more stores than a node can have.
-    pub fn is_short(&self) -> bool {
-        let memory = match self {
-            Message::Question(memory) | Message::Pulse(memory) | Message::Contradiction(memory) => {
-                Some(memory)
+    pub fn is_within_bounds(&self) -> bool {
+        let report = match self {
+            Message::Query(report) | Message::Heartbeat(report) | Message::Contradiction(report) => {
+                Some(report)
             }
-            Message::Answer(answer) => answer.heard.as_ref(),
+            Message::Reply(answer) => answer.heard.as_ref(),
         };
-        memory.is_none_or(|memory| memory.stores.len() <= MEMORY_STORES_MAX)
+        report.is_none_or(|report| report.stores.len() <= MEMORY_STORES_MAX)
     }
 }

@@ -23,18 +23,18 @@
 
 pub mod actor;
 mod core;
+mod data_state;
 mod handle;
-mod life;
 mod message;
-mod standing;
-mod state;
+mod record;
+mod report;
 
 #[cfg(test)]
 mod tests;
 
 pub use core::{Effect, Event, IncarnationCore};
-pub use handle::{Incarnation, IncarnationInbox, IncarnationPort, Remembering, Shown, inbox};
-pub use life::{Life, Memory};
-pub use message::{Answer, Message};
-pub use standing::{Loss, Standing};
-pub use state::{Saved, State, StateError};
+pub use data_state::{DataLoss, DataState};
+pub use handle::{Incarnation, IncarnationInbox, IncarnationPort, IncarnationStatus, LocalShards, inbox};
+pub use message::{Message, QueryReply};
+pub use record::{IncarnationRecord, RecordError, SavedState};
+pub use report::{CommitReport, IncarnationId};

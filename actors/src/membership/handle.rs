@@ -92,7 +92,7 @@ impl Serve for MembershipService {
             Ok(Message::About(about)) => Event::About { from, about },
             Ok(Message::Incarnation(message)) => {
                 if let Some(port) = self.incarnation.get() {
-                    port.told(from, message);
+                    port.deliver(from, message);
                 }
                 return;
             }
@@ -111,7 +111,7 @@ impl Serve for MembershipService {
             Message::decode(&body),
             Ok(Message::Gossip { .. }
                 | Message::About(_)
-                | Message::Incarnation(incarnation::Message::Question(_)))
+                | Message::Incarnation(incarnation::Message::Query(_)))
         );
         if is_allowed {
             self.told(from, body);

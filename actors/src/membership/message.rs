@@ -50,7 +50,7 @@ impl Message {
     pub fn decode(body: &[u8]) -> Result<Message, MessageError> {
         match postcard::take_from_bytes(body) {
             Ok((Message::About(about), _)) if !about.is_short() => Err(MessageError),
-            Ok((Message::Incarnation(message), _)) if !message.is_short() => Err(MessageError),
+            Ok((Message::Incarnation(message), _)) if !message.is_within_bounds() => Err(MessageError),
             Ok((message, [])) => Ok(message),
             Ok(_) | Err(_) => Err(MessageError),
         }

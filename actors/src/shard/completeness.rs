@@ -2,7 +2,7 @@
 //!
 //! A replica that lost its memory, or is given the shard for the first time, stores and acknowledges what comes, but its
 //! reads count towards no quorum until it was compared with every other replica: a write may have been acknowledged by it
-//! and any one of them. Anti-entropy makes these comparisons and says when they are enough (`antientropy/standing.rs`); the shard
+//! and any one of them. Anti-entropy makes these comparisons and says when they are enough (`antientropy/catch_up/core.rs`); the shard
 //! stores it with its row, so that a restart does not forget what is missing.
 
 use crate::mutation::{Mutation, is_on};

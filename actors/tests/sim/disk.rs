@@ -18,7 +18,7 @@ use crate::space::Space;
 use crate::tree::DiskTree;
 use std::ops::Bound;
 use std::sync::{Arc, Mutex};
-use troupe_actors::incarnation::State;
+use troupe_actors::incarnation::IncarnationRecord;
 use troupe_actors::mutation::{Mutation, is_on};
 use troupe_actors::store::epoch::{Left, Testimony, Witness};
 use troupe_actors::store::journal::{Header, JournalError};
@@ -104,7 +104,7 @@ pub(crate) struct Disk {
     witness: Option<Witness>,
     file: Testimony,
     /// The file beside the store in which the node of a cluster keeps what it knows of its own memory and of its peers'.
-    pub(crate) memory: Option<State>,
+    pub(crate) memory: Option<IncarnationRecord>,
     copies: Vec<Copy>,
 }
 

@@ -7,7 +7,7 @@ use crate::limits::SHARD_LIMITS;
 use crate::node::stored_row;
 use crate::seen::Seen;
 use crate::world::World;
-use troupe_actors::antientropy::forgetting::Sweep;
+use troupe_actors::antientropy::tombstones::Sweep;
 use troupe_actors::clock::WallMs;
 use troupe_actors::ids::{ItemKey, Partition, SortKey};
 use troupe_actors::shard::{Event, Removal, RequestId, ShardCore};
@@ -27,7 +27,7 @@ pub(crate) fn sweep(
     let mut sweep = Sweep::new(&seen, SHARDS[shard], upto).map_err(broken)?;
     let (mut rows, mut next) = (Vec::new(), Position(0));
     loop {
-        let found = sweep.look(&seen).map_err(broken)?;
+        let found = sweep.next_page(&seen).map_err(broken)?;
         rows.extend(found.rows);
         next = next.max(found.next);
         if found.is_last {

@@ -11,7 +11,7 @@ use rand::RngExt;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// One write and its outcome.
-pub(super) struct Written {
+pub(super) struct TrackedWrite {
     item: usize,
     is_value: bool,
     acked: Option<u64>,
@@ -25,7 +25,7 @@ pub(super) struct Written {
 }
 
 /// A read that has its first response.
-struct Reading {
+struct OpenRead {
     began: u64,
     item: usize,
     first: (usize, Item<'static>),
@@ -33,7 +33,7 @@ struct Reading {
 }
 
 /// The result of a read: the token and the visible writes.
-struct Shown {
+struct ReadResult {
     item: usize,
     token: Context,
     writes: BTreeSet<usize>,
@@ -41,9 +41,9 @@ struct Shown {
 
 pub(super) struct Clients {
     items: Vec<(Partition, String)>,
-    pub(super) writes: BTreeMap<usize, Written>,
+    pub(super) writes: BTreeMap<usize, TrackedWrite>,
     of_dot: BTreeMap<Dot, usize>,
-    reads: Vec<Reading>,
+    reads: Vec<OpenRead>,
     tick: u64,
 }
 
@@ -74,7 +74,7 @@ impl Clients {
         let node = coordinators[world.rng.random_range(0..coordinators.len())];
         if self.reads.is_empty() || world.chance(30) {
             let item = world.rng.random_range(0..self.items.len());
-            let shown = Shown { item, token: Context::empty(), writes: BTreeSet::new() };
+            let shown = ReadResult { item, token: Context::empty(), writes: BTreeSet::new() };
             self.write_at(world, node, &shown, true);
         } else if let Some(shown) = self.end_read(world)?
             && !shown.writes.is_empty()
@@ -85,7 +85,7 @@ impl Clients {
         Ok(())
     }
 
-    fn write_at(&mut self, world: &mut World, node: usize, shown: &Shown, is_value: bool) {
+    fn write_at(&mut self, world: &mut World, node: usize, shown: &ReadResult, is_value: bool) {
         self.tick += 1;
         let nodes = world.nodes.len();
         let number = self.writes.len() * nodes + node;
@@ -94,14 +94,14 @@ impl Clients {
         let (batch, dot, state) = world.nodes[node].replica.write(&partition, &sort_key, &shown.token, value);
         let what = if is_value { "value" } else { "tombstone" };
         let covers = &shown.writes;
-        world.say(&format!("write {number} at node {node}: {what} {dot:?} of {sort_key} covers {covers:?}"));
+        world.log(&format!("write {number} at node {node}: {what} {dot:?} of {sort_key} covers {covers:?}"));
         for covered in &shown.writes {
             self.writes.get_mut(covered).unwrap().covered_by.push(number);
         }
         self.of_dot.insert(dot, number);
         self.writes.insert(
             number,
-            Written {
+            TrackedWrite {
                 item: shown.item,
                 is_value,
                 acked: None,
@@ -118,7 +118,7 @@ impl Clients {
     }
 
     /// Processes the acks that have arrived.
-    pub(super) fn hear(&mut self, world: &mut World) {
+    pub(super) fn process_acks(&mut self, world: &mut World) {
         for (number, node, incarnation) in std::mem::take(&mut world.arrived) {
             self.tick += 1;
             let Some(write) = self.writes.get_mut(&number) else { continue };
@@ -131,7 +131,7 @@ impl Clients {
                 && write.plan.iter().all(|(_, set)| write.acks.intersection(set).count() * 2 > set.len());
             if write.acked.is_none() && !write.is_given_up && is_same && is_durable {
                 write.acked = Some(self.tick);
-                world.say(&format!("write {number} acknowledged"));
+                world.log(&format!("write {number} acknowledged"));
             }
         }
     }
@@ -145,7 +145,7 @@ impl Clients {
 
     /// The newest version that every unfinished write uses.
     pub(super) fn all_write_by(&self, world: &World) -> u64 {
-        let is_over = |write: &&Written| {
+        let is_over = |write: &&TrackedWrite| {
             write.acked.is_some()
                 || write.is_given_up
                 || world.nodes[write.node].replica.actor() != write.actor
@@ -175,7 +175,7 @@ impl Clients {
         let second = voters[world.rng.random_range(0..voters.len())];
         let item = world.rng.random_range(0..self.items.len());
         let first = (first, self.filled(world, first, item));
-        self.reads.push(Reading { began: self.tick, item, first, second });
+        self.reads.push(OpenRead { began: self.tick, item, first, second });
     }
 
     fn filled(&self, world: &World, node: usize, item: usize) -> Item<'static> {
@@ -187,8 +187,8 @@ impl Clients {
     }
 
     /// Reads the second replica, and checks the result against the promises.
-    fn end_read(&mut self, world: &mut World) -> Result<Option<Shown>, String> {
-        let Reading { began, item, first, second } =
+    fn end_read(&mut self, world: &mut World) -> Result<Option<ReadResult>, String> {
+        let OpenRead { began, item, first, second } =
             self.reads.swap_remove(world.rng.random_range(0..self.reads.len()));
         if !world.counts(second) || !world.members().contains(&second) {
             return Ok(None);
@@ -199,7 +199,7 @@ impl Clients {
         let writes: BTreeSet<usize> = state.siblings().map(|(dot, _)| self.of_dot[&dot]).collect();
         self.check(item, began, &writes)
             .map_err(|broken| format!("a read of item {item} at {node} and {second}: {broken}"))?;
-        Ok(Some(Shown { item, token: state.token_context(), writes }))
+        Ok(Some(ReadResult { item, token: state.token_context(), writes }))
     }
 
     fn check(&self, item: usize, began: u64, shown: &BTreeSet<usize>) -> Result<(), String> {

@@ -1,6 +1,6 @@
 //! A replica that lost its clock with some of its rows.
 
-use crate::antientropy::{Replica, Span, StoredReplica, StoredShards};
+use crate::antientropy::{LocalReplica, Span, StoredReplica, StoredShards};
 use crate::causality::{Context, Dot, Item, Value};
 use crate::ids::{ActorId, BucketId, ItemKey, Partition, PartitionKey, ShardIndex, SortKey};
 use crate::mutation::{Mutation, turn_on};
@@ -12,12 +12,12 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 /// The same rows with and without a clock.
-struct Held<'s> {
+struct TestShards<'s> {
     store: &'s MemoryStore,
     is_clockless: bool,
 }
 
-impl<'s> StoredShards for Held<'s> {
+impl<'s> StoredShards for TestShards<'s> {
     fn store(&self, _: ShardIndex) -> &dyn Store {
         self.store
     }
@@ -48,7 +48,7 @@ impl<'s> StoredShards for Held<'s> {
 #[derive(PartialEq, Eq, Debug)]
 struct Digests(u64, Vec<u64>, Vec<u64>);
 
-fn digests(replica: &dyn Replica, shard: ShardIndex) -> Digests {
+fn digests(replica: &dyn LocalReplica, shard: ShardIndex) -> Digests {
     let (mut keys, mut scanned) = (Vec::new(), Vec::new());
     for segment in Segment::all_of(shard) {
         let visit = &mut |key: ItemKey, digest| {
@@ -76,7 +76,7 @@ fn rows_that_lost_their_clock_equal_nothing_and_add_up() {
     let store = MemoryStore::new(Epoch(1));
     store.commit(&mut writes.iter()).unwrap();
     let shown =
-        |is_clockless| digests(&StoredReplica { shards: Held { store: &store, is_clockless } }, shard);
+        |is_clockless| digests(&StoredReplica { shards: TestShards { store: &store, is_clockless } }, shard);
     let (whole, clockless) = (shown(false), shown(true));
     assert_eq!((whole.2.len(), clockless.2.len()), (3, 3));
     assert!(whole.2.iter().all(|digest| !clockless.2.contains(digest)));
@@ -85,6 +85,6 @@ fn rows_that_lost_their_clock_equal_nothing_and_add_up() {
         assert_eq!((sum_of(segments), sum_of(items)), (*sum, *sum));
     }
     turn_on(Some(Mutation::ClocklessRowsTakenForEqual));
-    assert_eq!(shown(true), whole, "the mistake is found");
+    assert_eq!(shown(true), whole, "the mutation is caught");
     turn_on(None);
 }

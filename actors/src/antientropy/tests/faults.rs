@@ -2,7 +2,7 @@
 
 use super::replica::{Disk, Row, TestReplica, shard};
 use super::world::{DELAY_MS, World, id};
-use crate::antientropy::{EntropyCore, Event, Held};
+use crate::antientropy::{EntropyCore, Event, ShardTask};
 use crate::causality::Context;
 use crate::shard::may_forget;
 use crate::store::Position;
@@ -22,14 +22,14 @@ impl World {
         own.incarnation += u64::from(is_rollback);
         own.is_being_removed = false;
         let held = match own.held {
-            Held::Live(_) => Held::Live(0),
-            Held::Receiving => Held::Receiving,
-            Held::Amnesiac(_) => Held::Amnesiac(0),
-            Held::Absent | Held::Dropping => own.held,
+            ShardTask::Maintain(_) => ShardTask::Maintain(0),
+            ShardTask::Receive => ShardTask::Receive,
+            ShardTask::Recover(_) => ShardTask::Recover(0),
+            ShardTask::NotHeld | ShardTask::Remove => own.held,
         };
-        let is_held = held != Held::Absent;
+        let is_held = held != ShardTask::NotHeld;
         let held = is_held.then_some((shard(), held));
-        let is_amnesiac = matches!(held, Some((_, Held::Amnesiac(_))));
+        let is_amnesiac = matches!(held, Some((_, ShardTask::Recover(_))));
         own.core = EntropyCore::new(id(node), own.boot, self.limits, held);
         own.down_until_ms = if down_ms == 0 { 0 } else { self.now_ms + down_ms };
         let view = self.view(node);
@@ -58,14 +58,14 @@ impl World {
             let own = &mut self.nodes[node];
             own.replica = TestReplica::new(self.next_actor);
             (own.is_being_removed, own.image) = (false, None);
-            own.held = Held::Absent;
+            own.held = ShardTask::NotHeld;
             self.step(node, Event::Removed(shard()));
         }
     }
 
     /// Collects the eligible tombstones, and tracks the actors that only items name.
     pub(super) fn forget(&mut self, node: usize) {
-        if self.nodes[node].held == Held::Dropping {
+        if self.nodes[node].held == ShardTask::Remove {
             return;
         }
         let upto = Position(self.now_ms.saturating_sub(DELAY_MS));
@@ -77,9 +77,9 @@ impl World {
     /// Takes a disk image, which may be restored later.
     pub(super) fn take_image(&mut self, node: usize) {
         let own = &mut self.nodes[node];
-        if own.image.is_none() && own.held != Held::Dropping {
+        if own.image.is_none() && own.held != ShardTask::Remove {
             own.image = Some(own.replica.disk.clone());
-            self.say(&format!("image of node {node}"));
+            self.log(&format!("image of node {node}"));
         }
     }
 }

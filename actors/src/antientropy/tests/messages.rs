@@ -1,14 +1,17 @@
 //! The bytes of anti-entropy's messages.
 
-use crate::antientropy::{Answer, Began, MalformedMessage, Part, Question, Rows, Side, Span};
+use crate::antientropy::{
+    ComparisonSide, EntropyRequest, EntropyResponse, ListedRows, MalformedMessage, RoundStart, Span,
+    SpanListing,
+};
 use crate::causality::{Context, Dot, Item, Value};
 use crate::ids::{ActorId, BucketId, ItemKey, Partition, PartitionKey, ShardIndex, SortKey};
 use crate::shard::{ItemState, Moment, States};
 use crate::store::segments::Segment;
 use proptest::prelude::*;
 
-fn side(seed: u64) -> Side {
-    Side {
+fn side(seed: u64) -> ComparisonSide {
+    ComparisonSide {
         actor: ActorId(seed),
         committed: 300,
         is_complete: seed.is_multiple_of(2),
@@ -39,37 +42,37 @@ fn shard() -> ShardIndex {
     partition().shard()
 }
 
-fn questions(name: &str, number: u64) -> Vec<Question> {
-    let began = Began { boot: number, moment: 2 };
+fn questions(name: &str, number: u64) -> Vec<EntropyRequest> {
+    let began = RoundStart { boot: number, moment: 2 };
     let clock = Context::from_ascending(vec![(ActorId(number), 9)]).unwrap();
     let span = Span { after: Some(key(name)), ..Span::segment(Segment::of(partition().hash).index) };
     vec![
-        Question::Compare(vec![(shard(), side(number))]),
-        Question::Segments(shard()),
-        Question::Look(shard(), vec![span]),
-        Question::Digests(shard(), vec![key(name)]),
-        Question::Fetch(shard(), vec![key(name)]),
-        Question::Push(shard(), States { clock, items: vec![state(name)] }),
-        Question::Finish { shard: shard(), began, asker: side(number), asked: side(3) },
+        EntropyRequest::Compare(vec![(shard(), side(number))]),
+        EntropyRequest::Segments(shard()),
+        EntropyRequest::List(shard(), vec![span]),
+        EntropyRequest::Digests(shard(), vec![key(name)]),
+        EntropyRequest::Fetch(shard(), vec![key(name)]),
+        EntropyRequest::Push(shard(), States { clock, items: vec![state(name)] }),
+        EntropyRequest::Finish { shard: shard(), began, asker: side(number), asked: side(3) },
     ]
 }
 
-fn answers(name: &str, number: u64) -> Vec<Answer> {
+fn answers(name: &str, number: u64) -> Vec<EntropyResponse> {
     let actor = ActorId(number);
-    let began = Began { boot: 1, moment: number };
+    let began = RoundStart { boot: 1, moment: number };
     let clock = Context::from_ascending(vec![(actor, 9)]).unwrap();
-    let items = Part { rows: Rows::Items(vec![(key(name), number)]), through: None };
-    let runs = Part { rows: Rows::Runs(vec![(key(name), number)]), through: Some(key(name)) };
+    let items = SpanListing { rows: ListedRows::Items(vec![(key(name), number)]), through: None };
+    let runs = SpanListing { rows: ListedRows::Runs(vec![(key(name), number)]), through: Some(key(name)) };
     vec![
-        Answer::Compared(began, vec![Some(side(number)), None]),
-        Answer::Segments(actor, vec![number; 256]),
-        Answer::Looked(actor, vec![items, runs]),
-        Answer::Digests(actor, vec![Some(number), None]),
-        Answer::Fetched { actor, clock, states: vec![Some(state(name)), None] },
-        Answer::Pushed(actor),
-        Answer::Finished,
-        Answer::Declined,
-        Answer::NoRoom(actor),
+        EntropyResponse::Compared(began, vec![Some(side(number)), None]),
+        EntropyResponse::Segments(actor, vec![number; 256]),
+        EntropyResponse::Listed(actor, vec![items, runs]),
+        EntropyResponse::Digests(actor, vec![Some(number), None]),
+        EntropyResponse::Fetched { actor, clock, states: vec![Some(state(name)), None] },
+        EntropyResponse::Pushed(actor),
+        EntropyResponse::Finished,
+        EntropyResponse::Declined,
+        EntropyResponse::DiskFull(actor),
     ]
 }
 
@@ -95,18 +98,18 @@ const ANSWERS: [&str; 8] = [
 ];
 
 #[test]
-fn the_bytes_of_questions_never_change() {
+fn the_bytes_of_entropy_requests_never_change() {
     let hash_of = hex::encode(partition().hash.0);
-    let bytes = |question: &Question| hex::encode(question.encode()).replace(&hash_of, "PLACE");
+    let bytes = |question: &EntropyRequest| hex::encode(question.encode()).replace(&hash_of, "PLACE");
     let shown: Vec<String> = questions("s", 7).iter().map(bytes).collect();
     assert_eq!(shown, QUESTIONS);
 }
 
 #[test]
-fn the_bytes_of_answers_never_change() {
+fn the_bytes_of_entropy_responses_never_change() {
     let hash_of = hex::encode(partition().hash.0);
     let answers = answers("s", 7);
-    let bytes = answers.iter().filter(|answer| !matches!(answer, Answer::Segments(..)));
+    let bytes = answers.iter().filter(|answer| !matches!(answer, EntropyResponse::Segments(..)));
     let shown: Vec<String> =
         bytes.map(|answer| hex::encode(answer.encode()).replace(&hash_of, "PLACE")).collect();
     assert_eq!(shown, ANSWERS);
@@ -116,33 +119,36 @@ fn the_bytes_of_answers_never_change() {
 fn what_lies_outside_of_its_bounds_is_refused() {
     let elsewhere = ShardIndex::new((shard().index() + 1) % 1024).unwrap();
     let outside = [
-        Question::Fetch(elsewhere, vec![key("s")]),
-        Question::Fetch(shard(), Vec::new()),
-        Question::Look(shard(), vec![Span::segment(0); 65]),
-        Question::Push(elsewhere, States { clock: Context::empty(), items: vec![state("s")] }),
+        EntropyRequest::Fetch(elsewhere, vec![key("s")]),
+        EntropyRequest::Fetch(shard(), Vec::new()),
+        EntropyRequest::List(shard(), vec![Span::segment(0); 65]),
+        EntropyRequest::Push(elsewhere, States { clock: Context::empty(), items: vec![state("s")] }),
     ];
     for question in outside {
-        assert_eq!(Question::decode(&question.encode()), Err(MalformedMessage), "{question:?}");
+        assert_eq!(EntropyRequest::decode(&question.encode()), Err(MalformedMessage), "{question:?}");
     }
-    let descending = Rows::Items(vec![(key("b"), 1), (key("a"), 1)]);
-    let answer = Answer::Looked(ActorId(1), vec![Part { rows: descending, through: None }]);
-    assert_eq!(Answer::decode(&answer.encode()), Err(MalformedMessage));
-    assert_eq!(Answer::decode(&Answer::Segments(ActorId(1), vec![1; 255]).encode()), Err(MalformedMessage));
+    let descending = ListedRows::Items(vec![(key("b"), 1), (key("a"), 1)]);
+    let answer = EntropyResponse::Listed(ActorId(1), vec![SpanListing { rows: descending, through: None }]);
+    assert_eq!(EntropyResponse::decode(&answer.encode()), Err(MalformedMessage));
+    assert_eq!(
+        EntropyResponse::decode(&EntropyResponse::Segments(ActorId(1), vec![1; 255]).encode()),
+        Err(MalformedMessage)
+    );
 }
 
 proptest! {
     #[test]
     fn messages_are_read_as_they_were_written(name in "\\PC{1,40}", number: u64) {
         for question in questions(&name, number) {
-            prop_assert_eq!(Question::decode(&question.encode()), Ok(question));
+            prop_assert_eq!(EntropyRequest::decode(&question.encode()), Ok(question));
         }
         for answer in answers(&name, number) {
-            prop_assert_eq!(Answer::decode(&answer.encode()), Ok(answer));
+            prop_assert_eq!(EntropyResponse::decode(&answer.encode()), Ok(answer));
         }
     }
 
     #[test]
     fn any_bytes_are_a_message_or_refused(bytes: Vec<u8>) {
-        let _ = (Question::decode(&bytes), Answer::decode(&bytes));
+        let _ = (EntropyRequest::decode(&bytes), EntropyResponse::decode(&bytes));
     }
 }

@@ -1,6 +1,6 @@
 //! A test replica: committed items on a disk, and a queue of uncommitted changes.
 
-use crate::antientropy::{Found, Replica, ShardSummary, Span};
+use crate::antientropy::{FetchedStates, LocalReplica, ShardSummary, Span};
 use crate::causality::{Context, Dot, Item, Value};
 use crate::ids::{ActorId, BucketId, ItemKey, Partition, PartitionKey, ShardIndex, SortKey};
 use crate::limits::SHARD_SEGMENTS;
@@ -211,7 +211,7 @@ fn encoded(partition: &Partition, key: &ItemKey, item: &Item<'_>) -> ItemState {
     ItemState::own(partition.clone(), key.sort_key.clone(), item.encode().into())
 }
 
-impl Replica for TestReplica {
+impl LocalReplica for TestReplica {
     fn summary(&self, _: ShardIndex) -> Result<ShardSummary, StoreError> {
         let digest = self.disk.rows.iter().fold(0, |sum, (key, row)| sum ^ digest(key, &row.item));
         let empty = Item::empty();
@@ -263,7 +263,7 @@ impl Replica for TestReplica {
         Ok(keys.iter().map(of).collect())
     }
 
-    fn states(&self, _: ShardIndex, keys: &[ItemKey], bytes_max: usize) -> Result<Found, StoreError> {
+    fn states(&self, _: ShardIndex, keys: &[ItemKey], bytes_max: usize) -> Result<FetchedStates, StoreError> {
         let mut bytes = 0;
         let mut states = Vec::new();
         for key in keys {
@@ -275,7 +275,7 @@ impl Replica for TestReplica {
             }
             states.push(state);
         }
-        Ok(Found { clock: self.clock.shown(), states })
+        Ok(FetchedStates { clock: self.clock.shown(), states })
     }
 }
 

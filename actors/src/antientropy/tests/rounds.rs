@@ -2,7 +2,7 @@
 
 use super::replica::{Row, key, partitions, put, shard};
 use super::world::{World, limits};
-use crate::antientropy::{EntropyLimits, Held};
+use crate::antientropy::{EntropyLimits, ShardTask};
 use crate::causality::{Context, Dot, Item, Value};
 use crate::ids::{ActorId, SortKey};
 use crate::mutation::{Mutation, turn_on};
@@ -15,7 +15,7 @@ fn two_nodes() -> World {
 
 fn check_equal(world: &World) {
     let first = world.nodes[0].replica.live();
-    assert!(world.nodes.iter().all(|node| node.replica.live() == first), "{}", world.story());
+    assert!(world.nodes.iter().all(|node| node.replica.live() == first), "{}", world.history());
 }
 
 #[test]
@@ -74,14 +74,14 @@ fn an_item_that_one_replica_knows_to_be_dead_dies_at_the_other() {
     }
     world.pass(10_000);
     for node in &world.nodes {
-        assert!(node.replica.disk.rows.is_empty(), "{:?}\n{}", node.replica.live(), world.story());
+        assert!(node.replica.disk.rows.is_empty(), "{:?}\n{}", node.replica.live(), world.history());
     }
 }
 
 /// One replica knows more about the absent third than the other does, and passes that on with the deletion. The first
 /// can confirm it in place of the third. A tombstone that neither clock covers has to wait.
 #[test]
-fn deletions_are_forgotten_while_a_replica_is_away() {
+fn tombstones_are_collected_while_a_replica_is_away() {
     for seed in 0..30 {
         let mut world = World::new(seed, 3, limits());
         let partition = &partitions(1)[0];
@@ -109,7 +109,7 @@ fn deletions_are_forgotten_while_a_replica_is_away() {
         for node in &world.nodes[..2] {
             let is_left = |row: &&Row| row.item.is_known_to(&known);
             let left: Vec<_> = node.replica.disk.rows.values().filter(is_left).collect();
-            assert!(left.is_empty(), "seed {seed}: {left:?}\n{}", world.story());
+            assert!(left.is_empty(), "seed {seed}: {left:?}\n{}", world.history());
         }
     }
 }
@@ -169,7 +169,7 @@ fn small_limits_lead_to_the_same_end() {
             }
         }
         world.pass(20_000);
-        assert_eq!(world.nodes[0].replica.live().len(), 30, "{}", world.story());
+        assert_eq!(world.nodes[0].replica.live().len(), 30, "{}", world.history());
         check_equal(&world);
     }
 }
@@ -187,13 +187,18 @@ fn replicas_that_one_version_swaps_and_the_next_one_swaps_back_do_not_wait_for_e
     world.lay_out();
     world.pass(5_000);
     for node in 0..3 {
-        assert_eq!(world.nodes[node].core.held(shard()), Held::Live(3), "node {node}\n{}", world.story());
+        assert_eq!(
+            world.nodes[node].core.task(shard()),
+            ShardTask::Maintain(3),
+            "node {node}\n{}",
+            world.history()
+        );
     }
 }
 
 /// Regression: a disk was full for hours, and its peers kept resending the same repairs.
 #[test]
-fn a_replica_without_room_is_sent_next_to_nothing_and_everything_once_it_has_room() {
+fn a_full_replica_is_sent_little_until_it_has_space() {
     let mut world = two_nodes();
     for partition in &partitions(200) {
         let value = Value::Bytes(vec![7; 1_000].into());
@@ -213,7 +218,7 @@ fn a_replica_without_room_is_sent_next_to_nothing_and_everything_once_it_has_roo
 
 /// Moving shards to another node is how an operator relieves a full disk.
 #[test]
-fn shards_leave_a_replica_without_room_although_it_lacks_what_others_have() {
+fn shards_leave_a_full_replica_although_it_lacks_items() {
     let mut world = World::new(1, 3, EntropyLimits { interval_ms: 1_000, ..EntropyLimits::default() });
     world.versions = vec![(1, [0, 1].into())];
     world.lay_out();
@@ -226,9 +231,9 @@ fn shards_leave_a_replica_without_room_although_it_lacks_what_others_have() {
     world.acked = 2;
     world.lay_out();
     world.pass(60_000);
-    assert_eq!(world.nodes[2].core.held(shard()), Held::Live(2), "{}", world.story());
+    assert_eq!(world.nodes[2].core.task(shard()), ShardTask::Maintain(2), "{}", world.history());
     for node in [0, 2] {
-        assert_eq!(world.nodes[node].replica.live().len(), 2, "node {node}\n{}", world.story());
+        assert_eq!(world.nodes[node].replica.live().len(), 2, "node {node}\n{}", world.history());
     }
 }
 
@@ -246,7 +251,7 @@ fn outlives_a_full_disk_with(mutation: Option<Mutation>) -> bool {
 }
 
 #[test]
-fn a_replica_vouches_for_nothing_that_it_had_no_room_for() {
+fn a_full_replica_does_not_claim_items_that_it_refused() {
     assert!(outlives_a_full_disk_with(None));
     assert!(!outlives_a_full_disk_with(Some(Mutation::FullReplicaTakenForEqual)));
 }

@@ -1,8 +1,8 @@
 //! Anti-entropy as running actors: real shards, lanes and stores, and links in memory.
 
 use super::world::id;
-use crate::antientropy::actor::EntropyParts;
-use crate::antientropy::{Entropy, Hurry, PeerProgress, Rate, inbox};
+use crate::antientropy::EntropyParts;
+use crate::antientropy::{CompareNow, Entropy, PeerProgress, Rate, inbox};
 use crate::causality::{Context, Value};
 use crate::ids::{BucketId, ItemKey, NodeId, Partition, PartitionKey, ShardIndex, SortKey};
 use crate::layout::{Layout, LayoutParameters, LayoutVersion, NodeRole, StagedRole, ZoneRedundancy};
@@ -25,9 +25,9 @@ const NODES: usize = 3;
 const ITEMS: usize = 300;
 
 /// A timeout that is long enough for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-struct Running {
+struct RunningNode {
     shards: Shards,
     store: Arc<MemoryStore>,
     entropy: Entropy,
@@ -52,7 +52,7 @@ fn version(nodes: &[usize], before: &LayoutVersion) -> LayoutVersion {
     before.next(&roles, parameters).unwrap()
 }
 
-fn start(network: &MemoryNetwork, node: usize, layout: &Shared) -> Running {
+fn start(network: &MemoryNetwork, node: usize, layout: &Shared) -> RunningNode {
     start_with_shards_on(&Arbiter::current(), network, node, layout)
 }
 
@@ -61,7 +61,7 @@ fn start_with_shards_on(
     network: &MemoryNetwork,
     node: usize,
     layout: &Shared,
-) -> Running {
+) -> RunningNode {
     let peers: Peers = network.node(id(node));
     let here = Arbiter::current();
     let store = Arc::new(MemoryStore::new(Epoch(node as u64 + 1)));
@@ -87,11 +87,11 @@ fn start_with_shards_on(
         shards: shards.clone(),
         peers,
         layout,
-        answered: Arc::new(BTreeSet::new),
+        voided_by: Arc::new(BTreeSet::new),
         on_synced: Arc::new(|_, _| ()),
     };
     let entropy = Entropy::start(waiting, parts, &here).unwrap();
-    Running { shards, store, entropy }
+    RunningNode { shards, store, entropy }
 }
 
 fn write(number: usize) -> ItemWrite {
@@ -104,7 +104,7 @@ fn write(number: usize) -> ItemWrite {
     }
 }
 
-async fn write_all(node: &Running, plan: &WritePlan) {
+async fn write_all(node: &RunningNode, plan: &WritePlan) {
     for number in 0..ITEMS {
         let write = write(number);
         let shard = write.partition.shard();
@@ -119,14 +119,14 @@ async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    assert!(tokio::time::timeout(PATIENCE, looking).await.is_ok(), "{what}");
+    assert!(tokio::time::timeout(TIMEOUT, looking).await.is_ok(), "{what}");
 }
 
-fn are_equal(a: &Running, b: &Running) -> bool {
+fn are_equal(a: &RunningNode, b: &RunningNode) -> bool {
     ShardIndex::all().all(|shard| a.store.digests().shard(shard) == b.store.digests().shard(shard))
 }
 
-fn holds(node: &Running, write: &ItemWrite) -> bool {
+fn holds(node: &RunningNode, write: &ItemWrite) -> bool {
     let key: ItemKey = write.key();
     node.store.snapshot().unwrap().item(&key).unwrap().is_some()
 }
@@ -137,7 +137,7 @@ fn a_node_that_was_cut_off_while_others_wrote_catches_up() {
         let network = MemoryNetwork::new();
         let version = Arc::new(version(&[0, 1, 2], &LayoutVersion::empty()));
         let layout: Shared = Arc::new(RwLock::new(Layout::new(version)));
-        let nodes: Vec<Running> = (0..NODES).map(|node| start(&network, node, &layout)).collect();
+        let nodes: Vec<RunningNode> = (0..NODES).map(|node| start(&network, node, &layout)).collect();
         network.cut(id(0), id(2));
         network.cut(id(1), id(2));
         let plan = WritePlan::majority_of(&[id(0), id(1), id(2)]);
@@ -176,7 +176,7 @@ fn a_shard_that_the_layout_takes_away_is_removed_whole_and_begins_anew() {
         let first = version(&[0, 1], &LayoutVersion::empty());
         let second = Arc::new(version(&[1, 2], &first));
         let layout: Shared = Arc::new(RwLock::new(Layout::new(Arc::new(first))));
-        let nodes: Vec<Running> = (0..NODES).map(|node| start(&network, node, &layout)).collect();
+        let nodes: Vec<RunningNode> = (0..NODES).map(|node| start(&network, node, &layout)).collect();
         write_all(&nodes[0], &WritePlan::majority_of(&[id(0), id(1)])).await;
         let shard = write(0).partition.shard();
         let minting = nodes[0].shards.view(shard).unwrap().actor;
@@ -195,7 +195,7 @@ fn a_shard_that_the_layout_takes_away_is_removed_whole_and_begins_anew() {
 /// Regression: every comparison queued a message for the shard. On a busy node they arrived faster than it handled
 /// them.
 #[test]
-fn shards_that_are_busy_for_long_hear_of_the_last_comparison_alone() {
+fn a_busy_shard_receives_only_the_last_comparison() {
     System::new().block_on(async {
         let network = MemoryNetwork::new();
         let version = Arc::new(version(&[0, 1], &LayoutVersion::empty()));
@@ -206,7 +206,7 @@ fn shards_that_are_busy_for_long_hear_of_the_last_comparison_alone() {
         let (go_on, is_over) = std::sync::mpsc::channel::<()>();
         arbiter.spawn_fn(move || _ = is_over.recv());
         for round in 1..=4 {
-            busy.entropy.hurry(Hurry::All);
+            busy.entropy.compare_now(CompareNow::All);
             until("nothing is compared", || {
                 busy.entropy.progress().comparisons >= round * SHARD_COUNT as u64
             })

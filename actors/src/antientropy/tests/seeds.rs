@@ -4,7 +4,7 @@
 use super::clients::Clients;
 use super::replica::shard;
 use super::world::{DELAY_MS, World, limits};
-use crate::antientropy::Held;
+use crate::antientropy::ShardTask;
 use crate::causality::Dot;
 use crate::mutation::{Mutation, turn_on};
 use rand::RngExt;
@@ -37,7 +37,7 @@ impl Run {
     fn step(&mut self) -> Result<(), String> {
         let ms = self.world.rng.random_range(0..40);
         self.world.pass(ms);
-        self.clients.hear(&mut self.world);
+        self.clients.process_acks(&mut self.world);
         self.advance_layout();
         match self.world.rng.random_range(0..100) {
             0..30 => self.clients.write(&mut self.world)?,
@@ -56,10 +56,10 @@ impl Run {
         if roll < self.faults {
             let node = self.any_node();
             let down_ms = if self.world.chance(40) { self.world.rng.random_range(0..4_000) } else { 0 };
-            self.world.say(&format!("node {node} crashes for {down_ms} ms"));
+            self.world.log(&format!("node {node} crashes for {down_ms} ms"));
             self.world.crash(node, None, down_ms);
         } else if roll < self.faults + self.losses {
-            self.lose_memory();
+            self.lose_data();
         } else if roll < self.faults + self.losses + self.changes {
             self.change_layout();
         }
@@ -76,22 +76,22 @@ impl Run {
     }
 
     /// Only one disk at a time may lose data: a second one could take the last copy.
-    fn lose_memory(&mut self) {
+    fn lose_data(&mut self) {
         let node = self.any_member();
-        if self.world.is_receiving(node) || self.world.any_lost_memory() || !self.world.accepts(node) {
+        if self.world.is_receiving(node) || self.world.is_any_recovering() || !self.world.accepts(node) {
             return;
         }
         let image = self.world.nodes[node].image.take();
         let is_wiped = image.is_none() || self.world.chance(50);
         self.world
-            .say(&format!("node {node} {}", if is_wiped { "has an empty disk" } else { "has an old disk" }));
+            .log(&format!("node {node} {}", if is_wiped { "has an empty disk" } else { "has an old disk" }));
         self.clients.void_acks(node);
         let disk = image.filter(|_| !is_wiped).unwrap_or_default();
         self.world.crash(node, Some(disk), 0);
     }
 
     fn change_layout(&mut self) {
-        if self.world.versions.len() >= LIVE_VERSIONS_MAX || self.world.any_lost_memory() {
+        if self.world.versions.len() >= LIVE_VERSIONS_MAX || self.world.is_any_recovering() {
             return;
         }
         let (number, nodes) = self.world.versions.last().unwrap().clone();
@@ -99,7 +99,7 @@ impl Run {
         let newcomer = (0..self.world.nodes.len()).find(|node| !nodes.contains(node)).unwrap();
         let next: BTreeSet<usize> =
             nodes.into_iter().filter(|node| *node != leaver).chain([newcomer]).collect();
-        self.world.say(&format!("layout version {}: {next:?}", number + 1));
+        self.world.log(&format!("layout version {}: {next:?}", number + 1));
         self.world.versions.push((number + 1, next));
         self.world.lay_out();
     }
@@ -112,22 +112,22 @@ impl Run {
             let acked = self.clients.all_write_by(&self.world);
             if acked > self.world.acked {
                 self.world.acked = acked;
-                self.world.say(&format!("everybody writes by version {acked}"));
+                self.world.log(&format!("everybody writes by version {acked}"));
                 self.world.lay_out();
             }
         }
-        let has_synced = |node: &usize, of: u64| matches!(self.world.nodes[*node].core.held(shard()), Held::Live(version) if version >= of);
+        let has_synced = |node: &usize, of: u64| matches!(self.world.nodes[*node].core.task(shard()), ShardTask::Maintain(version) if version >= of);
         let is_ready = |(number, nodes): &(u64, BTreeSet<usize>)| {
             *number <= self.world.acked && nodes.iter().all(|node| has_synced(node, *number))
         };
         let oldest = self.world.versions.iter().rposition(is_ready).unwrap_or(0);
-        if oldest > 0 && !self.world.any_lost_memory() {
+        if oldest > 0 && !self.world.is_any_recovering() {
             let before = self.world.members();
             self.world.versions.drain(..oldest);
             for leaver in before.difference(&self.world.members()) {
                 self.clients.give_up(&mut self.world, 100, Some(*leaver));
             }
-            self.world.say("older versions retired");
+            self.world.log("older versions retired");
             self.world.lay_out();
         }
     }
@@ -137,10 +137,10 @@ impl Run {
         self.world.lost = 0;
         for _ in 0..200 {
             self.world.pass(100);
-            self.clients.hear(&mut self.world);
+            self.clients.process_acks(&mut self.world);
             self.clients.give_up(&mut self.world, 100, None);
             self.advance_layout();
-            if self.world.versions.len() == 1 && !self.world.any_lost_memory() {
+            if self.world.versions.len() == 1 && !self.world.is_any_recovering() {
                 break;
             }
         }
@@ -151,12 +151,12 @@ impl Run {
             }
         }
         self.world.pass(3_000);
-        self.clients.hear(&mut self.world);
+        self.clients.process_acks(&mut self.world);
         self.check_rest()
     }
 
     fn check_rest(&self) -> Result<(), String> {
-        if self.world.versions.len() > 1 || self.world.any_lost_memory() {
+        if self.world.versions.len() > 1 || self.world.is_any_recovering() {
             return Err("the cluster does not come to rest".to_owned());
         }
         let members: Vec<usize> = self.world.versions[0].1.iter().copied().collect();
@@ -188,7 +188,7 @@ impl Run {
 fn run(seed: u64, steps: usize) -> Result<(), String> {
     let mut run = Run::new(seed);
     let outcome = (0..steps).try_for_each(|_| run.step()).and_then(|()| run.rest());
-    outcome.map_err(|broken| format!("seed {seed}: {broken}\n{}", run.world.story()))
+    outcome.map_err(|broken| format!("seed {seed}: {broken}\n{}", run.world.history()))
 }
 
 fn trace(seed: u64) -> Vec<Vec<Dot>> {
@@ -224,7 +224,7 @@ const RARE: [(Mutation, u64); 3] = [
 ];
 
 #[test]
-fn every_mistake_of_anti_entropy_is_caught() {
+fn every_mutation_of_anti_entropy_is_caught() {
     // Runs rarely reach the states that it needs; `rounds.rs` covers it.
     let is_rare = |mutation: &&Mutation| **mutation == Mutation::ContextTakenForState;
     for mutation in Mutation::OF_ANTI_ENTROPY.iter().filter(|mutation| !is_rare(mutation)) {

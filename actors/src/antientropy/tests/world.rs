@@ -2,8 +2,8 @@
 
 use super::replica::{Disk, TestReplica, shard};
 use crate::antientropy::{
-    Answer, AnswerLimits, AskId, Effect, EntropyCore, EntropyLimits, EntropyView, Event, Held, MergeId,
-    MergeOutcome, Question, Rate, RequestId, ShardView,
+    AskId, Effect, EntropyCore, EntropyLimits, EntropyRequest, EntropyResponse, EntropyView, Event, MergeId,
+    MergeOutcome, Rate, RequestId, ResponseLimits, ShardTask, ShardView,
 };
 use crate::causality::Context;
 use crate::ids::NodeId;
@@ -24,8 +24,8 @@ pub(super) fn limits() -> EntropyLimits {
         full_pause_ms: 500,
         ask_ms: 500,
         rounds_max: 2,
-        begun_max: 2,
-        answers: AnswerLimits { list_rows: 2, scan_rows: 4, look_rows: 3, states_bytes: 120 },
+        running_max: 2,
+        answers: ResponseLimits { list_rows: 2, scan_rows: 4, response_rows: 3, states_bytes: 120 },
         rate: Rate { bytes_per_s: 1 << 20, items_per_s: 1_000 },
     }
 }
@@ -37,7 +37,7 @@ pub(super) fn id(node: usize) -> NodeId {
 pub(super) struct Node {
     pub(super) core: EntropyCore,
     pub(super) replica: TestReplica,
-    pub(super) held: Held,
+    pub(super) held: ShardTask,
     pub(super) boot: u64,
     /// Incremented at each data loss, which voids earlier acks.
     pub(super) incarnation: u64,
@@ -52,9 +52,9 @@ pub(super) struct Node {
     pub(super) is_full: bool,
 }
 
-enum Letter {
-    Question { ask: AskId, question: Vec<u8> },
-    Answer { ask: AskId, answer: Option<(Vec<u8>, u64)> },
+enum Payload {
+    Request { ask: AskId, question: Vec<u8> },
+    Response { ask: AskId, answer: Option<(Vec<u8>, u64)> },
     Write { write: usize, clock: Context, state: ItemState },
     Ack { write: usize, incarnation: u64 },
 }
@@ -65,11 +65,11 @@ struct Envelope {
     /// The boots of sender and receiver. A link does not outlive either.
     boots: (u64, u64),
     due_ms: u64,
-    letter: Letter,
+    payload: Payload,
 }
 
 /// Outstanding requests: the requester, its id for the request, and the responder.
-type Requests = BTreeMap<RequestId, (usize, AskId, usize)>;
+type OpenRequests = BTreeMap<RequestId, (usize, AskId, usize)>;
 
 pub(super) struct World {
     pub(super) rng: StdRng,
@@ -79,15 +79,15 @@ pub(super) struct World {
     pub(super) acked: u64,
     /// The percentage of messages that are lost.
     pub(super) lost: u32,
-    post: Vec<Envelope>,
-    requests: Requests,
+    in_flight: Vec<Envelope>,
+    requests: OpenRequests,
     next_request: u64,
     pub(super) next_actor: u64,
     /// Acks that arrived: write, node, incarnation.
     pub(super) arrived: Vec<(usize, usize, u64)>,
     pub(super) bytes: u64,
     pub(super) limits: EntropyLimits,
-    pub(super) story: Vec<String>,
+    pub(super) history: Vec<String>,
 }
 
 impl World {
@@ -100,21 +100,21 @@ impl World {
             versions,
             acked: 1,
             lost: 0,
-            post: Vec::new(),
+            in_flight: Vec::new(),
             requests: BTreeMap::new(),
             next_request: 0,
             next_actor: 0,
             arrived: Vec::new(),
             bytes: 0,
             limits,
-            story: Vec::new(),
+            history: Vec::new(),
         };
         for node in 0..nodes {
             world.next_actor += 1;
             world.nodes.push(Node {
                 core: EntropyCore::new(id(node), 0, limits, []),
                 replica: TestReplica::new(world.next_actor),
-                held: Held::Absent,
+                held: ShardTask::NotHeld,
                 boot: 0,
                 incarnation: 0,
                 image: None,
@@ -133,12 +133,12 @@ impl World {
         world
     }
 
-    pub(super) fn say(&mut self, what: &str) {
-        self.story.push(format!("{} {what}", self.now_ms));
+    pub(super) fn log(&mut self, what: &str) {
+        self.history.push(format!("{} {what}", self.now_ms));
     }
 
-    pub(super) fn story(&self) -> String {
-        self.story[self.story.len().saturating_sub(80)..].join("\n")
+    pub(super) fn history(&self) -> String {
+        self.history[self.history.len().saturating_sub(80)..].join("\n")
     }
 
     pub(super) fn members(&self) -> BTreeSet<usize> {
@@ -158,17 +158,17 @@ impl World {
         self.is_up(node) && self.nodes[node].core.is_complete(shard())
     }
 
-    pub(super) fn any_lost_memory(&self) -> bool {
-        self.nodes.iter().any(|node| matches!(node.core.held(shard()), Held::Amnesiac(_)))
+    pub(super) fn is_any_recovering(&self) -> bool {
+        self.nodes.iter().any(|node| matches!(node.core.task(shard()), ShardTask::Recover(_)))
     }
 
     pub(super) fn is_receiving(&self, node: usize) -> bool {
-        matches!(self.nodes[node].held, Held::Receiving)
+        matches!(self.nodes[node].held, ShardTask::Receive)
     }
 
     pub(super) fn accepts(&self, node: usize) -> bool {
         let held = self.nodes[node].held;
-        self.is_up(node) && held != Held::Dropping && self.members().contains(&node)
+        self.is_up(node) && held != ShardTask::Remove && self.members().contains(&node)
     }
 
     /// Sends the live versions to every node.
@@ -210,27 +210,27 @@ impl World {
         match effect {
             Effect::Ask { ask, peer, question } => {
                 let to = self.node_of(peer);
-                self.send(node, to, Letter::Question { ask, question: question.encode() });
+                self.send(node, to, Payload::Request { ask, question: question.encode() });
             }
             Effect::Reply { request, answer } => {
                 if let Some((asker, ask, asked)) = self.requests.remove(&request) {
                     let answer = answer.encode();
                     let bytes = answer.len() as u64;
-                    self.send(asked, asker, Letter::Answer { ask, answer: Some((answer, bytes)) });
+                    self.send(asked, asker, Payload::Response { ask, answer: Some((answer, bytes)) });
                 }
             }
             Effect::Merge { merge, .. } if self.nodes[node].is_full => {
-                self.step(node, Event::Merged { merge, outcome: MergeOutcome::NoRoom });
+                self.step(node, Event::Merged { merge, outcome: MergeOutcome::DiskFull });
             }
             Effect::Merge { merge, states, .. } => {
                 let names: Vec<_> = states.items.iter().map(|state| state.sort_key.as_str()).collect();
-                self.story.push(format!("{} node {node} merges {names:?} in a round", self.now_ms));
+                self.history.push(format!("{} node {node} merges {names:?} in a round", self.now_ms));
                 let batch = self.nodes[node].replica.merge(&states);
                 self.nodes[node].merges.push((batch, merge));
             }
             Effect::RoundStored { end, .. } => self.nodes[node].replica.round_is_stored(&end),
             Effect::Hold { held, .. } => {
-                self.story.push(format!("{} node {node} holds the shard as {held:?}", self.now_ms));
+                self.history.push(format!("{} node {node} holds the shard as {held:?}", self.now_ms));
                 self.nodes[node].held = held;
             }
             Effect::Remove { .. } => self.nodes[node].is_being_removed = true,
@@ -241,15 +241,15 @@ impl World {
         (0..self.nodes.len()).find(|node| id(*node) == peer).unwrap()
     }
 
-    fn send(&mut self, from: usize, to: usize, letter: Letter) {
-        self.bytes += match &letter {
-            Letter::Question { question, .. } => question.len() as u64,
-            Letter::Answer { answer, .. } => answer.as_ref().map_or(0, |(_, bytes)| *bytes),
-            Letter::Write { .. } | Letter::Ack { .. } => 0,
+    fn send(&mut self, from: usize, to: usize, payload: Payload) {
+        self.bytes += match &payload {
+            Payload::Request { question, .. } => question.len() as u64,
+            Payload::Response { answer, .. } => answer.as_ref().map_or(0, |(_, bytes)| *bytes),
+            Payload::Write { .. } | Payload::Ack { .. } => 0,
         };
         let due_ms = self.now_ms + self.rng.random_range(1..40);
         let boots = (self.nodes[from].boot, self.nodes[to].boot);
-        self.post.push(Envelope { from, to, boots, due_ms, letter });
+        self.in_flight.push(Envelope { from, to, boots, due_ms, payload });
     }
 
     /// Sends a write's state to the other replicas.
@@ -257,7 +257,7 @@ impl World {
         let clock = self.nodes[from].replica.clock.shown();
         for to in self.members() {
             if to != from {
-                self.send(from, to, Letter::Write { write, clock: clock.clone(), state: state.clone() });
+                self.send(from, to, Payload::Write { write, clock: clock.clone(), state: state.clone() });
             }
         }
     }
@@ -272,10 +272,10 @@ impl World {
         for _ in 0..ms.div_ceil(5) {
             self.now_ms += 5;
             self.wake_nodes();
-            let (due, later) = std::mem::take(&mut self.post)
+            let (due, later) = std::mem::take(&mut self.in_flight)
                 .into_iter()
                 .partition(|envelope: &Envelope| envelope.due_ms <= self.now_ms);
-            self.post = later;
+            self.in_flight = later;
             due.into_iter().for_each(|envelope| self.deliver(envelope));
             for node in 0..self.nodes.len() {
                 if self.is_up(node) && self.nodes[node].next_tick_ms <= self.now_ms {
@@ -291,32 +291,32 @@ impl World {
     }
 
     fn deliver(&mut self, envelope: Envelope) {
-        let Envelope { from, to, boots, letter, .. } = envelope;
+        let Envelope { from, to, boots, payload, .. } = envelope;
         let is_linked = boots == (self.nodes[from].boot, self.nodes[to].boot);
         let is_lost = self.lost > 0 && self.chance(self.lost);
         let arrives = is_linked && self.is_up(to) && !is_lost;
-        match letter {
-            Letter::Question { ask, question } if arrives => {
+        match payload {
+            Payload::Request { ask, question } if arrives => {
                 let request = RequestId(self.next_request);
                 self.next_request += 1;
                 self.requests.insert(request, (from, ask, to));
-                let question = Question::decode(&question).expect("what a core asks can be read");
+                let question = EntropyRequest::decode(&question).expect("what a core asks can be read");
                 self.step(to, Event::Asked { request, from: id(from), question });
             }
             // The link fails, or the request times out.
-            Letter::Question { ask, .. } => {
-                self.send(to, from, Letter::Answer { ask, answer: None });
+            Payload::Request { ask, .. } => {
+                self.send(to, from, Payload::Response { ask, answer: None });
             }
-            Letter::Answer { ask, answer } => {
+            Payload::Response { ask, answer } => {
                 let answer = answer.filter(|_| arrives);
                 let bytes = answer.as_ref().map_or(0, |(_, bytes)| *bytes);
-                let answer =
-                    answer.map(|(answer, _)| Answer::decode(&answer).expect("an answer can be read"));
+                let answer = answer
+                    .map(|(answer, _)| EntropyResponse::decode(&answer).expect("an answer can be read"));
                 if self.nodes[to].boot == boots.1 {
                     self.step(to, Event::Answered { ask, answer, bytes });
                 }
             }
-            Letter::Write { write, clock, state } => {
+            Payload::Write { write, clock, state } => {
                 // Late and duplicated messages from older links are the worst case for a merge.
                 if self.accepts(to) && !is_lost && !self.nodes[to].is_full {
                     let states = States { clock: clock.clone(), items: vec![state.clone()] };
@@ -325,11 +325,11 @@ impl World {
                 }
                 if self.chance(15) {
                     let due_ms = self.now_ms + self.rng.random_range(1..1_500);
-                    let letter = Letter::Write { write, clock, state };
-                    self.post.push(Envelope { from, to, boots, due_ms, letter });
+                    let payload = Payload::Write { write, clock, state };
+                    self.in_flight.push(Envelope { from, to, boots, due_ms, payload });
                 }
             }
-            Letter::Ack { write, incarnation } => {
+            Payload::Ack { write, incarnation } => {
                 if arrives {
                     self.arrived.push((write, from, incarnation));
                 }
@@ -366,7 +366,7 @@ impl World {
             if coordinator == node {
                 self.arrived.push((write, node, incarnation));
             } else {
-                self.send(node, coordinator, Letter::Ack { write, incarnation });
+                self.send(node, coordinator, Payload::Ack { write, incarnation });
             }
         }
     }

@@ -1,6 +1,6 @@
 use crate::ids::NodeId;
-use crate::incarnation::actor::{IncarnationParts, Opened};
-use crate::incarnation::{Incarnation, IncarnationPort, Loss, Message, Remembering, Standing, inbox};
+use crate::incarnation::actor::{IncarnationParts, OpenedIncarnation};
+use crate::incarnation::{DataLoss, DataState, Incarnation, IncarnationPort, LocalShards, Message, inbox};
 use crate::transport::memory::MemoryNetwork;
 use crate::transport::{Environment, Refusal, Serve, Services, Subsystem};
 use bytes::Bytes;
@@ -17,22 +17,22 @@ const B: NodeId = NodeId([2; 32]);
 /// Shards that recover at once.
 #[derive(Default)]
 struct Shards {
-    reborn: AtomicUsize,
+    voiding: AtomicUsize,
     lost: AtomicUsize,
 }
 
-impl Remembering for Shards {
-    fn peer_is_reborn(&self, _: NodeId) -> BoxFuture<'static, ()> {
-        self.reborn.fetch_add(1, Ordering::SeqCst);
+impl LocalShards for Shards {
+    fn void_acks(&self, _: NodeId) -> BoxFuture<'static, ()> {
+        self.voiding.fetch_add(1, Ordering::SeqCst);
         Box::pin(std::future::ready(()))
     }
 
-    fn lost_memory(&self) -> BoxFuture<'static, ()> {
+    fn recover(&self) -> BoxFuture<'static, ()> {
         self.lost.fetch_add(1, Ordering::SeqCst);
         Box::pin(std::future::ready(()))
     }
 
-    fn stop_waiting(&self) -> BoxFuture<'static, ()> {
+    fn accept_loss(&self) -> BoxFuture<'static, ()> {
         Box::pin(std::future::ready(()))
     }
 
@@ -49,7 +49,7 @@ impl Serve for Port {
     }
 
     fn told(&self, from: NodeId, body: Bytes) {
-        self.0.told(from, postcard::from_bytes(&body).unwrap());
+        self.0.deliver(from, postcard::from_bytes(&body).unwrap());
     }
 
     fn link(&self, peer: NodeId, is_up: bool) {
@@ -72,15 +72,15 @@ async fn start(network: &MemoryNetwork, home: &Path, id: NodeId, boot: u64, sequ
     let node = network.node(id);
     network.start(id, boot, Services::default().with(Subsystem::Membership, Arc::new(Port(port))));
     let sequence = Arc::new(AtomicU64::new(sequence));
-    let shown = Arc::clone(&sequence);
-    let stores = move || vec![Environment { id: 1, sequence: shown.load(Ordering::SeqCst) }];
-    let opened = Opened::open(home, stores(), boot, boot).unwrap();
+    let status = Arc::clone(&sequence);
+    let stores = move || vec![Environment { id: 1, sequence: status.load(Ordering::SeqCst) }];
+    let opened = OpenedIncarnation::open(home, stores(), boot, boot).unwrap();
     let shards = Arc::new(Shards::default());
     let parts = IncarnationParts {
         peers: node,
         wrap: |message| encode(&message),
         stores: Arc::new(stores),
-        remembering: shards.clone(),
+        shards: shards.clone(),
     };
     let incarnation = opened.start(inbox, parts);
     let peer = if id == A { B } else { A };
@@ -88,8 +88,8 @@ async fn start(network: &MemoryNetwork, home: &Path, id: NodeId, boot: u64, sequ
     Node { incarnation, sequence, shards }
 }
 
-async fn until(node: &Node, holds: impl Fn(Standing) -> bool) {
-    while !holds(node.incarnation.shown().standing) {
+async fn until(node: &Node, holds: impl Fn(DataState) -> bool) {
+    while !holds(node.incarnation.status().data) {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
@@ -101,28 +101,28 @@ async fn an_older_image_of_a_running_node_is_noticed_and_is_whole_once_it_was_co
     let a = start(&network, a_home.path(), A, 1, 5).await;
     assert!(!a.incarnation.may_vote(), "nobody has answered");
     let b = start(&network, b_home.path(), B, 1, 5).await;
-    until(&a, |standing| standing == Standing::Whole).await;
-    until(&b, |standing| standing == Standing::Whole).await;
-    let life = b.incarnation.shown().life;
+    until(&a, |data_state| data_state == DataState::Intact).await;
+    until(&b, |data_state| data_state == DataState::Intact).await;
+    let incarnation = b.incarnation.status().incarnation;
     b.sequence.store(9, Ordering::SeqCst);
     // A records B's commit; then B is rolled back.
     tokio::time::sleep(Duration::from_millis(2500)).await;
     network.stop(B);
     drop(b);
-    let told = a.shards.reborn.load(Ordering::SeqCst);
+    let told = a.shards.voiding.load(Ordering::SeqCst);
     let b = start(&network, b_home.path(), B, 2, 7).await;
-    until(&b, |standing| standing == Standing::Lost(Loss::RolledBack { heard: 9, mine: 7 })).await;
-    assert!(a.shards.reborn.load(Ordering::SeqCst) > told, "shards of A knew before B was answered");
-    until(&b, |standing| standing == Standing::Whole).await;
+    until(&b, |data_state| data_state == DataState::Lost(DataLoss::RolledBack { heard: 9, mine: 7 })).await;
+    assert!(a.shards.voiding.load(Ordering::SeqCst) > told, "shards of A knew before B was answered");
+    until(&b, |data_state| data_state == DataState::Intact).await;
     assert_eq!(b.shards.lost.load(Ordering::SeqCst), 1);
-    assert_ne!(b.incarnation.shown().life, life);
-    assert_eq!(b.incarnation.shown().answered, BTreeSet::from([A]));
+    assert_ne!(b.incarnation.status().incarnation, incarnation);
+    assert_eq!(b.incarnation.status().answered, BTreeSet::from([A]));
 }
 
 #[actix::test]
 async fn a_damaged_file_keeps_a_node_from_starting() {
     let home = tempfile::tempdir().unwrap();
     std::fs::write(home.path().join("incarnation"), b"TRPI").unwrap();
-    let refused = Opened::open(home.path(), Vec::new(), 1, 1).unwrap_err();
+    let refused = OpenedIncarnation::open(home.path(), Vec::new(), 1, 1).unwrap_err();
     assert!(refused.to_string().ends_with("until its data was compared with its peers'"));
 }

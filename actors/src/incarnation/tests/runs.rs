@@ -8,24 +8,24 @@ const MUTATION_SEEDS_MAX: u64 = 20_000;
 /// Runs a cluster. Returns the number of lost disks, or the broken promise.
 fn run(seed: u64) -> Result<usize, (String, Vec<String>)> {
     let mut world = World::new(seed);
-    let outcome = (0..EVENTS).try_for_each(|_| world.happen()).and_then(|()| world.calm());
-    outcome.map_err(|broken| (broken, world.story)).map(|()| world.disks_lost)
+    let outcome = (0..EVENTS).try_for_each(|_| world.random_step()).and_then(|()| world.settle());
+    outcome.map_err(|broken| (broken, world.history)).map(|()| world.disks_lost)
 }
 
 #[test]
-fn a_node_that_lost_something_never_votes_and_calm_completes_every_node() {
+fn a_node_that_lost_data_never_votes_and_every_node_recovers() {
     let mut disks_lost = 0;
     for seed in 0..SEEDS {
         match run(seed) {
             Ok(lost) => disks_lost += lost,
-            Err((broken, story)) => panic!("seed {seed}: {broken}\n{}", story.join("\n")),
+            Err((broken, history)) => panic!("seed {seed}: {broken}\n{}", history.join("\n")),
         }
     }
     assert!(disks_lost > 500, "the runs lose disks: {disks_lost}");
 }
 
 #[test]
-fn mistakes_about_lost_memories_are_found() {
+fn every_mutation_of_data_loss_detection_is_caught() {
     let missed = std::thread::scope(|scope| {
         let search = |mutation: Mutation| {
             scope.spawn(move || {

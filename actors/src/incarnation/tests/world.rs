@@ -2,7 +2,9 @@
 
 use super::chance::Chance;
 use crate::ids::NodeId;
-use crate::incarnation::{Effect, Event, IncarnationCore, Memory, Message, Standing, State};
+use crate::incarnation::{
+    CommitReport, DataState, Effect, Event, IncarnationCore, IncarnationRecord, Message,
+};
 use crate::transport::Environment;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +14,7 @@ struct Disk {
     environment: u64,
     sequence: u64,
     values: BTreeSet<u64>,
-    file: Option<State>,
+    file: Option<IncarnationRecord>,
 }
 
 struct Node {
@@ -25,18 +27,18 @@ struct Node {
     /// The unanswered writes that this node coordinates, with the nodes that acknowledged them.
     open: BTreeMap<u64, BTreeSet<usize>>,
     /// Its disk lost data, and it has not been compared with every other node since.
-    is_hollow: bool,
+    lacks_data: bool,
     has_begun: bool,
     compared: BTreeSet<usize>,
 }
 
 /// A message in flight.
 enum Envelope {
-    Memory(Message),
+    CommitReport(Message),
     Merge(u64),
     Ack(u64),
-    RebornTold(usize),
-    Saved(State),
+    AcksVoided(usize),
+    Saved(IncarnationRecord),
     /// A comparison: what each side had when it began, and whether it counts for either.
     Round {
         values: BTreeSet<u64>,
@@ -62,7 +64,7 @@ pub(super) struct World {
     /// The percentage of messages that are lost.
     lost_percent: u64,
     pub(super) disks_lost: usize,
-    pub(super) story: Vec<String>,
+    pub(super) history: Vec<String>,
 }
 
 fn id(node: usize) -> NodeId {
@@ -87,21 +89,21 @@ impl World {
                 boot: 0,
                 pending: Vec::new(),
                 open: BTreeMap::new(),
-                is_hollow: false,
+                lacks_data: false,
                 has_begun: false,
                 compared: BTreeSet::new(),
             }
         });
         let nodes = nodes.collect();
-        let (sent, acknowledged, story) = (Vec::new(), BTreeSet::new(), Vec::new());
+        let (sent, acknowledged, history) = (Vec::new(), BTreeSet::new(), Vec::new());
         let mut world =
-            World { chance, nodes, sent, acknowledged, next_value: 1, lost_percent, disks_lost: 0, story };
+            World { chance, nodes, sent, acknowledged, next_value: 1, lost_percent, disks_lost: 0, history };
         (0..count).for_each(|node| world.start(node));
         world
     }
 
     /// Takes one random step.
-    pub(super) fn happen(&mut self) -> Result<(), String> {
+    pub(super) fn random_step(&mut self) -> Result<(), String> {
         let node = self.chance.below(self.nodes.len());
         match self.chance.below(100) {
             0..10 => self.write(node),
@@ -123,7 +125,7 @@ impl World {
     }
 
     /// Ends the faults. Every node must become intact.
-    pub(super) fn calm(&mut self) -> Result<(), String> {
+    pub(super) fn settle(&mut self) -> Result<(), String> {
         self.lost_percent = 0;
         for node in 0..self.nodes.len() {
             self.start(node);
@@ -141,22 +143,24 @@ impl World {
                 self.check()?;
             }
         }
-        match (0..self.nodes.len()).find(|node| self.standing(*node) != Some(Standing::Whole)) {
-            Some(node) => Err(format!("node {node} is not whole after calm: {:?}", self.standing(node))),
+        match (0..self.nodes.len()).find(|node| self.data_state(*node) != Some(DataState::Intact)) {
+            Some(node) => {
+                Err(format!("node {node} is not intact after the faults ended: {:?}", self.data_state(node)))
+            }
             None => Ok(()),
         }
     }
 
-    fn standing(&self, node: usize) -> Option<Standing> {
-        self.nodes[node].core.as_ref().map(IncarnationCore::standing)
+    fn data_state(&self, node: usize) -> Option<DataState> {
+        self.nodes[node].core.as_ref().map(IncarnationCore::data_state)
     }
 
     /// Checks that a node that lacks data does not vote, and that every quorum of voters has every acknowledged value.
     fn check(&self) -> Result<(), String> {
-        let may_vote = |node: &usize| self.standing(*node).is_some_and(Standing::may_vote);
+        let may_vote = |node: &usize| self.data_state(*node).is_some_and(DataState::may_vote);
         let voters: Vec<_> = (0..self.nodes.len()).filter(may_vote).collect();
-        if let Some(hollow) = voters.iter().find(|node| self.nodes[**node].is_hollow) {
-            return Err(format!("node {hollow} votes, and lacks something that it had"));
+        if let Some(lacking) = voters.iter().find(|node| self.nodes[**node].lacks_data) {
+            return Err(format!("node {lacking} votes, and lacks something that it had"));
         }
         let lacking = |value: &u64| {
             voters.iter().filter(|node| !self.nodes[**node].disk.values.contains(value)).count()
@@ -188,7 +192,7 @@ impl World {
         let (boot, fresh) = (self.nodes[node].boot, self.chance.next());
         let core = IncarnationCore::new(self.nodes[node].disk.file.clone(), self.stores(node), boot, fresh);
         self.nodes[node].disk.file = Some(core.state().clone());
-        self.say(format!("node {node} starts: {:?}", core.state().saved));
+        self.log(format!("node {node} starts: {:?}", core.state().saved));
         self.nodes[node].core = Some(core);
         let others: BTreeSet<_> = (0..self.nodes.len()).filter(|peer| *peer != node).collect();
         let replicas = BTreeSet::from([others.iter().map(|peer| id(*peer)).collect()]);
@@ -205,7 +209,7 @@ impl World {
         if !self.is_up(node) {
             return;
         }
-        self.say(format!("node {node} crashes"));
+        self.log(format!("node {node} crashes"));
         let state = &mut self.nodes[node];
         (state.core, state.has_begun) = (None, false);
         (state.pending, state.open, state.compared) = (Vec::new(), BTreeMap::new(), BTreeSet::new());
@@ -214,7 +218,7 @@ impl World {
 
     /// Rolls a disk back or wipes it, but only if every majority of peers includes one that recorded a later commit.
     fn lose_disk(&mut self, node: usize) {
-        if self.is_up(node) || self.nodes.iter().any(|other| other.is_hollow) {
+        if self.is_up(node) || self.nodes.iter().any(|other| other.lacks_data) {
             return;
         }
         let (environment, pick) = (self.chance.next(), self.chance.below(4));
@@ -232,25 +236,26 @@ impl World {
             }
         };
         let state = self.nodes[node].disk.file.as_ref();
-        let life = image.file.as_ref().map_or_else(Default::default, |file| file.life);
+        let incarnation = image.file.as_ref().map_or_else(Default::default, |file| file.incarnation);
         let starts = image.file.as_ref().map_or_else(Vec::new, |file| file.starts.clone());
         let stores = [Environment { id: image.environment, sequence: image.sequence }];
-        let remembers = |peer: &usize| {
+        let has_recorded = |peer: &usize| {
             let file = self.nodes[*peer].disk.file.as_ref();
             let heard = file.and_then(|file| file.heard.get(&id(node)));
-            let is_of_a_copy = |heard: &Memory| heard.life == life && !starts.contains(&heard.boot);
-            heard.is_some_and(|heard| heard.contradicts(life, &stores) || is_of_a_copy(heard))
+            let is_of_a_copy =
+                |heard: &CommitReport| heard.incarnation == incarnation && !starts.contains(&heard.boot);
+            heard.is_some_and(|heard| heard.contradicts(incarnation, &stores) || is_of_a_copy(heard))
         };
-        let witnesses = (0..self.nodes.len()).filter(remembers).count();
+        let witnesses = (0..self.nodes.len()).filter(has_recorded).count();
         let had_everything = image.values.is_superset(&self.nodes[node].disk.values)
             && image.environment == self.nodes[node].disk.environment;
         if had_everything || state.is_none() || witnesses < self.nodes.len() - self.nodes.len() / 2 {
             return;
         }
         self.disks_lost += 1;
-        self.say(format!("node {node} gets a disk that ends at {}", image.sequence));
+        self.log(format!("node {node} gets a disk that ends at {}", image.sequence));
         let state = &mut self.nodes[node];
-        (state.disk, state.is_hollow) = (image, true);
+        (state.disk, state.lacks_data) = (image, true);
         state.images.clear();
     }
 
@@ -287,7 +292,7 @@ impl World {
             if acks.contains(&node) && acks.len() >= majority {
                 self.nodes[node].open.remove(&value);
                 self.acknowledged.insert(value);
-                self.say(format!("value {value} is acknowledged by {node}"));
+                self.log(format!("value {value} is acknowledged by {node}"));
             }
         }
     }
@@ -301,7 +306,7 @@ impl World {
         let counts = |here: usize, there: usize| {
             let core = self.nodes[here].core.as_ref();
             let has_answered = core.is_some_and(|core| core.answered().any(|peer| peer == id(there)));
-            self.nodes[here].has_begun && has_answered && self.standing(there) == Some(Standing::Whole)
+            self.nodes[here].has_begun && has_answered && self.data_state(there) == Some(DataState::Intact)
         };
         let (counts_here, counts_there) = (counts(node, peer), counts(peer, node));
         let values = &self.nodes[node].disk.values | &self.nodes[peer].disk.values;
@@ -328,10 +333,10 @@ impl World {
             return;
         }
         match envelope {
-            Envelope::Memory(message) => self.give(to, Event::Told { from: id(from), message }),
+            Envelope::CommitReport(message) => self.give(to, Event::Received { from: id(from), message }),
             Envelope::Merge(value) => self.nodes[to].pending.push((value, from)),
             Envelope::Ack(value) => self.acknowledge(to, value, from),
-            Envelope::RebornTold(peer) => self.give(to, Event::RebornTold(id(peer))),
+            Envelope::AcksVoided(peer) => self.give(to, Event::AcksVoided(id(peer))),
             Envelope::Saved(state) => {
                 self.nodes[to].disk.file = Some(state);
                 self.give(to, Event::Saved);
@@ -350,9 +355,9 @@ impl World {
         state.disk.sequence += 1;
         // A comparison that began before the loss was known does not count.
         if counts && state.has_begun && state.compared.insert(peer) && state.compared.len() == others {
-            state.is_hollow = false;
-            self.say(format!("node {node} is complete"));
-            self.give(node, Event::Complete);
+            state.lacks_data = false;
+            self.log(format!("node {node} is complete"));
+            self.give(node, Event::Recovered);
         }
     }
 
@@ -361,23 +366,23 @@ impl World {
         let Some(core) = &mut self.nodes[node].core else { return };
         for effect in core.step(&stores, event) {
             match effect {
-                Effect::Tell { to, message } => self.send(node, index(to), Envelope::Memory(message)),
+                Effect::Send { to, message } => self.send(node, index(to), Envelope::CommitReport(message)),
                 Effect::Save(state) => self.send(node, node, Envelope::Saved(state)),
-                Effect::Reborn(peer) => {
+                Effect::VoidAcks(peer) => {
                     let peer = index(peer);
                     self.nodes[node].open.values_mut().for_each(|acks| _ = acks.remove(&peer));
-                    self.send(node, node, Envelope::RebornTold(peer));
+                    self.send(node, node, Envelope::AcksVoided(peer));
                 }
-                Effect::LostMemory => {
+                Effect::Recover => {
                     (self.nodes[node].has_begun, self.nodes[node].compared) = (true, BTreeSet::new());
                 }
-                Effect::StopWaiting => {}
-                Effect::Show(standing) => self.say(format!("node {node}: {standing}")),
+                Effect::AcceptLoss => {}
+                Effect::Publish(data_state) => self.log(format!("node {node}: {data_state}")),
             }
         }
     }
 
-    fn say(&mut self, line: String) {
-        self.story.push(line);
+    fn log(&mut self, line: String) {
+        self.history.push(line);
     }
 }

@@ -15,8 +15,8 @@ use crate::seen::{Seen, number_of};
 use crate::shape::Part;
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_actors::antientropy::{
-    Answer, AnswerLimits, AskId, Effect, EntropyCore, EntropyLimits, EntropyView, Event, Held, MergeId,
-    Question, Rate, RequestId, Side, StoredReplica,
+    AskId, ComparisonSide, Effect, EntropyCore, EntropyLimits, EntropyRequest, EntropyResponse, EntropyView,
+    Event, MergeId, Rate, RequestId, ResponseLimits, ShardTask, StoredReplica,
 };
 use troupe_actors::ids::{NodeId, ShardIndex};
 use troupe_actors::shard::{self, PeerSide, RoundEnd, States};
@@ -46,7 +46,7 @@ pub(crate) struct Entropy {
 }
 
 /// How a replica began a round, and what it knew.
-type Shown = (Side, Box<Known>);
+type Shown = (ComparisonSide, Box<Known>);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Way {
@@ -78,11 +78,11 @@ pub(super) fn limits(random: &mut Random, ask_ms: u64) -> EntropyLimits {
         full_pause_ms: *random.pick(&[50, 200]),
         ask_ms,
         rounds_max: *random.pick(&[1, 2]),
-        begun_max: 0,
-        answers: AnswerLimits { list_rows: 2, scan_rows: 4, look_rows: 3, states_bytes: 120 },
+        running_max: 0,
+        answers: ResponseLimits { list_rows: 2, scan_rows: 4, response_rows: 3, states_bytes: 120 },
         rate: Rate { bytes_per_s: 1 << 20, items_per_s: 1_000 },
     };
-    EntropyLimits { begun_max: limits.rounds_max, ..limits }
+    EntropyLimits { running_max: limits.rounds_max, ..limits }
 }
 
 impl Entropy {
@@ -90,7 +90,7 @@ impl Entropy {
         node: NodeId,
         boot: u64,
         limits: EntropyLimits,
-        held: Vec<(ShardIndex, Held)>,
+        held: Vec<(ShardIndex, ShardTask)>,
     ) -> Entropy {
         Entropy {
             core: EntropyCore::new(node, boot, limits, held),
@@ -107,9 +107,9 @@ impl Entropy {
 
     /// Remembers what the other replica knew when it began a round.
     fn remember(&mut self, event: &Event, sender: &Sender, asked: Option<&[ShardIndex]>) {
-        let (way, sides): (Way, Vec<(ShardIndex, Side)>) = match event {
-            Event::Asked { question: Question::Compare(sides), .. } => (Way::Question, sides.clone()),
-            Event::Answered { answer: Some(Answer::Compared(_, sides)), .. } => {
+        let (way, sides): (Way, Vec<(ShardIndex, ComparisonSide)>) = match event {
+            Event::Asked { question: EntropyRequest::Compare(sides), .. } => (Way::Question, sides.clone()),
+            Event::Answered { answer: Some(EntropyResponse::Compared(_, sides)), .. } => {
                 let sides = asked.unwrap_or_default().iter().zip(sides);
                 (Way::Answer, sides.filter_map(|(shard, side)| Some((*shard, side.clone()?))).collect())
             }
@@ -130,10 +130,10 @@ impl Entropy {
         shard: usize,
         way: Way,
         end: &PeerSide,
-        began: Option<&Side>,
+        began: Option<&ComparisonSide>,
     ) -> Option<Box<Known>> {
         let sides = self.sides.get(&(peer, shard, way))?;
-        let is_it = |side: &Side| match began {
+        let is_it = |side: &ComparisonSide| match began {
             Some(began) => side == began,
             None => (side.actor, side.committed) == (end.actor, end.committed),
         };
@@ -218,7 +218,7 @@ impl Cluster {
         sender: &Sender,
     ) -> Result<(), Violation> {
         let Some(process) = &mut self.machines[node].process else { return Ok(()) };
-        let question = Question::decode(body).map_err(malformed)?;
+        let question = EntropyRequest::decode(body).map_err(malformed)?;
         let from = sender.from;
         process.entropy.requests_made += 1;
         let request = RequestId(process.entropy.requests_made);
@@ -240,7 +240,7 @@ impl Cluster {
             _ => (None, None),
         };
         let bytes = answer.as_ref().map_or(0, |body| body.len() as u64);
-        let answer = answer.map(|body| Answer::decode(&body).map_err(malformed)).transpose()?;
+        let answer = answer.map(|body| EntropyResponse::decode(&body).map_err(malformed)).transpose()?;
         self.entropy_steps(node, Event::Answered { ask, answer, bytes }, sender.as_ref(), Some(asked))
     }
 
@@ -266,7 +266,7 @@ impl Cluster {
         process.entropy.moments.add(&machine.disk.held);
         let is_asked = matches!(event, Event::Asked { .. });
         let began = match &event {
-            Event::Asked { question: Question::Finish { asker, .. }, .. } => Some(asker.clone()),
+            Event::Asked { question: EntropyRequest::Finish { asker, .. }, .. } => Some(asker.clone()),
             _ => None,
         };
         let shards = Seen { store: &machine.disk.store, shards: &process.shards, votes: &votes };
@@ -275,13 +275,13 @@ impl Cluster {
             match effect {
                 Effect::Ask { ask, peer, question } => {
                     let asked = match &question {
-                        Question::Compare(sides) => sides.iter().map(|(shard, _)| *shard).collect(),
+                        EntropyRequest::Compare(sides) => sides.iter().map(|(shard, _)| *shard).collect(),
                         other => other.shard().into_iter().collect(),
                     };
                     let to = self.node_of(peer);
                     let body = question.encode();
                     let mut sender = self.sender(node);
-                    if let (Question::Push(_, states), Some(process)) =
+                    if let (EntropyRequest::Push(_, states), Some(process)) =
                         (&question, &self.machines[node].process)
                     {
                         sender.known = process.entropy.moments.of(&self.oracle, states)?;

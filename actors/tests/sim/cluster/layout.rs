@@ -4,7 +4,7 @@
 use super::world::Cluster;
 use crate::keyspace::SHARDS;
 use std::collections::BTreeSet;
-use troupe_actors::antientropy::{EntropyView, Held};
+use troupe_actors::antientropy::{EntropyView, ShardTask};
 use troupe_actors::control::Event;
 use troupe_actors::ids::{NodeId, ShardIndex};
 use troupe_actors::layout::{Layout, ReplicaSet, ShardSet};
@@ -99,7 +99,8 @@ impl Cluster {
         let version = layout.sync_version()?;
         let core = &self.machines[node].process.as_ref()?.entropy.core;
         let is_synced = |shard: &ShardIndex| {
-            !SHARDS.contains(shard) || matches!(core.held(*shard), Held::Live(since) if since >= version)
+            !SHARDS.contains(shard)
+                || matches!(core.task(*shard), ShardTask::Maintain(since) if since >= version)
         };
         let shards: ShardSet = layout.to_sync(self.node_id(node)).into_iter().filter(is_synced).collect();
         (!shards.is_empty()).then_some(Event::Synced { version, shards })
@@ -110,8 +111,8 @@ impl Cluster {
         let newest = self.layout.newest;
         let is_complete = |node: usize, shard: usize| {
             let process = self.machines[node].process.as_ref();
-            let held = process.map(|process| process.entropy.core.held(SHARDS[shard]));
-            held.is_some_and(|held| matches!(held, Held::Live(since) if since >= newest))
+            let held = process.map(|process| process.entropy.core.task(SHARDS[shard]));
+            held.is_some_and(|held| matches!(held, ShardTask::Maintain(since) if since >= newest))
         };
         let newest_set = |shard: usize| self.layout.sets[shard].last().map(|(_, nodes)| nodes.clone());
         let replicas = (0..SHARDS.len())

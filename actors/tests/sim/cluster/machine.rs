@@ -26,7 +26,7 @@ use crate::oracle::WriteId;
 use crate::random::Random;
 use crate::world::RequestNumber;
 use std::collections::BTreeMap;
-use troupe_actors::antientropy::{self, Held};
+use troupe_actors::antientropy::{self, ShardTask};
 use troupe_actors::causality::Context;
 use troupe_actors::clock::WallMs;
 use troupe_actors::ids::NodeId;
@@ -196,7 +196,7 @@ impl Cluster {
                 invariant: "what a shard left behind can be read",
                 what: error.to_string(),
             })?;
-            held.extend(meta.iter().map(|meta| (*shard, Held::of_row(meta.state))));
+            held.extend(meta.iter().map(|meta| (*shard, ShardTask::of_row(meta.state))));
             let epoch = machine.disk.store.epoch();
             let seed = self.random.seed();
             shards.push(ShardCore::open(

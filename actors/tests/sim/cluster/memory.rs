@@ -9,7 +9,7 @@ use crate::keyspace::SHARDS;
 use crate::oracle::Held;
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_actors::ids::NodeId;
-use troupe_actors::incarnation::{Effect, Event, IncarnationCore, Standing, State};
+use troupe_actors::incarnation::{DataState, Effect, Event, IncarnationCore, IncarnationRecord};
 use troupe_actors::membership;
 use troupe_actors::shard;
 use troupe_actors::store::{ShardState, Snapshot};
@@ -29,7 +29,7 @@ pub(crate) struct Memory {
 /// What the core has to hear of later.
 pub(crate) enum Later {
     /// The file is replaced.
-    Written(Box<State>),
+    Written(Box<IncarnationRecord>),
     /// The core hears of that.
     Saved,
     /// Shards learn that what another node acknowledged is void.
@@ -49,14 +49,19 @@ pub(super) struct Loss {
 
 impl Memory {
     /// Takes up what is in the file. What it holds afterwards is durable before the node commits anything.
-    pub(super) fn open(file: &mut Option<State>, store: Environment, boot: u64, fresh_id: u64) -> Memory {
+    pub(super) fn open(
+        file: &mut Option<IncarnationRecord>,
+        store: Environment,
+        boot: u64,
+        fresh_id: u64,
+    ) -> Memory {
         let core = IncarnationCore::new(file.take(), vec![store], boot, fresh_id);
         *file = Some(core.state().clone());
         Memory { core, replicas: BTreeMap::new(), stores: vec![store], is_comparing: false }
     }
 
-    pub(super) fn standing(&self) -> Standing {
-        self.core.standing()
+    pub(super) fn standing(&self) -> DataState {
+        self.core.data_state()
     }
 
     /// The peers whose shards know of a loss here, if there was one.
@@ -111,7 +116,7 @@ impl Cluster {
             self.memory_steps(node, Event::Replicas(replicas.into_values().collect()))?;
         }
         if is_complete {
-            self.memory_steps(node, Event::Complete)?;
+            self.memory_steps(node, Event::Recovered)?;
         }
         self.memory_steps(node, Event::Tick)?;
         self.forgives(node);
@@ -127,7 +132,7 @@ impl Cluster {
         let from = self.node_id(from);
         match message {
             membership::Message::Incarnation(message) => {
-                self.memory_steps(node, Event::Told { from, message })
+                self.memory_steps(node, Event::Received { from, message })
             }
             membership::Message::Gossip { .. } | membership::Message::About(_) => Ok(()),
         }
@@ -138,7 +143,7 @@ impl Cluster {
         let Some(process) = &mut self.machines[node].process else { return Ok(()) };
         for effect in process.memory.core.step(&process.memory.stores, event) {
             match effect {
-                Effect::Tell { to, message } => {
+                Effect::Send { to, message } => {
                     let (to, body) = (self.node_of(to), membership::Message::Incarnation(message).encode());
                     self.tell(node, to, Tell::Membership(body));
                 }
@@ -146,23 +151,23 @@ impl Cluster {
                     let delay_us = self.random.between(50, 20_000);
                     self.inside(node, delay_us, Inside::Remembers(Later::Written(Box::new(state))));
                 }
-                Effect::Reborn(peer) => {
+                Effect::VoidAcks(peer) => {
                     let (peer, delay_us) = (self.node_of(peer), self.hop_us());
                     self.inside(node, delay_us, Inside::Remembers(Later::Reborn(peer)));
                 }
-                Effect::LostMemory => {
+                Effect::Recover => {
                     let delay_us = self.hop_us();
                     self.inside(node, delay_us, Inside::Remembers(Later::Lost));
                 }
-                Effect::StopWaiting => {
+                Effect::AcceptLoss => {
                     let delay_us = self.hop_us();
                     self.inside(node, delay_us, Inside::Remembers(Later::StopWaiting));
                 }
-                Effect::Show(standing) => {
+                Effect::Publish(standing) => {
                     let number = match standing {
-                        Standing::Asking => 0,
-                        Standing::Lost(_) => 1,
-                        Standing::Whole => 2,
+                        DataState::Verifying => 0,
+                        DataState::Lost(_) => 1,
+                        DataState::Intact => 2,
                     };
                     self.note("node {} {?asks|has lost something|is whole}", &[node as u64, number]);
                 }
@@ -190,7 +195,7 @@ impl Cluster {
                 if let Some(loss) = &mut self.machines[other].loss {
                     loss.known_at.insert(node);
                 }
-                self.memory_steps(node, Event::RebornTold(peer))
+                self.memory_steps(node, Event::AcksVoided(peer))
             }
             Later::StopWaiting => (0..SHARDS.len()).try_for_each(|shard| {
                 let process = self.machines[node].process.as_ref();
@@ -221,10 +226,10 @@ impl Cluster {
     pub(super) fn operators_trust(&mut self) -> Result<(), Violation> {
         for node in 0..self.machines.len() {
             let process = self.machines[node].process.as_ref();
-            let asks = process.is_some_and(|process| process.memory.standing() == Standing::Asking);
+            let asks = process.is_some_and(|process| process.memory.standing() == DataState::Verifying);
             if asks && self.machines[node].loss.is_none() && !self.other_replicas(node).is_empty() {
                 self.note("an operator trusts the disk of node {}", &[node as u64]);
-                self.memory_steps(node, Event::Trusted)?;
+                self.memory_steps(node, Event::LossAccepted)?;
             }
         }
         Ok(())
@@ -234,7 +239,7 @@ impl Cluster {
     fn forgives(&mut self, node: usize) {
         let is_held = |shard: &usize| self.layout.replicas(*shard).contains(&node);
         let process = self.machines[node].process.as_ref();
-        let is_whole = process.is_some_and(|process| process.memory.standing() == Standing::Whole);
+        let is_whole = process.is_some_and(|process| process.memory.standing() == DataState::Intact);
         let is_forgiven = |shard| self.may_vote(node, shard) && self.is_stored_as_live(node, shard);
         if is_whole && (0..SHARDS.len()).filter(is_held).all(is_forgiven) {
             self.machines[node].loss = None;
@@ -251,16 +256,21 @@ impl Cluster {
 
     /// Whether peers are going to notice if a node finds this store and this file. Each group of another shard's replicas whose
     /// answers would do has to have one who remembers something later.
-    pub(super) fn is_noticed(&self, node: usize, store: Environment, file: Option<&State>) -> bool {
-        let life = file.map(|file| file.life).unwrap_or_default();
+    pub(super) fn is_noticed(
+        &self,
+        node: usize,
+        store: Environment,
+        file: Option<&IncarnationRecord>,
+    ) -> bool {
+        let life = file.map(|file| file.incarnation).unwrap_or_default();
         let remembers = |peer: &&NodeId| {
             let file = self.machines[self.node_of(**peer)].disk.memory.as_ref();
             file.and_then(|file| file.heard.get(&self.node_id(node))).is_some_and(|heard| {
                 let is_later = |had: &Environment| had.id != store.id || had.sequence > store.sequence;
-                if heard.life == life {
+                if heard.incarnation == life {
                     heard.stores.iter().any(is_later)
                 } else {
-                    heard.life.number >= life.number
+                    heard.incarnation.number >= life.number
                 }
             })
         };

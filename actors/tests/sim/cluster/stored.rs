@@ -8,7 +8,7 @@ use crate::invariants::Violation;
 use crate::keyspace::{ItemIndex, SHARDS};
 use crate::node::stored_row;
 use crate::seen::Seen;
-use troupe_actors::antientropy::{Event, Held, rows_of};
+use troupe_actors::antientropy::{Event, ShardTask, rows_of};
 use troupe_actors::ids::{ItemKey, Partition, SortKey};
 use troupe_actors::shard::{self, Removal};
 use troupe_actors::store::Position;
@@ -57,8 +57,8 @@ impl Cluster {
     /// What a batch of a removal takes away, as the oracle sees it.
     pub(super) fn removed_by(&self, node: usize, shard: usize, keys: &[ItemKey]) -> Vec<Change> {
         let process = self.machines[node].process.as_ref();
-        let held = process.map_or(Held::Absent, |process| process.entropy.core.held(SHARDS[shard]));
-        let change = if held == Held::Dropping { Change::Dropped } else { Change::Forgotten };
+        let held = process.map_or(ShardTask::NotHeld, |process| process.entropy.core.task(SHARDS[shard]));
+        let change = if held == ShardTask::Remove { Change::Dropped } else { Change::Forgotten };
         keys.iter().filter_map(ItemIndex::of).map(change).collect()
     }
 

@@ -3,7 +3,7 @@
 use super::{DiskStore, Durability, Environment};
 use crate::fuse::Fuse;
 use std::sync::Arc;
-use troupe_actors::incarnation::State;
+use troupe_actors::incarnation::IncarnationRecord;
 use troupe_actors::store::Epoch;
 use troupe_actors::store::epoch::{Testimony, Witness};
 use troupe_actors::transport;
@@ -16,7 +16,7 @@ pub(crate) struct Copy {
     pub(super) mark: Option<u64>,
     pub(super) witness: Option<Witness>,
     pub(super) file: Testimony,
-    pub(super) memory: Option<State>,
+    pub(super) memory: Option<IncarnationRecord>,
     /// The newest group of its store.
     pub(super) sequence: u64,
 }
@@ -28,7 +28,7 @@ impl Copy {
     }
 
     /// What the node kept of its memory.
-    pub(crate) fn memory(&self) -> Option<&State> {
+    pub(crate) fn memory(&self) -> Option<&IncarnationRecord> {
         self.memory.as_ref()
     }
 

@@ -6,7 +6,7 @@ use crate::cluster::shards::Origin;
 use crate::cluster::world::Cluster;
 use crate::invariants::Violation;
 use crate::keyspace::{ItemIndex, SHARDS};
-use troupe_actors::antientropy::Held;
+use troupe_actors::antientropy::ShardTask;
 use troupe_actors::shard::{self, Removal};
 use troupe_actors::store::ShardState;
 
@@ -26,7 +26,7 @@ impl Cluster {
                 let process = self.machines[node].process.as_ref();
                 // What is learned of a copy that goes, or has gone, says nothing of the next one.
                 let counts = process.is_some_and(|process| {
-                    process.entropy.core.held(SHARDS[shard]) != Held::Dropping
+                    process.entropy.core.task(SHARDS[shard]) != ShardTask::Remove
                         && process.shards[shard].clock().is_of_this_copy(end.began)
                 });
                 let items = || ItemIndex::all().filter(|at| counts && at.shard() == shard);

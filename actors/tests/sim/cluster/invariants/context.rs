@@ -3,7 +3,7 @@ use crate::invariants::Violation;
 use crate::keyspace::{ItemIndex, SHARDS};
 use crate::node::stored_item;
 use crate::oracle::{Fate, WriteId, Writes};
-use troupe_actors::antientropy::Held;
+use troupe_actors::antientropy::ShardTask;
 use troupe_actors::causality::{CLOSED, Context};
 
 pub(crate) const TRUE: &str = "a replica claims to know nothing that it never took in";
@@ -13,8 +13,8 @@ pub(crate) const WHOLE: &str = "a replica at rest knows everything that it took 
 fn claims(cluster: &Cluster, node: usize, at: ItemIndex) -> Option<Context> {
     let machine = &cluster.machines[node];
     // A replica that is removed tells others nothing.
-    let held = machine.process.as_ref()?.entropy.core.held(SHARDS[at.shard()]);
-    if held == Held::Dropping {
+    let held = machine.process.as_ref()?.entropy.core.task(SHARDS[at.shard()]);
+    if held == ShardTask::Remove {
         return None;
     }
     let core = &machine.process.as_ref()?.shards[at.shard()];

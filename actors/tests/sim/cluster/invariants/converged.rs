@@ -3,7 +3,7 @@ use crate::invariants::Violation;
 use crate::keyspace::{ItemIndex, SHARDS};
 use crate::limits::SHARD_LIMITS;
 use crate::node::{stored_item, stored_row};
-use troupe_actors::antientropy::Held;
+use troupe_actors::antientropy::ShardTask;
 use troupe_actors::shard::may_forget;
 use troupe_actors::store::{Position, StoredItem};
 
@@ -83,10 +83,10 @@ pub(crate) fn check_retired(cluster: &Cluster) -> Result<(), Violation> {
 /// A node that is no replica of a shard has no row of it.
 pub(crate) fn check_gone(cluster: &Cluster, node: usize, shard: usize) -> Result<(), Violation> {
     let machine = &cluster.machines[node];
-    let held = machine.process.as_ref().map(|process| process.entropy.core.held(SHARDS[shard]));
+    let held = machine.process.as_ref().map(|process| process.entropy.core.task(SHARDS[shard]));
     let is_left = |at: &ItemIndex| at.shard() == shard && stored_item(&machine.disk, at.key()).is_some();
     let left: Vec<ItemIndex> = ItemIndex::all().filter(is_left).collect();
-    if left.is_empty() && held == Some(Held::Absent) {
+    if left.is_empty() && held == Some(ShardTask::NotHeld) {
         return Ok(());
     }
     Err(Violation { invariant: GONE, what: format!("node {node}, shard {shard}: {held:?}, {left:?}") })

@@ -1,0 +1,105 @@
+//! The node's handle to the anti-entropy actor, and the service that receives peers' requests.
+
+use super::event::{CompareNow, RequestId};
+use super::progress::EntropyProgress;
+use super::throttle::Rate;
+use crate::antientropy::message::{EntropyRequest, EntropyResponse};
+use crate::ids::NodeId;
+use crate::limits::ENTROPY_INBOX_MAX;
+use crate::transport::{Refusal, Serve};
+use arc_swap::ArcSwap;
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use std::sync::{Arc, Mutex, PoisonError};
+use tokio::sync::{mpsc, oneshot};
+
+/// Messages from other threads.
+pub(super) enum IncomingRequest {
+    /// A peer's request, with the channel for its response.
+    Asked { from: NodeId, question: EntropyRequest, answer: oneshot::Sender<EntropyResponse> },
+}
+
+/// A handle to the anti-entropy actor. Cheap to clone.
+#[derive(Clone)]
+pub struct Entropy {
+    pub(super) progress: Arc<ArcSwap<EntropyProgress>>,
+    pub(super) rate: Arc<ArcSwap<Rate>>,
+    pub(super) manual_comparisons: Arc<Mutex<Vec<CompareNow>>>,
+}
+
+impl Entropy {
+    /// The counters, at most a second old.
+    pub fn progress(&self) -> Arc<EntropyProgress> {
+        self.progress.load_full()
+    }
+
+    /// Requests comparisons at the next tick.
+    pub fn compare_now(&self, what: CompareNow) {
+        let mut manual_comparisons = self.manual_comparisons.lock().unwrap_or_else(PoisonError::into_inner);
+        if !manual_comparisons.contains(&what) {
+            manual_comparisons.push(what);
+        }
+    }
+
+    /// The rate limit.
+    pub fn rate(&self) -> Rate {
+        **self.rate.load()
+    }
+
+    /// Changes the rate limit, from the next tick on.
+    pub fn set_rate(&self, rate: Rate) {
+        self.rate.store(Arc::new(rate));
+    }
+}
+
+/// The queue of peers' requests. It is created before the transport, and the actor is started later.
+pub struct EntropyInbox {
+    pub(super) inputs: mpsc::Receiver<IncomingRequest>,
+}
+
+/// The service that the transport delivers requests to.
+#[derive(Clone)]
+pub struct EntropyService {
+    inputs: mpsc::Sender<IncomingRequest>,
+}
+
+/// Creates both ends of the request queue.
+pub fn inbox() -> (EntropyService, EntropyInbox) {
+    let (sender, inputs) = mpsc::channel(ENTROPY_INBOX_MAX);
+    (EntropyService { inputs: sender }, EntropyInbox { inputs })
+}
+
+impl Serve for EntropyService {
+    fn serve(&self, from: NodeId, body: Bytes) -> BoxFuture<'static, Result<Bytes, Refusal>> {
+        let inputs = self.inputs.clone();
+        Box::pin(async move {
+            let question = EntropyRequest::decode(&body).map_err(|_| Refusal::Malformed)?;
+            let (answer, answered) = oneshot::channel();
+            inputs.try_send(IncomingRequest::Asked { from, question, answer }).map_err(|_| Refusal::Busy)?;
+            // The sender is dropped when the actor stops.
+            let answer = answered.await.map_err(|_| Refusal::Stopping)?;
+            Ok(answer.encode().into())
+        })
+    }
+
+    fn told(&self, _: NodeId, _: Bytes) {
+        // The protocol has no one-way messages.
+    }
+
+    fn link(&self, _: NodeId, _: bool) {
+        // The actor reads the link table at each tick, so that it cannot miss a change.
+    }
+}
+
+/// Allocates ids for incoming requests.
+#[derive(Debug, Default)]
+pub(super) struct RequestIds {
+    next: u64,
+}
+
+impl RequestIds {
+    pub(super) fn next(&mut self) -> RequestId {
+        self.next += 1;
+        RequestId(self.next)
+    }
+}

@@ -1,0 +1,20 @@
+//! Compares the digests of all shards with their other replicas, and starts a round for each lasting difference.
+
+mod actor;
+mod core;
+mod event;
+mod handle;
+mod limits;
+mod notifier;
+mod progress;
+mod round_queue;
+mod schedule;
+mod throttle;
+
+pub use self::core::EntropyCore;
+pub use actor::{CurrentLayout, EntropyParts};
+pub use event::{AskId, CompareNow, Effect, EntropyView, Event, MergeId, MergeOutcome, RequestId};
+pub use handle::{Entropy, EntropyInbox, EntropyService, inbox};
+pub use limits::EntropyLimits;
+pub use progress::{EntropyProgress, PeerProgress, RoundFailure};
+pub use throttle::Rate;

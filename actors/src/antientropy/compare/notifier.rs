@@ -1,0 +1,217 @@
+//! Delivers anti-entropy's results to each shard in order, one batch at a time.
+//!
+//! Concurrent deliveries could overtake each other. A shard that received "live" before "receiving" would never vote
+//! again. One that received "live" before the round that completed it would vote with a clock that lacks collected
+//! tombstones.
+//!
+//! Updates that arrive during a delivery wait here and replace those that they make obsolete, so a busy shard needs no
+//! more memory than an idle one.
+
+use crate::ids::{NodeId, ShardIndex};
+use crate::shard::RoundEnd;
+use crate::store::ShardState;
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+/// One batch of updates. The shard receives the rounds first.
+#[derive(Debug, Default)]
+pub(super) struct PendingUpdates {
+    /// The last round with each peer.
+    pub(super) ends: BTreeMap<NodeId, RoundEnd>,
+    /// How it is held from now on, if that changed. That it was received in between is told first: it mints under another actor then.
+    pub(super) states: Vec<ShardState>,
+}
+
+/// What the shell must do next for a shard.
+#[derive(Debug)]
+pub(super) enum NotifierAction {
+    /// Deliver these updates, then call [`ShardNotifier::delivered`].
+    Deliver(PendingUpdates),
+    /// Remove the shard's rows.
+    Remove,
+}
+
+/// The shards with a delivery in flight.
+#[derive(Debug, Default)]
+pub(super) struct ShardNotifier {
+    shards: BTreeMap<ShardIndex, InFlightUpdate>,
+}
+
+/// A delivery in flight, and what follows it.
+#[derive(Debug, Default)]
+struct InFlightUpdate {
+    /// The state that is on its way.
+    state: Option<ShardState>,
+    /// The next batch.
+    next: PendingUpdates,
+    /// Whether the shard is to be removed after the last batch.
+    is_leaving: bool,
+}
+
+impl ShardNotifier {
+    /// Queues the result of a round whose merges are durable.
+    pub(super) fn round_ended(&mut self, shard: ShardIndex, end: RoundEnd) -> Option<NotifierAction> {
+        self.enqueue(shard, |next| match next.ends.entry(end.side.peer) {
+            Entry::Vacant(entry) => _ = entry.insert(end),
+            Entry::Occupied(mut earlier) => {
+                let merged = merged(earlier.get(), end);
+                earlier.insert(merged);
+            }
+        })
+    }
+
+    /// The shard is held like this from now on.
+    pub(super) fn held(&mut self, shard: ShardIndex, state: ShardState) -> Option<NotifierAction> {
+        self.enqueue(shard, |next| {
+            next.states.retain(|earlier| *earlier == ShardState::Receiving && state != *earlier);
+            next.states.push(state);
+        })
+    }
+
+    /// Queues the removal of the shard.
+    pub(super) fn removed(&mut self, shard: ShardIndex) -> Option<NotifierAction> {
+        match self.shards.get_mut(&shard) {
+            Some(delivered) => {
+                delivered.is_leaving = true;
+                None
+            }
+            None => Some(NotifierAction::Remove),
+        }
+    }
+
+    /// The shard has received the batch in flight.
+    pub(super) fn delivered(&mut self, shard: ShardIndex) -> Option<NotifierAction> {
+        let delivered = self.shards.get_mut(&shard)?;
+        if delivered.next.ends.is_empty() && delivered.next.states.is_empty() {
+            let is_leaving = self.shards.remove(&shard).is_some_and(|delivered| delivered.is_leaving);
+            return is_leaving.then_some(NotifierAction::Remove);
+        }
+        Some(delivered.take_batch())
+    }
+
+    /// How a shard is about to hear that it is held, if at all: what it says of itself until then is of the past.
+    pub(super) fn state(&self, shard: ShardIndex) -> Option<ShardState> {
+        self.shards
+            .get(&shard)
+            .and_then(|delivered| delivered.next.states.last().copied().or(delivered.state))
+    }
+
+    fn enqueue(
+        &mut self,
+        shard: ShardIndex,
+        enqueue: impl FnOnce(&mut PendingUpdates),
+    ) -> Option<NotifierAction> {
+        match self.shards.entry(shard) {
+            Entry::Occupied(mut delivered) => {
+                enqueue(&mut delivered.get_mut().next);
+                None
+            }
+            Entry::Vacant(entry) => {
+                let delivered = entry.insert(InFlightUpdate::default());
+                enqueue(&mut delivered.next);
+                Some(delivered.take_batch())
+            }
+        }
+    }
+}
+
+impl InFlightUpdate {
+    fn take_batch(&mut self) -> NotifierAction {
+        self.state = self.next.states.last().copied();
+        NotifierAction::Deliver(std::mem::take(&mut self.next))
+    }
+}
+
+/// Combines two rounds with the same peer. The clocks are joined. A round that this node initiated is preferred,
+/// because only it can close actors.
+fn merged(earlier: &RoundEnd, later: RoundEnd) -> RoundEnd {
+    let mut clock = later.clock.clone();
+    clock.join(&earlier.clock);
+    let others = later.others.clone();
+    let preferred = if earlier.is_answer && !later.is_answer { earlier.clone() } else { later };
+    RoundEnd { clock, others, ..preferred }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::causality::Context;
+    use crate::ids::ActorId;
+    use crate::shard::{Moment, PeerSide};
+
+    fn shard() -> ShardIndex {
+        ShardIndex::all().next().unwrap()
+    }
+
+    fn end(peer: u8, committed: u64, is_answer: bool, seen: u64) -> RoundEnd {
+        let side =
+            PeerSide { peer: NodeId([peer; 32]), actor: ActorId(peer.into()), committed, is_complete: true };
+        let clock = Context::from_ascending(vec![(ActorId(seen), 1)]).unwrap();
+        let (others, under_way) = Default::default();
+        RoundEnd { began: Moment::default(), side, others, under_way, is_answer, clock }
+    }
+
+    fn delivered(next: Option<NotifierAction>) -> PendingUpdates {
+        match next {
+            Some(NotifierAction::Deliver(updates)) => updates,
+            Some(NotifierAction::Remove) | None => panic!("there is something to deliver: {next:?}"),
+        }
+    }
+
+    #[test]
+    fn updates_queue_behind_a_delivery_and_the_last_one_wins() {
+        let mut notifier = ShardNotifier::default();
+        assert_eq!(delivered(notifier.held(shard(), ShardState::Receiving)).states, [ShardState::Receiving]);
+        assert!(notifier.held(shard(), ShardState::Amnesiac).is_none());
+        assert!(notifier.held(shard(), ShardState::Live).is_none());
+        assert_eq!(notifier.state(shard()), Some(ShardState::Live));
+        assert_eq!(delivered(notifier.delivered(shard())).states, [ShardState::Live]);
+        assert_eq!(notifier.state(shard()), Some(ShardState::Live));
+        assert!(notifier.delivered(shard()).is_none());
+        assert_eq!(notifier.state(shard()), None);
+        assert_eq!(delivered(notifier.held(shard(), ShardState::Receiving)).states, [ShardState::Receiving]);
+    }
+
+    /// Otherwise it would keep its actor id, which other replicas may have closed.
+    #[test]
+    fn a_busy_shard_still_learns_that_it_was_gained() {
+        let mut notifier = ShardNotifier::default();
+        delivered(notifier.round_ended(shard(), end(1, 3, true, 7)));
+        for state in [ShardState::Receiving, ShardState::Live, ShardState::Receiving, ShardState::Live] {
+            assert!(notifier.held(shard(), state).is_none());
+        }
+        assert_eq!(delivered(notifier.delivered(shard())).states, [ShardState::Receiving, ShardState::Live]);
+    }
+
+    #[test]
+    fn removal_waits_for_the_delivery_in_flight() {
+        let mut notifier = ShardNotifier::default();
+        assert!(matches!(notifier.removed(shard()), Some(NotifierAction::Remove)), "nothing is under way");
+        delivered(notifier.held(shard(), ShardState::Live));
+        assert!(notifier.removed(shard()).is_none());
+        assert!(matches!(notifier.delivered(shard()), Some(NotifierAction::Remove)));
+        delivered(notifier.held(shard(), ShardState::Receiving));
+        assert!(notifier.delivered(shard()).is_none());
+    }
+
+    #[test]
+    fn rounds_that_end_while_a_shard_is_busy_wait_as_one_for_each_replica() {
+        let mut notifier = ShardNotifier::default();
+        assert_eq!(delivered(notifier.round_ended(shard(), end(1, 3, true, 7))).ends.len(), 1);
+        for (committed, is_answer, seen) in [(4, true, 7), (5, false, 8), (6, false, 9)] {
+            assert!(notifier.round_ended(shard(), end(1, committed, is_answer, seen)).is_none());
+            assert!(notifier.round_ended(shard(), end(2, committed, true, seen)).is_none());
+        }
+        assert!(notifier.held(shard(), ShardState::Live).is_none());
+        let updates = delivered(notifier.delivered(shard()));
+        assert_eq!(updates.states, [ShardState::Live]);
+        let delivered = |peer: u8| {
+            let end = &updates.ends[&NodeId([peer; 32])];
+            let seen: Vec<u64> = end.clock.pairs().iter().map(|(actor, _)| actor.0).collect();
+            (end.side.committed, end.is_answer, seen)
+        };
+        assert_eq!(delivered(1), (4, true, vec![7, 8, 9]), "only an answer says what is not under way");
+        assert_eq!(delivered(2), (6, true, vec![7, 8, 9]));
+        assert!(notifier.delivered(shard()).is_none());
+    }
+}

@@ -1,0 +1,11 @@
+//! A round: finds the items in which two replicas of one shard differ, and merges them on both sides.
+//!
+//! `core` is the initiator's state machine, and `responder` the other side. The anti-entropy actor is the shell of both.
+
+mod core;
+mod diff;
+mod merge;
+pub(super) mod responder;
+
+pub(super) use self::core::{Round, RoundInput, RoundOutput};
+pub use responder::ResponseLimits;

@@ -1,0 +1,114 @@
+//! The shell: runs a pass at intervals, and removes the rows that it finds through the shards.
+
+use super::{CollectionProgress, Sweep, TombstoneCollector};
+use crate::antientropy::CurrentLayout;
+use crate::clock::{monotonic_now, wall_now};
+use crate::ids::{NodeId, ShardIndex};
+use crate::limits::{FORGETTING_INTERVAL_MS, FORGETTING_PASSES_IN_DELAY, FORGETTING_REST_FACTOR};
+use crate::shard::{Removal, Shards};
+use crate::store::Position;
+use actix::prelude::*;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// What the tombstone collector depends on.
+pub struct CollectorParts {
+    /// This node.
+    pub node: NodeId,
+    /// Its shards.
+    pub shards: Shards,
+    /// The source of the current layout.
+    pub layout: CurrentLayout,
+    /// The minimum age of a collected tombstone.
+    pub delay: Duration,
+}
+
+impl TombstoneCollector {
+    /// Starts the actor on `arbiter`, which it blocks with store reads.
+    pub fn start(parts: CollectorParts, arbiter: &ArbiterHandle) -> TombstoneCollector {
+        let handle = TombstoneCollector::default();
+        let collector = handle.clone();
+        // The actor receives no messages, so its address is not needed.
+        drop(CollectorActor::start_in_arbiter(arbiter, move |_| CollectorActor {
+            parts: Arc::new(parts),
+            collector,
+        }));
+        handle
+    }
+}
+
+struct CollectorActor {
+    parts: Arc<CollectorParts>,
+    collector: TombstoneCollector,
+}
+
+impl Actor for CollectorActor {
+    type Context = Context<Self>;
+
+    fn started(&mut self, context: &mut Context<Self>) {
+        let (parts, collector) = (Arc::clone(&self.parts), self.collector.clone());
+        let [shortest, longest] = FORGETTING_INTERVAL_MS.map(Duration::from_millis);
+        let interval = (parts.delay / FORGETTING_PASSES_IN_DELAY).clamp(shortest, longest);
+        let passes = async move {
+            loop {
+                tokio::time::sleep(interval).await;
+                pass(&parts, &collector).await;
+            }
+        };
+        context.spawn(passes.into_actor(self));
+    }
+}
+
+/// One pass over all shards that this node holds.
+async fn pass(parts: &CollectorParts, collector: &TombstoneCollector) {
+    let before = collector.progress();
+    let mut progress = CollectionProgress { kept: 0, passes: before.passes + 1, ..before };
+    for shard in ShardIndex::all() {
+        progress.shards = Some(shard.index());
+        collector.progress.store(Arc::new(progress));
+        let layout = (parts.layout)();
+        if !layout.is_holder(parts.node, shard) {
+            continue;
+        }
+        let is_sole_replica = layout.is_sole_holder(parts.node, shard);
+        drop(layout);
+        if let Err(error) = sweep(parts, shard, is_sole_replica, &mut progress).await {
+            log::warn!("shard {shard}: cannot collect its tombstones in this pass: {error}");
+        }
+    }
+    progress.shards = None;
+    collector.progress.store(Arc::new(progress));
+}
+
+async fn sweep(
+    parts: &CollectorParts,
+    shard: ShardIndex,
+    is_sole_replica: bool,
+    progress: &mut CollectionProgress,
+) -> Result<(), String> {
+    let delay_ms = u64::try_from(parts.delay.as_millis()).unwrap_or(u64::MAX);
+    let upto = Position(wall_now().0.saturating_sub(delay_ms));
+    let mut next = Position(0);
+    let mut sweep = Sweep::new(&parts.shards, shard, upto).map_err(|error| error.to_string())?;
+    loop {
+        let began = monotonic_now();
+        let page = sweep.next_page(&parts.shards).map_err(|error| error.to_string())?;
+        progress.kept += page.kept;
+        next = next.max(page.next);
+        if !page.rows.is_empty() {
+            let rows = page.rows.len() as u64;
+            let removed = parts.shards.remove(shard, Removal::Forgotten, page.rows);
+            removed.await.map_err(|error| error.to_string())?;
+            progress.forgotten += rows;
+        }
+        if page.is_last {
+            break;
+        }
+        tokio::time::sleep(began.elapsed() * FORGETTING_REST_FACTOR).await;
+    }
+    if next > Position(0) || is_sole_replica {
+        // An error only means that the shard has stopped.
+        let _ = parts.shards.forget(shard, next, is_sole_replica).await;
+    }
+    Ok(())
+}

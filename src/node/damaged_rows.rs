@@ -1,0 +1,42 @@
+//! Replaces the damaged rows that readers find with the other replicas' states, without waiting for a scrub.
+
+use super::repair::Repairs;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+use tokio::time::sleep;
+use troupe_actors::aside;
+use troupe_actors::clock::monotonic_now;
+use troupe_actors::ids::PartitionHash;
+use troupe_actors::limits::DAMAGED_ITEMS_MAX;
+use troupe_actors::store::journalled::NodeStore;
+use troupe_actors::store::set::StoreSet;
+
+/// How often the reported damage is collected.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// The minimum time between two attempts on the same partition.
+const RETRY: Duration = Duration::from_secs(60);
+
+/// Starts the background task. Ends with the runtime.
+pub(super) fn keep_replacing(stores: StoreSet<NodeStore>, repairs: Repairs) {
+    actix_rt::spawn(async move {
+        let mut tried: BTreeMap<PartitionHash, Instant> = BTreeMap::new();
+        loop {
+            sleep(INTERVAL).await;
+            tried.retain(|_, at| at.elapsed() < RETRY);
+            let found = stores.iter().flat_map(|store| store.tree().damage().take());
+            let partitions: BTreeSet<PartitionHash> = found.map(|key| key.partition).collect();
+            for partition in partitions {
+                if tried.contains_key(&partition) || tried.len() >= DAMAGED_ITEMS_MAX {
+                    continue;
+                }
+                let repairs = repairs.clone();
+                // The outcome for each item is logged there.
+                if let Ok(Err(error)) = aside::run(move || repairs.mend(partition)).await {
+                    log::error!("a partition with damaged items cannot be read: {error}");
+                }
+                tried.insert(partition, monotonic_now());
+            }
+        }
+    });
+}
