@@ -29,7 +29,7 @@ use troupe_actors::limits::JOURNAL_BYTES_MAX;
 use troupe_actors::store::journalled::{Durability, LanesOptions, NodeStore};
 use troupe_actors::store::range::KeyRange;
 use troupe_actors::store::set::StoreSet;
-use troupe_actors::store::{Epoch, Position, Shown, Snapshot, Store, Write};
+use troupe_actors::store::{Epoch, Position, ScannedItem, Snapshot, Store, Write};
 
 const VALUE_BYTES: usize = 256;
 const BUCKET: BucketId = BucketId([7; 32]);
@@ -247,20 +247,20 @@ fn measure_reads(dir: &Path) -> (f64, f64, f64) {
     }
     let item_ns = per(started, 10 * keys.len());
     let started = now();
-    let mut shown = 0;
+    let mut scanned = 0;
     for key in keys.iter().take(9_900) {
         let mut range = KeyRange::all();
         range.pass(key.sort_key.as_str());
         let mut left = 100;
-        let mut visit = |_: &str, shown: Shown<'_>| {
-            assert!(!shown.unwrap().item.is_tombstone());
+        let mut visit = |_: &str, scanned: ScannedItem<'_>| {
+            assert!(!scanned.unwrap().item.is_tombstone());
             left -= 1;
             if left == 0 { std::ops::ControlFlow::Break(()) } else { std::ops::ControlFlow::Continue(()) }
         };
         snapshot.scan_items(key.partition, &range, &mut visit).unwrap();
-        shown += 100;
+        scanned += 100;
     }
-    (snapshot_ns, item_ns, per(started, shown))
+    (snapshot_ns, item_ns, per(started, scanned))
 }
 
 fn main() {

@@ -115,7 +115,7 @@ fn check(lose: impl FnOnce(&mut Cluster) -> (Disk, u64)) {
 }
 
 #[test]
-fn a_node_with_an_empty_disk_votes_once_the_others_told_it() {
+fn a_node_with_an_empty_disk_votes_after_it_recovers_from_its_peers() {
     check(|cluster| {
         assert_eq!(cluster.apply(NODES[0], 2), Ok(()));
         (Disk::new(), 2)
@@ -123,7 +123,7 @@ fn a_node_with_an_empty_disk_votes_once_the_others_told_it() {
 }
 
 #[test]
-fn a_node_with_an_older_disk_votes_once_the_others_told_it() {
+fn a_node_with_an_older_disk_votes_after_it_recovers_from_its_peers() {
     check(|cluster| {
         let older = cluster.disks[&NODES[2]].clone();
         assert_eq!(cluster.apply(NODES[0], 2), Ok(()));
@@ -134,7 +134,7 @@ fn a_node_with_an_older_disk_votes_once_the_others_told_it() {
 /// Each of the two needs a report from both other nodes, one of which also lost its disk. Only an operator can decide
 /// that nothing more can be recovered.
 #[test]
-fn two_of_three_nodes_with_empty_disks_vote_again_by_an_operators_word() {
+fn two_of_three_nodes_with_empty_disks_vote_again_on_an_operators_command() {
     let mut cluster = Cluster::default();
     NODES.into_iter().for_each(|node| cluster.start(node, 1));
     cluster.run(10);

@@ -282,7 +282,7 @@ impl Parts {
             ControlFlow::Continue(())
         });
         match (copied, why_not) {
-            (Err(CopyError::GivenUp), Some(reason)) => return Err(reason),
+            (Err(CopyError::Cancelled), Some(reason)) => return Err(reason),
             (copied, _) => copied?,
         }
         let key = partial.join(identity::KEY_FILE);

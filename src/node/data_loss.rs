@@ -197,7 +197,7 @@ impl LocalShards for ShardsOfNode {
     fn recover(&self) -> BoxFuture<'static, ()> {
         let layout = self.control.snapshot().layout.clone();
         let shared = held(self.node, &layout).filter(|(_, others)| !others.is_empty());
-        self.set_states(shared.map(|(shard, _)| shard).collect(), ShardState::Amnesiac)
+        self.set_states(shared.map(|(shard, _)| shard).collect(), ShardState::Recovering)
     }
 
     fn accept_loss(&self) -> BoxFuture<'static, ()> {

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use troupe_actors::aside;
 use troupe_actors::clock::monotonic_now;
 use troupe_actors::store::CommitError;
-use troupe_actors::store::lane::actor::{LaneActor, LookForRoom};
+use troupe_actors::store::lane::actor::{CheckFreeSpace, LaneActor};
 use troupe_actors::transport::DiskState;
 
 /// How often the lanes are asked for room.
@@ -85,7 +85,7 @@ async fn keep_watching<Looking: Future<Output = DiskState>>(
 }
 
 async fn look(lane: Addr<LaneActor>) -> DiskState {
-    match lane.send(LookForRoom).await {
+    match lane.send(CheckFreeSpace).await {
         Ok(Err(CommitError::MapFull | CommitError::DiskFull)) => DiskState::Full,
         // A store that failed ends the process, and a lane that ended stops with it.
         Ok(Ok(()) | Err(CommitError::Broken(_))) | Err(_) => DiskState::Writable,

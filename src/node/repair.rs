@@ -26,7 +26,7 @@ use troupe_actors::limits::{REPAIR_BYTES_PER_S, SHARD_COUNT};
 use troupe_actors::replication::replicas::Replicas;
 use troupe_actors::store::journalled::NodeStore;
 use troupe_actors::store::lane::LaneHandle;
-use troupe_actors::store::lmdb::Compacted;
+use troupe_actors::store::lmdb::CompactionStep;
 use troupe_actors::store::segments::Segment;
 use troupe_actors::store::set::StoreSet;
 use troupe_actors::store::{Snapshot, StoreError};
@@ -249,18 +249,18 @@ impl Run<'_> {
         let stores: Vec<_> = self.shared.parts.stores.iter().cloned().collect();
         for (number, store) in stores.iter().enumerate() {
             let step = match store.tree().compact_step() {
-                Ok(Compacted { bytes: 0, is_whole: true }) => continue,
+                Ok(CompactionStep { bytes: 0, is_complete: true }) => continue,
                 Ok(step) => step,
                 Err(error) => return Some(Err(error.to_string())),
             };
             self.copied += step.bytes as u64;
-            if step.is_whole {
+            if step.is_complete {
                 self.copied = 0;
             }
             let used = store.tree().stats().map_or(u64::MAX, |stats| stats.used_bytes.max(1));
             let of_store =
                 (self.copied.min(used - 1) as u128 * SHARD_COUNT as u128 / u128::from(used)) as usize;
-            let before = number + usize::from(step.is_whole);
+            let before = number + usize::from(step.is_complete);
             let done = (before * SHARD_COUNT + of_store) / stores.len();
             return Some(Ok(match self.spend(step.bytes) {
                 ControlFlow::Continue(()) => ControlFlow::Continue(done),

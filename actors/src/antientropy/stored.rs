@@ -8,7 +8,7 @@ use crate::mutation::{Mutation, is_on};
 use crate::shard::{ItemState, Moment, Shards, View};
 use crate::store::digest::item_digest;
 use crate::store::segments::Segment;
-use crate::store::{Shown, Snapshot, Store, StoreError, StoreSnapshot};
+use crate::store::{ScannedItem, Snapshot, Store, StoreError, StoreSnapshot};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
@@ -72,7 +72,7 @@ pub struct StoredReplica<S> {
 const DAMAGED: u64 = 1;
 
 /// The digest of a scanned item.
-fn digest_of(partition: PartitionHash, sort_key: &str, shown: &Shown<'_>) -> u64 {
+fn digest_of(partition: PartitionHash, sort_key: &str, shown: &ScannedItem<'_>) -> u64 {
     shown.as_ref().map_or(DAMAGED, |stored| item_digest(partition, sort_key, &stored.item))
 }
 

@@ -44,13 +44,13 @@ impl<'a> Item<'a> {
     ) {
         let mut other = other;
         for branch in &self.branches {
-            other.knows(branch.actor, theirs.time_of(branch.actor));
+            other.cover(branch.actor, theirs.time_of(branch.actor));
         }
-        let is_news = |&&(actor, time): &&(ActorId, u64)| !stripped_by.covers(Dot { actor, time });
-        theirs.pairs().iter().filter(is_news).for_each(|&(actor, time)| other.knows(actor, time));
+        let is_uncovered = |&&(actor, time): &&(ActorId, u64)| !stripped_by.covers(Dot { actor, time });
+        theirs.pairs().iter().filter(is_uncovered).for_each(|&(actor, time)| other.cover(actor, time));
         for branch in &other.branches {
             if let Some(newest) = branch.newest_time() {
-                self.knows(branch.actor, ours.time_of(branch.actor).min(newest));
+                self.cover(branch.actor, ours.time_of(branch.actor).min(newest));
             }
         }
         self.merge(&other);
@@ -60,7 +60,7 @@ impl<'a> Item<'a> {
     /// Adds `clock` to the context. States must be filled before they are compared between replicas.
     pub fn fill(&mut self, clock: &Context) {
         for &(actor, time) in clock.pairs() {
-            self.knows(actor, time);
+            self.cover(actor, time);
         }
     }
 
@@ -75,7 +75,7 @@ impl<'a> Item<'a> {
         });
     }
 
-    fn knows(&mut self, actor: ActorId, time: u64) {
+    fn cover(&mut self, actor: ActorId, time: u64) {
         if time > 0 {
             let branch = self.branch_mut(actor);
             branch.seen = branch.seen.max(time);

@@ -35,11 +35,11 @@ pub(super) async fn write_rows(
     let writes: Vec<Write> = rows.into_iter().map(row).collect();
     let (done, mut answered) = mpsc::unbounded_channel();
     // A control plane change waits for capacity, where a client's write would be refused as overload.
-    let room = lane.reserve_next(writes.iter().map(Write::bytes).sum());
-    let room = room.await.map_err(|_| PersistError::Stopping)?;
+    let permit = lane.reserve_next(writes.iter().map(Write::bytes).sum());
+    let permit = permit.await.map_err(|_| PersistError::Stopping)?;
     // Use a fresh fence: the previous batch was answered, so this one does not build on a refused batch.
     let (owner, fence) = (Owner::Control, lane.fresh_fence());
-    let persist = Persist { owner, fence, batch, writes, room, done: Arc::new(done) };
+    let persist = Persist { owner, fence, batch, writes, permit, done: Arc::new(done) };
     lane.send(persist).map_err(|_| PersistError::Stopping)?;
     answered.recv().await.map_or(Err(PersistError::Stopping), |persisted| persisted.outcome)
 }

@@ -14,7 +14,7 @@ use super::{
 use crate::clock::wall_now;
 use crate::ids::{NodeId, ShardIndex};
 use crate::limits::PEER_TICK_MS;
-use crate::store::lane::{LaneHandle, Owner, Persist, PersistError, Persisted, Room};
+use crate::store::lane::{LaneHandle, LanePermit, Owner, Persist, PersistError, Persisted};
 use crate::store::totals::Growth;
 use crate::store::{Snapshot, Store, Write};
 use crate::waits::FollowedWrite;
@@ -38,7 +38,7 @@ pub(super) struct ShardActor {
     next_request: RequestId,
     polls: BTreeMap<PollId, Arc<Notify>>,
     /// In the lane, for the batch that is about to be made: a batch that was merged is never turned away.
-    room: Option<Room>,
+    permit: Option<LanePermit>,
     /// To be scheduled once the event was handled.
     wants_tick: bool,
     mail: Arc<Mail>,
@@ -83,7 +83,7 @@ impl ShardActor {
             requests: BTreeMap::new(),
             next_request: RequestId(0),
             polls: BTreeMap::new(),
-            room: None,
+            permit: None,
             wants_tick: false,
             mail: Arc::clone(&mail),
             shown,
@@ -129,9 +129,9 @@ impl ShardActor {
     }
 
     fn persist(&mut self, batch: BatchId, fence: Fence, writes: Vec<Write>) {
-        let Some(room) = self.room.take() else { return self.lane_is_gone(batch) };
+        let Some(permit) = self.permit.take() else { return self.lane_is_gone(batch) };
         let (owner, done) = (Owner::Shard(self.shard), Arc::<Mail>::clone(&self.mail));
-        self.courier.persist(&self.parts.lane, Persist { owner, fence, batch, writes, room, done });
+        self.courier.persist(&self.parts.lane, Persist { owner, fence, batch, writes, permit, done });
     }
 
     fn lane_is_gone(&mut self, batch: BatchId) {
@@ -168,23 +168,29 @@ impl ShardActor {
         let (parts, shard) = (self.parts.clone(), self.shard);
         let look = async move {
             let recounts = parts.looks.look(parts.store, shard).await?;
-            let room = parts.lane.reserve_next(recounts.iter().map(Write::bytes).sum()).await;
-            Some((recounts, room.ok()))
+            let permit = parts.lane.reserve_next(recounts.iter().map(Write::bytes).sum()).await;
+            Some((recounts, permit.ok()))
         };
         ctx.spawn(look.into_actor(self).map(|lacking, shard, ctx| match lacking {
             None => shard.is_looked_through(request, ctx),
-            Some((recounts, room)) => shard.lacks(recounts, room, request, ctx),
+            Some((recounts, permit)) => shard.lacks(recounts, permit, request, ctx),
         }));
     }
 
     /// Once it is stored that the shard lacks something, it may be used again.
-    fn lacks(&mut self, recounts: Vec<Write>, room: Option<Room>, held: Request, ctx: &mut Context<Self>) {
+    fn lacks(
+        &mut self,
+        recounts: Vec<Write>,
+        permit: Option<LanePermit>,
+        held: Request,
+        ctx: &mut Context<Self>,
+    ) {
         let partitions = recounts.len();
         log::error!(
             "shard {} lacks rows of {partitions} partitions: it is compared with its other replicas",
             self.shard
         );
-        self.room = room;
+        self.permit = permit;
         let (answer, stored) = oneshot::channel();
         let request = self.register(answer.into(), None);
         self.step(Event::Lacking { request, recounts });
@@ -253,8 +259,9 @@ impl ShardActor {
             Err(error) => return answer.send(Err(error)),
         };
         self.turn.spend(staged.bytes());
-        self.room = self.parts.lane.reserve(staged.bytes()).map(|room| room.for_write(followed.clone()));
-        if self.room.is_none() {
+        self.permit =
+            self.parts.lane.reserve(staged.bytes()).map(|permit| permit.for_write(followed.clone()));
+        if self.permit.is_none() {
             return answer.send(Err(WriteError::Overloaded));
         }
         let request = self.register(answer, followed);
@@ -279,8 +286,8 @@ impl ShardActor {
         };
         self.turn.spend(staged.bytes());
         if staged.is_batch() {
-            self.room = self.parts.lane.reserve(staged.bytes());
-            if self.room.is_none() {
+            self.permit = self.parts.lane.reserve(staged.bytes());
+            if self.permit.is_none() {
                 return answer.send(Err(WriteError::Overloaded));
             }
         }
@@ -291,8 +298,8 @@ impl ShardActor {
     /// What was learned of other replicas goes to the disk by itself if there is room in the lane, or with the next batch.
     fn store_row(&mut self) {
         if self.core.has_row_to_store() {
-            self.room = self.parts.lane.reserve(0);
-            if self.room.is_some() {
+            self.permit = self.parts.lane.reserve(0);
+            if self.permit.is_some() {
                 self.step(Event::StoreRow);
             }
         }
@@ -348,9 +355,9 @@ impl Actor for ShardActor {
 impl StreamHandler<Input> for ShardActor {
     fn handle(&mut self, input: Input, ctx: &mut Context<Self>) {
         match input {
-            Input::Persisted(Persisted { batch, outcome, room }) => {
+            Input::Persisted(Persisted { batch, outcome, permit }) => {
                 self.persisted(batch, outcome);
-                drop(room);
+                drop(permit);
             }
             Input::PeerAnswered(PeerAnswered { batch, peer, durable }) => {
                 self.step(Event::PeerAnswered { batch, peer, durable });

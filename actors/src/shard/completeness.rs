@@ -23,14 +23,14 @@ impl Completeness {
     pub(super) fn may_vote(&self) -> bool {
         match self.state {
             ShardState::Live => true,
-            ShardState::Amnesiac | ShardState::Clockless => is_on(Mutation::AmnesiacVotes),
+            ShardState::Recovering | ShardState::Clockless => is_on(Mutation::AmnesiacVotes),
             ShardState::Receiving | ShardState::Dropping => false,
         }
     }
 
     /// Whether it waits for comparisons after a loss.
     pub(super) fn is_amnesiac(&self) -> bool {
-        matches!(self.state, ShardState::Amnesiac | ShardState::Clockless)
+        matches!(self.state, ShardState::Recovering | ShardState::Clockless)
     }
 
     /// Whether its rows do not say what they had overwritten.
@@ -53,7 +53,7 @@ impl Completeness {
     pub(super) fn set(&mut self, state: ShardState) {
         let says_more =
             matches!(self.state, ShardState::Receiving | ShardState::Dropping | ShardState::Clockless);
-        let state = if says_more && state == ShardState::Amnesiac { self.state } else { state };
+        let state = if says_more && state == ShardState::Recovering { self.state } else { state };
         self.has_more_to_store |= state != self.state;
         self.state = state;
     }

@@ -70,8 +70,8 @@ impl Looks {
 pub fn look_through(store: &dyn Store, shard: ShardIndex) -> Result<Vec<Write>, StoreError> {
     let (mut lacking, mut after) = (Vec::new(), None);
     loop {
-        let looked = store.snapshot()?.look_for_missing(shard, after, LOOK_ROWS_MAX)?;
-        lacking.extend(looked.lacking);
+        let looked = store.snapshot()?.verify_rows(shard, after, LOOK_ROWS_MAX)?;
+        lacking.extend(looked.corrections);
         match looked.next {
             Some(next) => after = Some(next),
             None => return Ok(lacking),

@@ -19,7 +19,7 @@ pub struct Epoch(pub u64);
 
 /// Identifies a data file and its last change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Testimony {
+pub struct FileIdentity {
     /// The inode number.
     pub inode: u64,
     /// The change time, in nanoseconds since 1970.
@@ -28,33 +28,33 @@ pub struct Testimony {
 
 /// The content of the witness file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Witness {
+pub struct CloseWitness {
     /// Equal to the mark in the environment.
     pub nonce: u64,
     /// The data file after its last change.
-    pub file: Testimony,
+    pub file: FileIdentity,
 }
 
 /// The evidence of how an environment was closed, read before anything is changed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Left {
+pub struct CloseEvidence {
     /// The stored epoch.
     pub epoch: Option<Epoch>,
     /// The nonce of a clean close.
     pub mark: Option<u64>,
     /// The witness file, if it is readable.
-    pub witness: Option<Witness>,
+    pub witness: Option<CloseWitness>,
     /// The data file; `None` if there is none.
-    pub file: Option<Testimony>,
+    pub file: Option<FileIdentity>,
 }
 
-impl Left {
+impl CloseEvidence {
     /// Returns the stored epoch if the environment was closed cleanly and is still the same file, else `fresh`. The
     /// caller must remove the mark and the witness before it writes anything.
     pub fn epoch(&self, fresh: Epoch) -> Epoch {
         let is_proven = match (self.mark, self.witness, self.file) {
             (Some(_), _, _) if is_on(Mutation::WitnessAlwaysTrue) => true,
-            (Some(nonce), Some(witness), Some(file)) => witness == Witness { nonce, file },
+            (Some(nonce), Some(witness), Some(file)) => witness == CloseWitness { nonce, file },
             (None, _, _) | (_, None, _) | (_, _, None) => false,
         };
         self.epoch.filter(|_| is_proven).unwrap_or(fresh)
@@ -65,28 +65,28 @@ impl Left {
 mod tests {
     use super::*;
 
-    const FILE: Testimony = Testimony { inode: 3, changed_ns: 4 };
-    const CLOSED: Left = Left {
+    const FILE: FileIdentity = FileIdentity { inode: 3, changed_ns: 4 };
+    const CLOSED: CloseEvidence = CloseEvidence {
         epoch: Some(Epoch(1)),
         mark: Some(7),
-        witness: Some(Witness { nonce: 7, file: FILE }),
+        witness: Some(CloseWitness { nonce: 7, file: FILE }),
         file: Some(FILE),
     };
 
     #[track_caller]
-    fn check(left: Left, is_resumed: bool) {
+    fn check(left: CloseEvidence, is_resumed: bool) {
         assert_eq!(left.epoch(Epoch(2)), Epoch(if is_resumed { 1 } else { 2 }), "{left:?}");
     }
 
     #[test]
-    fn an_environment_goes_on_only_where_everything_agrees() {
+    fn an_epoch_is_resumed_only_if_all_evidence_agrees() {
         check(CLOSED, true);
-        check(Left { mark: None, ..CLOSED }, false);
-        check(Left { mark: Some(6), ..CLOSED }, false);
-        check(Left { witness: None, ..CLOSED }, false);
-        check(Left { file: None, ..CLOSED }, false);
-        check(Left { file: Some(Testimony { inode: 4, ..FILE }), ..CLOSED }, false);
-        check(Left { file: Some(Testimony { changed_ns: 5, ..FILE }), ..CLOSED }, false);
-        check(Left { epoch: None, ..CLOSED }, false);
+        check(CloseEvidence { mark: None, ..CLOSED }, false);
+        check(CloseEvidence { mark: Some(6), ..CLOSED }, false);
+        check(CloseEvidence { witness: None, ..CLOSED }, false);
+        check(CloseEvidence { file: None, ..CLOSED }, false);
+        check(CloseEvidence { file: Some(FileIdentity { inode: 4, ..FILE }), ..CLOSED }, false);
+        check(CloseEvidence { file: Some(FileIdentity { changed_ns: 5, ..FILE }), ..CLOSED }, false);
+        check(CloseEvidence { epoch: None, ..CLOSED }, false);
     }
 }

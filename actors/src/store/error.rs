@@ -103,10 +103,10 @@ pub enum FailureCause {
     Journal(#[source] io::Error),
     /// A record did not fit into the journal although its space was checked.
     #[error("the journal has no room where there was some")]
-    JournalRoom,
+    JournalSpace,
     /// The shard's rows have not been verified yet.
     #[error("its rows were not looked through since the start")]
-    NotLookedThrough,
+    RowsNotVerified,
     /// A row that the transaction depends on cannot be decoded.
     #[error("a row of keyspace `{keyspace}` is corrupt: key {key}")]
     Corrupt {

@@ -26,7 +26,7 @@ pub(crate) struct ItemChange<'w> {
     /// `None` removes it.
     pub(crate) row: Option<&'w [u8]>,
     /// Whether the stored row may have out-of-line values.
-    pub(crate) replaces_apart: bool,
+    pub(crate) replaces_out_of_line: bool,
 }
 
 impl<'w> ItemChange<'w> {
@@ -34,9 +34,9 @@ impl<'w> ItemChange<'w> {
         partition: &Partition,
         sort_key: &'w SortKey,
         row: Option<&'w [u8]>,
-        replaces_apart: bool,
+        replaces_out_of_line: bool,
     ) -> ItemChange<'w> {
-        ItemChange { partition: partition.hash, sort_key: sort_key.as_str(), row, replaces_apart }
+        ItemChange { partition: partition.hash, sort_key: sort_key.as_str(), row, replaces_out_of_line }
     }
 }
 
@@ -59,12 +59,13 @@ impl<'w> Group<'w> {
         for write in writes {
             group.grows |= write.grows();
             match write {
-                Write::PutItem { partition, sort_key, row, delta, replaces_apart, .. } => {
-                    let change = ItemChange::new(partition, sort_key, Some(row.as_bytes()), *replaces_apart);
+                Write::PutItem { partition, sort_key, row, delta, replaces_out_of_line, .. } => {
+                    let change =
+                        ItemChange::new(partition, sort_key, Some(row.as_bytes()), *replaces_out_of_line);
                     changes.push((change, partition, *delta));
                 }
-                Write::RemoveItem { partition, sort_key, delta, replaces_apart } => {
-                    let change = ItemChange::new(partition, sort_key, None, *replaces_apart);
+                Write::RemoveItem { partition, sort_key, delta, replaces_out_of_line } => {
+                    let change = ItemChange::new(partition, sort_key, None, *replaces_out_of_line);
                     changes.push((change, partition, *delta));
                 }
                 Write::Recount { partition, delta } => recounts.push((partition, *delta)),
@@ -83,8 +84,8 @@ impl<'w> Group<'w> {
             group.change(partition, delta)?;
             match group.items.last_mut() {
                 Some(last) if (last.partition, last.sort_key) == (change.partition, change.sort_key) => {
-                    let replaces_apart = last.replaces_apart || change.replaces_apart;
-                    *last = ItemChange { replaces_apart, ..change };
+                    let replaces_out_of_line = last.replaces_out_of_line || change.replaces_out_of_line;
+                    *last = ItemChange { replaces_out_of_line, ..change };
                 }
                 Some(_) | None => group.items.push(change),
             }
@@ -127,12 +128,12 @@ mod tests {
         let row = ItemRow::new(partition.hash, &sort_key, Position(1), &item);
         let counters = CountersDelta { bytes, ..CountersDelta::default() };
         let delta = PartitionDelta { counters, ..PartitionDelta::default() };
-        Write::PutItem { partition, sort_key, row, delta, replaces_apart: false, grows: bytes > 0 }
+        Write::PutItem { partition, sort_key, row, delta, replaces_out_of_line: false, grows: bytes > 0 }
     }
 
     fn remove(put: &Write) -> Write {
         let Write::PutItem { partition, sort_key, delta, .. } = put.clone() else { panic!("{put:?}") };
-        Write::RemoveItem { partition, sort_key, delta, replaces_apart: false }
+        Write::RemoveItem { partition, sort_key, delta, replaces_out_of_line: false }
     }
 
     fn shows(change: &ItemChange<'_>, value: &[u8]) -> bool {

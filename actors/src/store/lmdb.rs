@@ -22,26 +22,26 @@ mod stats;
 mod tree;
 pub(in crate::store) mod witness;
 
-pub use compact::Compacted;
+pub use compact::CompactionStep;
 pub use copy::CopyError;
 pub use env::LmdbOptions;
 pub use error::OpenError;
-pub use loss::Loss;
+pub use loss::FileLoss;
 pub use snapshot::LmdbSnapshot;
 pub use stats::StoreStats;
 
-use super::damage::Damage;
-use super::final_rows::FinalRows;
 use super::group::Group;
+use super::integrity::damage::DamagedRows;
 use super::keys::environment;
 use super::rows::Keyspace;
 use super::segments::SegmentDigests;
-use super::totals::Listing;
+use super::totals::IndexChange;
+use super::write_set::WriteSet;
 use super::{CommitError, Epoch, FailureCause, Store, StoreError, Write};
 use crate::store::StoreSnapshot;
-use compact::{Compaction, Placing};
+use compact::{Compaction, InstallStep};
 use env::FolderLock;
-use growth::Growth;
+use growth::DataFile;
 use heed::types::Bytes;
 use heed::{Database, Env, MdbError, RwTxn, WithoutTls};
 use reserve::{DiskReserve, map_reserve_bytes};
@@ -55,7 +55,7 @@ type Table = Database<'static, Bytes, Bytes>;
 
 /// The keyspaces.
 #[derive(Clone, Copy, Debug)]
-struct Tables {
+struct Databases {
     items: Table,
     partitions: Table,
     shards: Table,
@@ -65,7 +65,7 @@ struct Tables {
     values: Table,
 }
 
-impl Tables {
+impl Databases {
     const COUNT: u32 = 7;
 
     fn of(&self, keyspace: Keyspace) -> &Table {
@@ -85,7 +85,7 @@ impl Tables {
 #[derive(Debug)]
 pub struct LmdbStore {
     env: Env<WithoutTls>,
-    tables: Tables,
+    tables: Databases,
     epoch: Epoch,
     /// Whether the epoch ends with this opening.
     epoch_ends: AtomicBool,
@@ -93,12 +93,12 @@ pub struct LmdbStore {
     nonce: u64,
     dir: PathBuf,
     reserve: DiskReserve,
-    growth: Growth,
+    growth: DataFile,
     /// A file without free pages in the making. Whoever applies rows to the tree holds it meanwhile.
     compaction: Mutex<Option<Compaction>>,
     /// Kept by whoever writes groups: empty behind a journal, which has its own.
     digests: SegmentDigests,
-    damage: Damage,
+    damage: DamagedRows,
     /// Declared last, so that the lock is released after the environment is closed.
     _in_use: FolderLock,
 }
@@ -143,16 +143,16 @@ impl Store for LmdbStore {
 
 impl LmdbStore {
     /// Rows of items that readers found damaged.
-    pub fn damage(&self) -> &Damage {
+    pub fn damage(&self) -> &DamagedRows {
         &self.damage
     }
 
     /// Stores a group, and tells what it does to its partitions' places in the index.
-    fn store(&self, group: &Group<'_>) -> Result<Vec<Listing>, CommitError> {
+    fn store(&self, group: &Group<'_>) -> Result<Vec<IndexChange>, CommitError> {
         // Its file follows what a journal brings here, and nothing else.
         self.stop_compaction();
         let mut txn = self.env.write_txn()?;
-        let rows = FinalRows::of(group, &TxnView { txn: &txn, tables: &self.tables })?;
+        let rows = WriteSet::of(group, &TxnView { txn: &txn, tables: &self.tables })?;
         for row in rows.iter() {
             self.tables.apply(&mut txn, &row)?;
         }
@@ -205,7 +205,7 @@ impl LmdbStore {
     /// Running out of room is survivable even if LMDB found out while it synced: the pages of the transaction are
     /// reached from no root, and every earlier one was synced before its own root was written. Anything else is not.
     fn failed(&self, error: heed::Error) -> CommitError {
-        if !self.reserve.was_missing(&error) {
+        if !self.reserve.is_disk_full(&error) {
             return CommitError::from(error);
         }
         self.reserve.release();
@@ -226,7 +226,7 @@ impl LmdbStore {
             return Ok(());
         }
         self.mark_clean().map_err(|source| OpenError::lmdb(&self.dir, source))?;
-        if let Err(error) = self.place_compacted(Placing::TidiedUp) {
+        if let Err(error) = self.place_compacted(InstallStep::CleanedUp) {
             log::warn!("the store's file stays as large as it is: {error}");
         }
         self.cover();

@@ -4,11 +4,11 @@
 //! It is as durable as its owner makes it: [`MemoryStore::image`] is what a disk would hold now, and
 //! [`MemoryStore::from_image`] is a node that starts from it.
 
-use super::final_rows::FinalRows;
 use super::group::Group;
 use super::rows::{Keyspace, RowBounds, RowChange, RowIter, RowView};
 use super::segments::SegmentDigests;
-use super::tree::{Tree, TreeNeed};
+use super::tree::{SpaceNeed, Tree};
+use super::write_set::WriteSet;
 use super::{CommitError, Epoch, Store, StoreError, Write};
 use crate::store::StoreSnapshot;
 use std::collections::BTreeMap;
@@ -19,10 +19,10 @@ type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// Everything that was committed. Cheap to keep: rows are copied only when a commit changes them.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Image(Arc<Tables>);
+pub struct Image(Arc<Keyspaces>);
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-struct Tables {
+struct Keyspaces {
     items: Rows,
     partitions: Rows,
     shards: Rows,
@@ -40,7 +40,7 @@ impl Image {
     }
 }
 
-impl Tables {
+impl Keyspaces {
     fn of(&self, keyspace: Keyspace) -> &Rows {
         match keyspace {
             Keyspace::Items => &self.items,
@@ -149,7 +149,7 @@ impl Store for MemoryStore {
         }
         // A view that stayed would have the commit copy all rows.
         let view = MemorySnapshot(std::mem::take(&mut state.image));
-        let rows = FinalRows::of(&group, &view);
+        let rows = WriteSet::of(&group, &view);
         state.image = view.0;
         let rows = rows?;
         let tables = Arc::make_mut(&mut state.image.0);
@@ -188,7 +188,7 @@ impl Tree for MemoryStore {
         Ok(())
     }
 
-    fn promise_room(&self, _: TreeNeed) -> Result<(), CommitError> {
+    fn reserve_space(&self, _: SpaceNeed) -> Result<(), CommitError> {
         self.state().failure.clone().map_or(Ok(()), Err)
     }
 

@@ -11,9 +11,9 @@ mod filter;
 
 use super::journal::record::{self, HEAD_BYTES};
 use super::rows::{Keyspace, RowBounds, RowChange};
-use super::tree::TreeNeed;
+use super::tree::SpaceNeed;
 use equivalent::{Comparable, Equivalent};
-use filter::Filter;
+use filter::BloomFilter;
 use imbl::{OrdSet, Vector};
 use std::cmp::Ordering;
 use std::ops::Bound;
@@ -63,28 +63,28 @@ struct RowRef {
 
 /// A borrowed key for lookups.
 #[derive(Clone, Copy)]
-struct Place<'k> {
+struct LookupKey<'k> {
     keyspace: u8,
     key: &'k [u8],
 }
 
-impl<'k> Place<'k> {
+impl<'k> LookupKey<'k> {
     /// The inverse of [`ordered_key`].
-    fn of_ordered(key: &'k [u8]) -> Place<'k> {
+    fn of_ordered(key: &'k [u8]) -> LookupKey<'k> {
         let (keyspace, key) = key.split_first().unwrap_or((&0, &[]));
-        Place { keyspace: *keyspace, key }
+        LookupKey { keyspace: *keyspace, key }
     }
 }
 
-impl Equivalent<RowRef> for Place<'_> {
+impl Equivalent<RowRef> for LookupKey<'_> {
     fn equivalent(&self, row: &RowRef) -> bool {
         self.compare(row).is_eq()
     }
 }
 
-impl Comparable<RowRef> for Place<'_> {
+impl Comparable<RowRef> for LookupKey<'_> {
     fn compare(&self, row: &RowRef) -> Ordering {
-        let other = Place::of_ordered(row.key.bytes());
+        let other = LookupKey::of_ordered(row.key.bytes());
         self.keyspace.cmp(&other.keyspace).then_with(|| self.key.cmp(other.key))
     }
 }
@@ -115,9 +115,9 @@ pub(crate) struct Memtable {
     rows: OrdSet<RowRef>,
     records: Vector<Arc<[u8]>>,
     /// Bloom filter of the item keys.
-    items: Filter,
+    items: BloomFilter,
     records_bytes: u64,
-    need: TreeNeed,
+    need: SpaceNeed,
 }
 
 impl Memtable {
@@ -125,7 +125,7 @@ impl Memtable {
     pub(crate) fn insert(&mut self, record: &Arc<[u8]>) {
         let (mut at, number) = (HEAD_BYTES, self.records.len() as u32);
         while let Some((row, next)) = record::row_at(record, at) {
-            self.need = self.need.and(TreeNeed::of(&row));
+            self.need = self.need.and(SpaceNeed::of(&row));
             if row.keyspace == Keyspace::Items {
                 self.items.add(row.key);
             }
@@ -148,16 +148,16 @@ impl Memtable {
     }
 
     /// The worst-case space that the rows take in the tree.
-    pub(crate) fn need(&self) -> TreeNeed {
+    pub(crate) fn need(&self) -> SpaceNeed {
         self.need
     }
 
     /// `None` if the memtable has no entry for the row, `Some(None)` if the row was removed.
     pub(crate) fn row(&self, keyspace: Keyspace, key: &[u8]) -> Option<Option<&[u8]>> {
-        if self.rows.is_empty() || (keyspace == Keyspace::Items && !self.items.may_hold(key)) {
+        if self.rows.is_empty() || (keyspace == Keyspace::Items && !self.items.may_contain(key)) {
             return None;
         }
-        let row = self.rows.get(&Place { keyspace: keyspace as u8, key })?;
+        let row = self.rows.get(&LookupKey { keyspace: keyspace as u8, key })?;
         self.change(row).map(|change| change.value)
     }
 
@@ -172,15 +172,15 @@ impl Memtable {
         keyspace: Keyspace,
         bounds: &RowBounds,
     ) -> impl DoubleEndedIterator<Item = RowChange<'t>> + use<'t> {
-        fn place(keyspace: Keyspace, bound: &Bound<Vec<u8>>) -> Bound<Place<'_>> {
-            bound.as_ref().map(|key| Place { keyspace: keyspace as u8, key })
+        fn place(keyspace: Keyspace, bound: &Bound<Vec<u8>>) -> Bound<LookupKey<'_>> {
+            bound.as_ref().map(|key| LookupKey { keyspace: keyspace as u8, key })
         }
         let low = match &bounds.0 {
-            Bound::Unbounded => Bound::Included(Place { keyspace: keyspace as u8, key: &[] }),
+            Bound::Unbounded => Bound::Included(LookupKey { keyspace: keyspace as u8, key: &[] }),
             bound @ (Bound::Included(_) | Bound::Excluded(_)) => place(keyspace, bound),
         };
         let high = match &bounds.1 {
-            Bound::Unbounded => Bound::Excluded(Place { keyspace: keyspace as u8 + 1, key: &[] }),
+            Bound::Unbounded => Bound::Excluded(LookupKey { keyspace: keyspace as u8 + 1, key: &[] }),
             bound @ (Bound::Included(_) | Bound::Excluded(_)) => place(keyspace, bound),
         };
         self.between((low, high))
@@ -188,15 +188,15 @@ impl Memtable {
 
     /// The rows of all keyspaces after the [`ordered_key`] `after`, or all rows.
     pub(crate) fn after<'t>(&'t self, after: Option<&[u8]>) -> impl Iterator<Item = RowChange<'t>> + use<'t> {
-        let low = after.map_or(Bound::Unbounded, |after| Bound::Excluded(Place::of_ordered(after)));
+        let low = after.map_or(Bound::Unbounded, |after| Bound::Excluded(LookupKey::of_ordered(after)));
         self.between((low, Bound::Unbounded))
     }
 
     fn between<'t>(
         &'t self,
-        bounds: (Bound<Place<'_>>, Bound<Place<'_>>),
+        bounds: (Bound<LookupKey<'_>>, Bound<LookupKey<'_>>),
     ) -> impl DoubleEndedIterator<Item = RowChange<'t>> + use<'t> {
-        self.rows.range::<_, Place<'_>>(bounds).filter_map(|row| self.change(row))
+        self.rows.range::<_, LookupKey<'_>>(bounds).filter_map(|row| self.change(row))
     }
 }
 
@@ -211,7 +211,7 @@ pub(crate) fn ordered_key(keyspace: Keyspace, key: &[u8]) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::journal::Stamp;
+    use crate::store::journal::RecordStamp;
     use crate::store::journal::record::RecordBuilder;
     use proptest::prelude::*;
     use std::collections::BTreeMap;
@@ -237,7 +237,7 @@ mod tests {
         for ((keyspace, key), value) in rows {
             builder.push(&RowChange { keyspace: *keyspace, key, value: value.as_deref() });
         }
-        let mut record = builder.finish(1, Stamp::default(), 0);
+        let mut record = builder.finish(1, RecordStamp::default(), 0);
         record.truncate(record::RecordHead::decode(&record).unwrap().bytes());
         record.into()
     }
@@ -267,12 +267,12 @@ mod tests {
                 for keyspace in Keyspace::ALL {
                     prop_assert_eq!(table.row(keyspace, &[9]), None);
                     let bounds = (Bound::Included(vec![low.min(high)]), Bound::Excluded(vec![low.max(high), 1]));
-                    let shown: Vec<_> = table.range(keyspace, &bounds).map(owned).collect();
+                    let scanned: Vec<_> = table.range(keyspace, &bounds).map(owned).collect();
                     let of_keyspace = model.iter().filter(|((other, key), _)| {
                         *other == keyspace && *key >= vec![low.min(high)] && *key < vec![low.max(high), 1]
                     });
                     let expected: Vec<_> = of_keyspace.map(|(key, value)| (key.clone(), value.clone())).collect();
-                    prop_assert_eq!(shown, expected);
+                    prop_assert_eq!(scanned, expected);
                     let all = table.range(keyspace, &(Bound::Unbounded, Bound::Unbounded)).rev().count();
                     prop_assert_eq!(all, model.keys().filter(|(other, _)| *other == keyspace).count());
                 }

@@ -4,15 +4,15 @@
 //! Formats 1 and 2 had items without a head, partitions without rows and digest, and no names. The names of a partition of
 //! which only tombstones are left are known nowhere: no other replica of it exists, so that its tombstones are dropped.
 
+use super::integrity::metadata_sums::MetadataSums;
 use super::keys::environment::{self, FORMAT, FORMAT_KEY, SUMS_KEY};
 use super::keys::migration::{self as row, Phase};
 use super::keys::{items, names, partitions, shards};
 use super::partition::{PartitionState, StoredPartition};
 use super::range::KeyRange;
-use super::row_sums::RowSums;
 use super::rows::{Keyspace, RowChange, RowView};
 use super::tree::Tree;
-use super::{CommitError, ItemRow, Position, Snapshot, StoreError, partition_rows};
+use super::{CommitError, ItemRow, Position, Snapshot, StoreError, partition};
 use crate::causality::Item;
 use crate::ids::{Partition, PartitionHash, SortKey};
 use crate::limits::MIGRATION_STEP_BYTES_MAX;
@@ -89,7 +89,7 @@ impl Step {
     /// Updates the tree's row sums, if it has any. Otherwise the changed rows would look like damage.
     fn follow_sums(&mut self, view: &impl RowView) -> Result<(), StoreError> {
         if view.row(Keyspace::Environment, SUMS_KEY)?.is_some() {
-            let before = RowSums::read(view)?;
+            let before = MetadataSums::read(view)?;
             let mut after = before.clone();
             after.follow(view, self.changes())?;
             for (key, row) in after.rows_since(Some(&before)) {
@@ -225,7 +225,7 @@ impl Step {
             if !self.takes(key, value) {
                 return Ok(Some(Phase::Sizes { after }));
             }
-            match names::hash_of(key).map(|hash| partition_rows::of_names(view, hash, value)) {
+            match names::hash_of(key).map(|hash| partition::from_names_row(view, hash, value)) {
                 Some(Ok(StoredPartition { partition, state })) => {
                     let stored_bytes = size_of_rows(view, partition.hash)?;
                     self.put_partition(&partition, PartitionState { stored_bytes, ..state });
@@ -241,8 +241,8 @@ impl Step {
 
 fn size_of_rows(view: &impl RowView, hash: PartitionHash) -> Result<u64, StoreError> {
     let (mut bytes, mut unreadable) = (0, None);
-    view.scan_items(hash, &KeyRange::all(), &mut |sort_key, shown| {
-        match shown {
+    view.scan_items(hash, &KeyRange::all(), &mut |sort_key, scanned| {
+        match scanned {
             Ok(stored) => bytes += PartitionState::of(hash, sort_key, &stored.item).stored_bytes,
             Err(StoreError::Corrupt { .. }) => {}
             Err(error @ StoreError::Unreadable(_)) => unreadable = Some(error),

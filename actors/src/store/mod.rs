@@ -6,16 +6,12 @@
 //! There is one implementation, [`journalled`]: a [`journal`] and memtables in front of a [`tree`]. A node uses a file
 //! and [`lmdb`] for them; tests and the simulator substitute their own, such as those in [`memory`].
 
-mod apart;
-pub mod audit;
 pub mod counters;
-pub mod damage;
-mod decoded;
 pub mod digest;
 pub mod epoch;
 mod error;
-mod final_rows;
 mod group;
+pub mod integrity;
 pub mod journal;
 pub mod journalled;
 mod keys;
@@ -24,17 +20,16 @@ pub mod lmdb;
 pub mod memory;
 mod memtable;
 mod migration;
+mod out_of_line;
 pub mod partition;
-mod partition_rows;
-pub mod presence;
 pub mod range;
-mod restoring;
-mod row_sums;
 pub mod rows;
 pub mod segments;
 pub mod set;
+mod snapshot;
 pub mod totals;
 pub mod tree;
+mod write_set;
 
 pub use epoch::Epoch;
 pub use error::{CommitError, Failure, FailureCause, StoreError};
@@ -44,8 +39,8 @@ pub use keys::items::ItemRow;
 use crate::causality::{Context, Item};
 use crate::ids::{ActorId, BucketId, ItemKey, Partition, PartitionHash, ShardIndex, SortKey};
 use crate::mutation::{Mutation, is_on};
+use integrity::row_check::VerifiedRows;
 use partition::{PartitionDelta, PartitionState, StoredPartition};
-use presence::Looked;
 use range::KeyRange;
 use segments::{Segment, SegmentDigests};
 use serde::{Deserialize, Serialize};
@@ -76,7 +71,7 @@ pub enum ShardState {
     /// The replica's rows are being removed.
     Dropping,
     /// The replica lost data and is being repaired from the other replicas.
-    Amnesiac,
+    Recovering,
     /// The replica also lost its shard clock, so its remaining rows no longer record what they overwrote.
     Clockless,
 }
@@ -121,7 +116,7 @@ pub enum Write {
         /// New state minus old state.
         delta: PartitionDelta,
         /// Whether the old state has out-of-line values.
-        replaces_apart: bool,
+        replaces_out_of_line: bool,
         /// Whether the write grows the store ([`Write::grows`]).
         grows: bool,
     },
@@ -134,7 +129,7 @@ pub enum Write {
         /// An empty state minus the old one.
         delta: PartitionDelta,
         /// As for [`Write::PutItem`].
-        replaces_apart: bool,
+        replaces_out_of_line: bool,
     },
     /// Replaces a shard's metadata.
     PutShardMeta {
@@ -173,12 +168,12 @@ impl Write {
         new: &Item<'_>,
     ) -> Write {
         let delta = PartitionDelta::between(partition.hash, &sort_key, old, new);
-        let replaces_apart = apart::has_apart(old);
+        let replaces_out_of_line = out_of_line::has_out_of_line_values(old);
         if new.is_empty() {
-            return Write::RemoveItem { partition, sort_key, delta, replaces_apart };
+            return Write::RemoveItem { partition, sort_key, delta, replaces_out_of_line };
         }
         let row = ItemRow::new(partition.hash, &sort_key, changed, new);
-        Write::PutItem { partition, sort_key, row, delta, replaces_apart, grows: item_grows(old, new) }
+        Write::PutItem { partition, sort_key, row, delta, replaces_out_of_line, grows: item_grows(old, new) }
     }
 
     /// Whether the write takes more space than it frees. A full store refuses such writes; the others may use the
@@ -242,7 +237,7 @@ pub trait Store: Send + Sync + 'static {
     ///
     /// # Errors
     /// The [`CommitError`] that the write would be refused with.
-    fn look_for_room(&self) -> Result<(), CommitError> {
+    fn check_free_space(&self) -> Result<(), CommitError> {
         Ok(())
     }
 
@@ -261,7 +256,7 @@ pub trait Store: Send + Sync + 'static {
 pub type ControlRows = Vec<(Vec<u8>, Vec<u8>)>;
 
 /// An item visited by a scan, or [`StoreError::Corrupt`] if its row is damaged. The scan continues after it.
-pub type Shown<'s> = Result<StoredItem<'s>, StoreError>;
+pub type ScannedItem<'s> = Result<StoredItem<'s>, StoreError>;
 
 /// A consistent view of a store.
 ///
@@ -291,7 +286,7 @@ pub trait Snapshot {
         &'s self,
         partition: PartitionHash,
         range: &KeyRange,
-        visit: &mut dyn FnMut(&'s str, Shown<'s>) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(&'s str, ScannedItem<'s>) -> ControlFlow<()>,
     ) -> Result<(), StoreError>;
 
     /// Visits a segment's items after `after`, by partition hash and sort key, until `visit` breaks.
@@ -302,7 +297,7 @@ pub trait Snapshot {
         &'s self,
         segment: Segment,
         after: Option<&ItemKey>,
-        visit: &mut dyn FnMut(PartitionHash, &'s str, Shown<'s>) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(PartitionHash, &'s str, ScannedItem<'s>) -> ControlFlow<()>,
     ) -> Result<(), StoreError>;
 
     /// Like [`Snapshot::scan_segment`], for a whole shard.
@@ -312,7 +307,7 @@ pub trait Snapshot {
     fn scan_shard<'s>(
         &'s self,
         shard: ShardIndex,
-        visit: &mut dyn FnMut(PartitionHash, &'s str, Shown<'s>) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(PartitionHash, &'s str, ScannedItem<'s>) -> ControlFlow<()>,
     ) -> Result<(), StoreError>;
 
     /// The partition with this hash, if it has any row, tombstones included.
@@ -347,12 +342,12 @@ pub trait Snapshot {
     ///
     /// # Errors
     /// [`StoreError`].
-    fn look_for_missing(
+    fn verify_rows(
         &self,
         shard: ShardIndex,
         after: Option<PartitionHash>,
         rows_max: usize,
-    ) -> Result<Looked, StoreError>;
+    ) -> Result<VerifiedRows, StoreError>;
 
     /// Visits a bucket's listed partitions in `range`, in its direction, until `visit` breaks.
     ///

@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_read_is_behind_in_either_direction() {
+    fn a_range_advances_past_a_key_in_either_direction() {
         let mut range = KeyRange::all();
         range.pass("m");
         assert!(!range.contains("m") && range.contains("m\0") && !range.contains("a"));

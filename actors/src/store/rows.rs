@@ -78,7 +78,7 @@ pub trait RowView {
     ) -> Result<RowIter<'_>, StoreError>;
 
     /// Reports a damaged item row, so that it can be replaced.
-    fn note_damage(&self, _key: &[u8]) {}
+    fn report_damage(&self, _key: &[u8]) {}
 }
 
 impl RowView for Box<dyn RowView + '_> {
@@ -95,7 +95,7 @@ impl RowView for Box<dyn RowView + '_> {
         (**self).range(keyspace, bounds, descending)
     }
 
-    fn note_damage(&self, key: &[u8]) {
-        (**self).note_damage(key);
+    fn report_damage(&self, key: &[u8]) {
+        (**self).report_damage(key);
     }
 }

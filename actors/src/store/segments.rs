@@ -2,10 +2,10 @@
 
 use super::StoreError;
 use super::group::Group;
+use super::integrity::metadata_sums::MetadataSums;
 use super::keys::{names, partitions};
-use super::row_sums::RowSums;
 use super::rows::{Keyspace, RowView};
-use super::totals::{BucketTotals, Listing, Totals};
+use super::totals::{BucketTotals, IndexChange, Totals};
 use crate::ids::{PartitionHash, ShardIndex};
 use crate::limits::SHARD_SEGMENTS;
 use crate::mutation::{Mutation, is_on};
@@ -63,8 +63,8 @@ impl Segment {
 
 /// The result of scanning a store's metadata rows.
 #[derive(Default)]
-pub(super) struct Stock {
-    pub(super) sums: RowSums,
+pub(super) struct MetadataScan {
+    pub(super) sums: MetadataSums,
     /// The error for one of the damaged rows, if there are any.
     pub(super) unreadable: Option<StoreError>,
 }
@@ -111,9 +111,9 @@ impl SegmentDigests {
     /// # Errors
     /// [`StoreError`].
     pub(super) fn rebuild(&self, view: &impl RowView) -> Result<(), StoreError> {
-        match self.take_stock(view)? {
-            Stock { unreadable: Some(error), .. } => Err(error),
-            Stock { unreadable: None, .. } => Ok(()),
+        match self.rebuild_from(view)? {
+            MetadataScan { unreadable: Some(error), .. } => Err(error),
+            MetadataScan { unreadable: None, .. } => Ok(()),
         }
     }
 
@@ -121,16 +121,16 @@ impl SegmentDigests {
     ///
     /// # Errors
     /// [`StoreError::Unreadable`].
-    pub(super) fn take_stock(&self, view: &impl RowView) -> Result<Stock, StoreError> {
-        let mut stock = Stock::default();
+    pub(super) fn rebuild_from(&self, view: &impl RowView) -> Result<MetadataScan, StoreError> {
+        let mut scan = MetadataScan::default();
         let (mut shards, mut buckets) = (BTreeMap::new(), Totals::default());
         let everything = || (Bound::Unbounded, Bound::Unbounded);
         // A listed partition has its digest in its index row, whose key determines its hash.
         for row in view.range(Keyspace::Partitions, everything(), false)? {
             let (key, row) = row?;
-            stock.sums.toggle(Keyspace::Partitions, key, row);
+            scan.sums.toggle(Keyspace::Partitions, key, row);
             let Some((partition, state)) = partitions::partition_of(key).zip(partitions::decode(row)) else {
-                stock.unreadable = Some(StoreError::corrupt(partitions::NAME, key));
+                scan.unreadable = Some(StoreError::corrupt(partitions::NAME, key));
                 continue;
             };
             change(&mut shards, partition.hash, state.digest);
@@ -138,9 +138,9 @@ impl SegmentDigests {
         }
         for row in view.range(Keyspace::Names, everything(), false)? {
             let (key, row) = row?;
-            stock.sums.toggle(Keyspace::Names, key, row);
+            scan.sums.toggle(Keyspace::Names, key, row);
             let Some(named) = names::hash_of(key).and_then(|hash| names::decode(hash, row)) else {
-                stock.unreadable = Some(StoreError::corrupt(names::NAME, key));
+                scan.unreadable = Some(StoreError::corrupt(names::NAME, key));
                 continue;
             };
             if let Some(state) = named.unlisted {
@@ -150,15 +150,15 @@ impl SegmentDigests {
         }
         for row in view.range(Keyspace::Shards, everything(), false)? {
             let (key, row) = row?;
-            stock.sums.toggle(Keyspace::Shards, key, row);
+            scan.sums.toggle(Keyspace::Shards, key, row);
         }
         *self.write() = shards;
         self.buckets.replace(buckets);
-        Ok(stock)
+        Ok(scan)
     }
 
     /// Applies a committed group. `listings` has one entry for each of its partitions.
-    pub(super) fn committed(&self, group: &Group<'_>, listings: &[Listing]) {
+    pub(super) fn committed(&self, group: &Group<'_>, listings: &[IndexChange]) {
         if group.partitions.is_empty() || is_on(Mutation::DigestsBehindTheCommits) {
             return;
         }

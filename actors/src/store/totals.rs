@@ -53,18 +53,18 @@ impl Growth {
 }
 
 #[derive(Debug, Default)]
-struct OfBucket {
+struct BucketEntry {
     sum: BucketTotal,
     shards: BTreeMap<ShardIndex, BucketTotal>,
 }
 
 /// By bucket.
 #[derive(Debug, Default)]
-pub(super) struct Totals(BTreeMap<BucketId, OfBucket>);
+pub(super) struct Totals(BTreeMap<BucketId, BucketEntry>);
 
 /// Whether a commit adds a partition to the index or removes it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Listing {
+pub(crate) enum IndexChange {
     Begins,
     Stays,
     Ends,
@@ -100,7 +100,7 @@ impl BucketTotals {
     /// Applies the changes of a committed group.
     pub(super) fn committed<'p>(
         &self,
-        changes: impl Iterator<Item = (&'p Partition, PartitionDelta, Listing)>,
+        changes: impl Iterator<Item = (&'p Partition, PartitionDelta, IndexChange)>,
     ) {
         let mut totals = self.write();
         for (partition, delta, listing) in changes {
@@ -123,11 +123,11 @@ impl Totals {
         self.change(
             partition,
             PartitionState::default().to(state),
-            Listing::between(false, state.is_listed()),
+            IndexChange::between(false, state.is_listed()),
         );
     }
 
-    fn change(&mut self, partition: &Partition, delta: PartitionDelta, listing: Listing) {
+    fn change(&mut self, partition: &Partition, delta: PartitionDelta, listing: IndexChange) {
         let (bucket, shard, growth) = (partition.bucket, partition.shard(), Growth::of(partition, delta));
         let of_bucket = self.0.entry(bucket).or_default();
         let of_shard = of_bucket.shards.entry(shard).or_default();
@@ -137,9 +137,9 @@ impl Totals {
             total.stored_items = total.stored_items.saturating_add_signed(growth.items);
             total.stored_bytes = total.stored_bytes.saturating_add_signed(growth.bytes);
             total.partitions = match listing {
-                Listing::Begins => total.partitions + 1,
-                Listing::Stays => total.partitions,
-                Listing::Ends => total.partitions.saturating_sub(1),
+                IndexChange::Begins => total.partitions + 1,
+                IndexChange::Stays => total.partitions,
+                IndexChange::Ends => total.partitions.saturating_sub(1),
             };
         }
         if *of_shard == BucketTotal::default() {
@@ -164,12 +164,12 @@ impl BucketTotal {
     }
 }
 
-impl Listing {
-    pub(super) fn between(was_listed: bool, is_listed: bool) -> Listing {
+impl IndexChange {
+    pub(super) fn between(was_listed: bool, is_listed: bool) -> IndexChange {
         match (was_listed, is_listed) {
-            (false, true) => Listing::Begins,
-            (true, false) => Listing::Ends,
-            (true, true) | (false, false) => Listing::Stays,
+            (false, true) => IndexChange::Begins,
+            (true, false) => IndexChange::Ends,
+            (true, true) | (false, false) => IndexChange::Stays,
         }
     }
 }

@@ -26,15 +26,15 @@ pub trait Tree: Send + Sync + 'static {
     ///
     /// # Errors
     /// [`CommitError::MapFull`] or [`CommitError::DiskFull`] if the space is not available; [`CommitError::Broken`].
-    fn promise_room(&self, need: TreeNeed) -> Result<(), CommitError>;
+    fn reserve_space(&self, need: SpaceNeed) -> Result<(), CommitError>;
 
     /// Whether a reservation might fail soon.
-    fn is_short_of_room(&self) -> bool {
+    fn is_low_on_space(&self) -> bool {
         false
     }
 
     /// Releases reserved space. Call it only when no row waits for the tree.
-    fn give_back_room(&self) {}
+    fn release_space(&self) {}
 
     /// The epoch that opening the tree began or resumed.
     fn epoch(&self) -> Epoch;
@@ -45,7 +45,7 @@ pub trait Tree: Send + Sync + 'static {
 
 /// The worst-case space that rows take in a tree.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct TreeNeed {
+pub struct SpaceNeed {
     /// Bytes of rows that share pages with others.
     pub shared_bytes: u64,
     /// Bytes of rows that are too large for that, rounded up to pages of their own.
@@ -61,22 +61,22 @@ const SHARED_ROW_BYTES_MAX: u64 = 2000;
 /// A row's overhead: LMDB's node header and its slot in the page.
 const NODE_BYTES: u64 = 16;
 
-impl TreeNeed {
+impl SpaceNeed {
     /// The need of one row.
-    pub(crate) fn of(row: &RowChange<'_>) -> TreeNeed {
-        let Some(value) = row.value else { return TreeNeed::default() };
+    pub(crate) fn of(row: &RowChange<'_>) -> SpaceNeed {
+        let Some(value) = row.value else { return SpaceNeed::default() };
         let (key_bytes, value_bytes) = (row.key.len() as u64 + NODE_BYTES, value.len() as u64);
         if key_bytes + value_bytes <= SHARED_ROW_BYTES_MAX {
-            TreeNeed { shared_bytes: key_bytes + value_bytes, own_bytes: 0 }
+            SpaceNeed { shared_bytes: key_bytes + value_bytes, own_bytes: 0 }
         } else {
             let own_bytes = (value_bytes + NODE_BYTES).next_multiple_of(PAGE_BYTES);
-            TreeNeed { shared_bytes: key_bytes, own_bytes }
+            SpaceNeed { shared_bytes: key_bytes, own_bytes }
         }
     }
 
     /// The sum.
-    pub(crate) fn and(self, other: TreeNeed) -> TreeNeed {
-        TreeNeed {
+    pub(crate) fn and(self, other: SpaceNeed) -> SpaceNeed {
+        SpaceNeed {
             shared_bytes: self.shared_bytes + other.shared_bytes,
             own_bytes: self.own_bytes + other.own_bytes,
         }

@@ -286,7 +286,7 @@ impl Cluster {
     }
 
     fn has_lost_its_memory(&mut self, at: usize) {
-        self.learns(at, Event::Standing(ShardState::Amnesiac));
+        self.learns(at, Event::Standing(ShardState::Recovering));
         self.commit_all(at);
     }
 

@@ -20,10 +20,10 @@ use std::ops::Bound;
 use std::sync::{Arc, Mutex};
 use troupe_actors::incarnation::IncarnationRecord;
 use troupe_actors::mutation::{Mutation, is_on};
-use troupe_actors::store::epoch::{Left, Testimony, Witness};
-use troupe_actors::store::journal::{Header, JournalError};
+use troupe_actors::store::epoch::{CloseEvidence, CloseWitness, FileIdentity};
+use troupe_actors::store::journal::{JournalError, JournalHeader};
 pub(crate) use troupe_actors::store::journalled::Durability;
-use troupe_actors::store::journalled::{JournalledSnapshot, JournalledStore, Step};
+use troupe_actors::store::journalled::{CheckpointStep, JournalledSnapshot, JournalledStore};
 use troupe_actors::store::memory::{Image, MemorySnapshot, MemoryStore};
 use troupe_actors::store::partition::PartitionDelta;
 use troupe_actors::store::rows::{Keyspace, RowChange, RowView};
@@ -59,12 +59,12 @@ pub(crate) enum Fate {
 struct Environment {
     tree: Image,
     journal: Records,
-    header: Header,
+    header: JournalHeader,
     ledger: Ledger,
 }
 
 impl Environment {
-    fn new(header: Header) -> Environment {
+    fn new(header: JournalHeader) -> Environment {
         let (tree, ledger) = (Image::default(), Ledger::new());
         Environment { tree, journal: Records::none(header), header, ledger }
     }
@@ -95,14 +95,14 @@ pub(crate) struct Disk {
     /// What the store holds.
     pub(crate) held: Held,
     journal: DiskJournal,
-    header: Header,
+    header: JournalHeader,
     durability: Durability,
     ledger: Ledger,
     fuse: Arc<Fuse>,
     space: Space,
     mark: Option<u64>,
-    witness: Option<Witness>,
-    file: Testimony,
+    witness: Option<CloseWitness>,
+    file: FileIdentity,
     /// The file beside the store in which the node of a cluster keeps what it knows of its own memory and of its peers'.
     pub(crate) memory: Option<IncarnationRecord>,
     copies: Vec<Copy>,
@@ -110,7 +110,7 @@ pub(crate) struct Disk {
 
 impl Disk {
     pub(crate) fn new(epoch: Epoch, durability: Durability, capacity: u64) -> Disk {
-        let header = Header { environment: epoch.0, capacity };
+        let header = JournalHeader { environment: epoch.0, capacity };
         let fuse = Arc::new(Fuse::default());
         let opened = Environment::new(header).open(epoch, durability, &fuse);
         let (store, journal) = opened.expect("a new journal can be opened");
@@ -125,7 +125,7 @@ impl Disk {
             space: Space::plenty(),
             mark: None,
             witness: None,
-            file: Testimony { inode: 1, changed_ns: 0 },
+            file: FileIdentity { inode: 1, changed_ns: 0 },
             memory: None,
             copies: Vec::new(),
         }
@@ -196,7 +196,7 @@ impl Disk {
         self.promise_what_is_synced();
         self.change_file();
         self.mark = Some(nonce);
-        self.witness = Some(Witness { nonce, file: self.file });
+        self.witness = Some(CloseWitness { nonce, file: self.file });
         true
     }
 
@@ -222,7 +222,7 @@ impl Disk {
             Fate::Vanished => found = self.nothing(fresh),
         }
         let Copy { environment, epoch, mark, witness, file, memory, .. } = found;
-        let epoch = Left { epoch, mark, witness, file: Some(file) }.epoch(fresh);
+        let epoch = CloseEvidence { epoch, mark, witness, file: Some(file) }.epoch(fresh);
         self.fuse = Arc::new(Fuse::default());
         let opened = environment.open(epoch, self.durability, &self.fuse);
         let (store, journal) = opened.map_err(|error| recovered::refused(&error))?;
@@ -252,16 +252,16 @@ impl Disk {
     }
 
     fn nothing(&mut self, fresh: Epoch) -> Copy {
-        let header = Header { environment: fresh.0, ..self.header };
+        let header = JournalHeader { environment: fresh.0, ..self.header };
         let (environment, file) = (Environment::new(header), self.other_file(false));
         Copy { environment, epoch: None, mark: None, witness: None, file, memory: None, sequence: 0 }
     }
 
     /// A file that somebody wrote just now.
-    fn other_file(&mut self, in_place: bool) -> Testimony {
+    fn other_file(&mut self, in_place: bool) -> FileIdentity {
         self.change_file();
         let inode = if in_place { self.file.inode } else { self.file.inode + 1 };
-        Testimony { inode, ..self.file }
+        FileIdentity { inode, ..self.file }
     }
 
     /// No two changes are at the same time, whatever is restored in between.
@@ -327,7 +327,7 @@ impl Disk {
     }
 
     /// One transaction of a checkpoint; of a single row if more of them find no room.
-    pub(crate) fn checkpoint_step(&mut self, rows_max: usize) -> Result<Step, CommitError> {
+    pub(crate) fn checkpoint_step(&mut self, rows_max: usize) -> Result<CheckpointStep, CommitError> {
         let step = match self.store.checkpoint_step(rows_max) {
             Err(CommitError::MapFull | CommitError::DiskFull) => self.store.checkpoint_step(1),
             step => step,
@@ -367,13 +367,13 @@ impl Disk {
     /// The first transaction of a store that has the mutation: items without their counters.
     pub(crate) fn without_counters(writes: &[&Write]) -> Vec<Write> {
         let strip = |write: &&Write| match (*write).clone() {
-            Write::PutItem { partition, sort_key, row, replaces_apart, grows, .. } => {
+            Write::PutItem { partition, sort_key, row, replaces_out_of_line, grows, .. } => {
                 let delta = PartitionDelta::default();
-                Write::PutItem { partition, sort_key, row, delta, replaces_apart, grows }
+                Write::PutItem { partition, sort_key, row, delta, replaces_out_of_line, grows }
             }
-            Write::RemoveItem { partition, sort_key, replaces_apart, .. } => {
+            Write::RemoveItem { partition, sort_key, replaces_out_of_line, .. } => {
                 let delta = PartitionDelta::default();
-                Write::RemoveItem { partition, sort_key, delta, replaces_apart }
+                Write::RemoveItem { partition, sort_key, delta, replaces_out_of_line }
             }
             other @ (Write::PutShardMeta { .. } | Write::PutControl { .. } | Write::Recount { .. }) => other,
         };

@@ -5,7 +5,7 @@ use crate::random::Random;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
-use troupe_actors::store::journal::{HEADER_BYTES, Header, JournalFile, SECTOR_BYTES};
+use troupe_actors::store::journal::{HEADER_BYTES, JournalFile, JournalHeader, SECTOR_BYTES};
 
 type Sector = [u8; SECTOR_BYTES];
 
@@ -19,7 +19,7 @@ pub(crate) struct Records {
 }
 
 impl Records {
-    pub(crate) fn none(header: Header) -> Records {
+    pub(crate) fn none(header: JournalHeader) -> Records {
         let sectors = header.capacity as usize / SECTOR_BYTES;
         Records { written: vec![[0; SECTOR_BYTES]; sectors], unsynced: BTreeMap::new() }
     }

@@ -5,7 +5,7 @@ use crate::space::Space;
 use std::sync::{Arc, Mutex, MutexGuard};
 use troupe_actors::store::memory::{Image, MemorySnapshot, MemoryStore};
 use troupe_actors::store::rows::{Keyspace, RowChange};
-use troupe_actors::store::tree::{Tree, TreeNeed};
+use troupe_actors::store::tree::{SpaceNeed, Tree};
 use troupe_actors::store::{CommitError, Epoch, FailureCause, StoreError};
 
 type Meanwhile = Box<dyn FnOnce() + Send>;
@@ -71,7 +71,7 @@ impl Tree for DiskTree {
         if done == Done::Whole { Ok(()) } else { Err(FailureCause::Io(failed()).into()) }
     }
 
-    fn promise_room(&self, need: TreeNeed) -> Result<(), CommitError> {
+    fn reserve_space(&self, need: SpaceNeed) -> Result<(), CommitError> {
         lock(&self.space).take(self.image().bytes(), need.shared_bytes + need.own_bytes, true)
     }
 

@@ -10,7 +10,7 @@ use crate::shape::Part;
 use crate::world::{Message, World};
 use troupe_actors::limits::RELAXED_SYNC_INTERVAL_MS;
 use troupe_actors::store::CommitError;
-use troupe_actors::store::journalled::Step;
+use troupe_actors::store::journalled::CheckpointStep;
 
 /// A step in the background.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -105,15 +105,15 @@ impl World {
     fn checkpoint_step(&mut self) -> Result<(), CommitError> {
         let outcome = self.disk.checkpoint_step(self.pace.rows_max);
         match &outcome {
-            Ok(Step::Partial | Step::Finished) => {
+            Ok(CheckpointStep::Partial | CheckpointStep::Finished) => {
                 self.note(
                     "a step of a checkpoint: {?more is to come|the table is in the tree}",
-                    &[u64::from(outcome == Ok(Step::Finished))],
+                    &[u64::from(outcome == Ok(CheckpointStep::Finished))],
                 );
                 self.plan_checkpoint_step();
             }
             // Whatever is stored next has it tried again.
-            Ok(Step::Idle) | Err(_) => self.pace.checkpoint_is_planned = false,
+            Ok(CheckpointStep::Idle) | Err(_) => self.pace.checkpoint_is_planned = false,
         }
         outcome.map(|_| ())
     }

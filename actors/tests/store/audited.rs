@@ -2,25 +2,25 @@
 
 use crate::model::{Model, commit, partition};
 use troupe_actors::store::Epoch;
-use troupe_actors::store::audit::{Audited, Auditing};
+use troupe_actors::store::integrity::audit::{AuditStep, PartitionAudit};
 use troupe_actors::store::memory::MemoryStore;
 
-fn step(store: &MemoryStore, audit: &mut Auditing, bytes_max: usize) -> Audited {
+fn step(store: &MemoryStore, audit: &mut PartitionAudit, bytes_max: usize) -> AuditStep {
     audit.step(&store.snapshot().unwrap(), bytes_max).unwrap()
 }
 
 #[test]
-fn rows_that_are_read_a_few_at_a_time_come_to_what_their_partition_is_kept_with() {
+fn an_audit_in_small_steps_matches_the_stored_state() {
     let (store, mut model) = (MemoryStore::new(Epoch(1)), Model::default());
     let names = ["a", "b", "c", "d", "e"];
     commit(&store, &names.map(|name| model.put("p", name, Some(&[1; 100]))));
-    let mut audit = Auditing::new(partition("p").hash);
+    let mut audit = PartitionAudit::new(partition("p").hash);
     let mut steps = 1;
-    while !step(&store, &mut audit, 1).is_over {
+    while !step(&store, &mut audit, 1).is_done {
         steps += 1;
     }
     assert_eq!(steps, names.len() + 1);
-    assert!(audit.is_of_one_moment());
+    assert!(audit.is_consistent());
     let audit = audit.finish().unwrap();
     assert_eq!(audit.counted, audit.stored.state);
     assert!(audit.correction().is_none());
@@ -30,14 +30,14 @@ fn rows_that_are_read_a_few_at_a_time_come_to_what_their_partition_is_kept_with(
 fn a_write_between_two_steps_is_noticed() {
     let (store, mut model) = (MemoryStore::new(Epoch(1)), Model::default());
     commit(&store, &["a", "b"].map(|name| model.put("p", name, Some(b"1"))));
-    let mut audit = Auditing::new(partition("p").hash);
+    let mut audit = PartitionAudit::new(partition("p").hash);
     step(&store, &mut audit, 1);
     // The counters stay the same; only the digest changes.
     commit(&store, &[model.put("p", "a", Some(b"2"))]);
-    while !step(&store, &mut audit, 1).is_over {}
-    assert!(!audit.is_of_one_moment());
+    while !step(&store, &mut audit, 1).is_done {}
+    assert!(!audit.is_consistent());
 
-    let mut gone = Auditing::new(partition("nobody wrote to this").hash);
-    assert!(step(&store, &mut gone, 1).is_over);
+    let mut gone = PartitionAudit::new(partition("nobody wrote to this").hash);
+    assert!(step(&store, &mut gone, 1).is_done);
     assert_eq!(gone.finish(), None);
 }

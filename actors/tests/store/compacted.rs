@@ -20,7 +20,7 @@ fn a_compacted_store_holds_what_it_held_in_a_shorter_file() {
 
     // Between the steps, both copied and not yet copied rows change.
     let mut steps = 0;
-    while !store.tree().compact_step().unwrap().is_whole {
+    while !store.tree().compact_step().unwrap().is_complete {
         steps += 1;
         let writes = [
             model.put("p", "000", Some(b"again")),
@@ -44,11 +44,11 @@ fn a_compacted_store_holds_what_it_held_in_a_shorter_file() {
 }
 
 #[test]
-fn a_compaction_that_no_clean_stop_ended_is_thrown_away() {
+fn a_compaction_is_discarded_without_a_clean_close() {
     let dir = tempfile::tempdir().unwrap();
     let (mut model, store) = (Model::default(), open_journalled(dir.path(), 1));
     commit(&store, &[model.put("p", "a", Some(b"1"))]);
-    assert!(store.tree().compact_step().unwrap().is_whole);
+    assert!(store.tree().compact_step().unwrap().is_complete);
     commit(&store, &[model.put("p", "b", Some(b"2"))]);
     drop(store);
     let store = open_journalled(dir.path(), 2);

@@ -11,7 +11,7 @@ use troupe_actors::store::memory::MemoryStore;
 use troupe_actors::store::partition::StoredPartition;
 use troupe_actors::store::range::KeyRange;
 use troupe_actors::store::segments::Segment;
-use troupe_actors::store::{CommitError, Epoch, ShardMeta, Shown, Snapshot, Store, Write};
+use troupe_actors::store::{CommitError, Epoch, ScannedItem, ShardMeta, Snapshot, Store, Write};
 
 macro_rules! contract {
     ($store:ident, $open:expr, [$($law:ident),* $(,)?]) => {
@@ -38,16 +38,16 @@ macro_rules! contracts {
 contracts!([
     an_item_is_what_was_last_written_to_it,
     the_last_of_several_writes_in_one_commit_wins,
-    a_range_shows_its_items_in_its_direction,
-    a_range_of_partitions_shows_those_that_hold_something,
+    a_range_returns_its_items_in_its_direction,
+    a_range_of_partitions_omits_those_with_only_tombstones,
     items_and_partitions_are_ordered_by_the_bytes_of_their_keys,
     the_longest_keys_are_stored,
-    a_scan_stops_where_it_is_told_to,
-    a_segment_shows_its_partitions_and_their_items_by_place,
-    a_bucket_shows_no_partition_of_another,
+    a_scan_stops_when_its_visitor_breaks,
+    a_segment_returns_its_partitions_and_their_items_by_hash,
+    a_bucket_lists_no_partition_of_another,
     a_commit_that_fails_changes_nothing,
     a_snapshot_does_not_see_later_commits,
-    a_shard_finds_what_it_kept_beside_its_items,
+    shard_metadata_is_read_as_it_was_written,
     control_rows_are_listed_by_key,
     counters_equal_a_full_count_whatever_is_written,
 ]);
@@ -101,7 +101,7 @@ fn too_long() -> Vec<u8> {
     bound
 }
 
-fn a_range_shows_its_items_in_its_direction<S: Store>(open: impl Fn(&Path) -> S) {
+fn a_range_returns_its_items_in_its_direction<S: Store>(open: impl Fn(&Path) -> S) {
     let (store, _dir) = fresh(open);
     let mut model = Model::default();
     let longest = "b".repeat(SORT_KEY_BYTES_MAX);
@@ -126,7 +126,7 @@ fn a_range_shows_its_items_in_its_direction<S: Store>(open: impl Fn(&Path) -> S)
     assert_eq!(prefixed, ["b", "ba", longest.as_str()]);
 }
 
-fn a_range_of_partitions_shows_those_that_hold_something<S: Store>(open: impl Fn(&Path) -> S) {
+fn a_range_of_partitions_omits_those_with_only_tombstones<S: Store>(open: impl Fn(&Path) -> S) {
     let (store, _dir) = fresh(open);
     let mut model = Model::default();
     for name in ["a", "aa", "b", "c", "ü"] {
@@ -174,7 +174,7 @@ fn the_longest_keys_are_stored<S: Store>(open: impl Fn(&Path) -> S) {
     model.check(&store);
 }
 
-fn a_scan_stops_where_it_is_told_to<S: Store>(open: impl Fn(&Path) -> S) {
+fn a_scan_stops_when_its_visitor_breaks<S: Store>(open: impl Fn(&Path) -> S) {
     let (store, _dir) = fresh(open);
     let mut model = Model::default();
     for name in ["a", "b", "c"] {
@@ -182,7 +182,7 @@ fn a_scan_stops_where_it_is_told_to<S: Store>(open: impl Fn(&Path) -> S) {
     }
     let snapshot = store.snapshot().unwrap();
     let mut seen = Vec::new();
-    let mut visit = |key: &str, _: Shown<'_>| {
+    let mut visit = |key: &str, _: ScannedItem<'_>| {
         seen.push(key.to_owned());
         if key == "b" { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     };
@@ -197,7 +197,7 @@ fn a_scan_stops_where_it_is_told_to<S: Store>(open: impl Fn(&Path) -> S) {
 }
 
 /// Several partitions in one segment, with two items each. One of them has only tombstones.
-fn a_segment_shows_its_partitions_and_their_items_by_place<S: Store>(open: impl Fn(&Path) -> S) {
+fn a_segment_returns_its_partitions_and_their_items_by_hash<S: Store>(open: impl Fn(&Path) -> S) {
     let (store, _dir) = fresh(open);
     let mut model = Model::default();
     let segment = Segment::of(partition("0").hash);
@@ -216,43 +216,43 @@ fn a_segment_shows_its_partitions_and_their_items_by_place<S: Store>(open: impl 
     let snapshot = store.snapshot().unwrap();
     for from in 0..=expected.len() {
         let after = from.checked_sub(1).map(|last| key(&expected[last].0, expected[last].1));
-        let mut shown = Vec::new();
+        let mut scanned = Vec::new();
         snapshot
             .scan_segment(segment, after.as_ref(), &mut |hash, sort_key, item| {
                 let name = names.iter().find(|name| partition(name).hash == hash).unwrap();
                 assert_eq!(item.unwrap().item, model.item(name, sort_key));
-                shown.push((name.clone(), sort_key));
-                if shown.len() == 3 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+                scanned.push((name.clone(), sort_key));
+                if scanned.len() == 3 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             })
             .unwrap();
         let upto = expected.len().min(from + 3);
-        assert_eq!(shown, expected[from..upto], "from {from}");
+        assert_eq!(scanned, expected[from..upto], "from {from}");
     }
     for from in 0..=names.len() {
         let after = from.checked_sub(1).map(|last| partition(&names[last]).hash);
-        let mut shown = Vec::new();
+        let mut scanned = Vec::new();
         let mut visit = |stored: StoredPartition| {
             assert_eq!(model.partitions()[stored.partition.key.as_str()], stored.state);
-            shown.push(stored.partition.key.as_str().to_owned());
+            scanned.push(stored.partition.key.as_str().to_owned());
             ControlFlow::Continue(())
         };
         snapshot.scan_segment_partitions(segment, after, &mut visit).unwrap();
-        assert_eq!(shown, names[from..]);
+        assert_eq!(scanned, names[from..]);
     }
 }
 
-fn a_bucket_shows_no_partition_of_another<S: Store>(open: impl Fn(&Path) -> S) {
+fn a_bucket_lists_no_partition_of_another<S: Store>(open: impl Fn(&Path) -> S) {
     let (store, _dir) = fresh(open);
     let mut model = Model::default();
     commit(&store, &[model.put("p", "s", Some(b"v"))]);
     for neighbour in [[0; 32], [2; 32], [0xff; 32]].map(BucketId) {
-        let Write::PutItem { sort_key, row, delta, replaces_apart, grows, .. } =
+        let Write::PutItem { sort_key, row, delta, replaces_out_of_line, grows, .. } =
             Model::default().put("x", "s", Some(b"v"))
         else {
             unreachable!("a put is a put");
         };
         let partition = Partition::new(neighbour, PartitionKey::new("x").unwrap());
-        commit(&store, &[Write::PutItem { partition, sort_key, row, delta, replaces_apart, grows }]);
+        commit(&store, &[Write::PutItem { partition, sort_key, row, delta, replaces_out_of_line, grows }]);
     }
     let snapshot = store.snapshot().unwrap();
     for range in ranges(&[b"x"]) {
@@ -302,7 +302,7 @@ fn a_snapshot_does_not_see_later_commits<S: Store>(open: impl Fn(&Path) -> S) {
     model.check(&store);
 }
 
-fn a_shard_finds_what_it_kept_beside_its_items<S: Store>(open: impl Fn(&Path) -> S) {
+fn shard_metadata_is_read_as_it_was_written<S: Store>(open: impl Fn(&Path) -> S) {
     let (store, _dir) = fresh(open);
     let [first, last] = [0, 1023].map(|index| ShardIndex::new(index).unwrap());
     assert_eq!(store.snapshot().unwrap().shard_meta(first), Ok(None));

@@ -29,7 +29,7 @@ fn fill(store: &NodeStore) -> Model {
 }
 
 #[test]
-fn a_copy_is_of_one_moment_whatever_is_written_and_checkpointed_meanwhile() {
+fn a_copy_is_consistent_despite_concurrent_commits_and_checkpoints() {
     let dir = tempfile::tempdir().unwrap();
     let (home, copy) = (dir.path().join("node"), dir.path().join("copy"));
     let set = open(&home, 1, 1).unwrap();
@@ -41,13 +41,13 @@ fn a_copy_is_of_one_moment_whatever_is_written_and_checkpointed_meanwhile() {
     commit(&**store, &[before.put("p0", "0", None), before.put("p9", "new", Some(b"v"))]);
 
     let (mut now, mut steps) = (before.clone(), 0);
-    let mut go_on = |_| {
+    let mut on_progress = |_| {
         steps += 1;
         commit(&**store, &[now.put("p0", "3", None), now.put("late", &steps.to_string(), Some(b"late"))]);
         store.checkpoint().unwrap();
         ControlFlow::Continue(())
     };
-    set.copy_to(&copy, &mut go_on).unwrap();
+    set.copy_to(&copy, &mut on_progress).unwrap();
     assert!(steps > 0);
     now.check(&**store);
 
@@ -69,7 +69,7 @@ fn a_copy_that_was_cut_short_is_never_taken_for_a_store() {
     fill(set.control());
     let copy = dir.path().join("half");
     let cut_short = set.copy_to(&copy, &mut |_| ControlFlow::Break(()));
-    assert!(matches!(cut_short, Err(CopyError::GivenUp)), "{cut_short:?}");
+    assert!(matches!(cut_short, Err(CopyError::Cancelled)), "{cut_short:?}");
     let refused = open(&copy, 1, 2).unwrap_err();
     assert!(matches!(refused, OpenError::Corrupt { row: "format", .. }), "{refused}");
 

@@ -24,7 +24,7 @@ fn damaged() -> MemoryStore {
 }
 
 #[test]
-fn a_damaged_item_is_told_from_a_missing_one_and_named() {
+fn a_damaged_item_is_an_error_that_names_it() {
     let store = damaged();
     let snapshot = store.snapshot().unwrap();
     let error = snapshot.item(&key("p", "b")).unwrap_err();
@@ -35,24 +35,24 @@ fn a_damaged_item_is_told_from_a_missing_one_and_named() {
 }
 
 #[test]
-fn a_scan_shows_which_item_is_damaged_and_goes_on_behind_it() {
+fn a_scan_reports_a_damaged_item_and_continues() {
     let store = damaged();
     let snapshot = store.snapshot().unwrap();
     let expected = [("a", true), ("b", false), ("c", true)];
-    let mut shown = Vec::new();
+    let mut scanned = Vec::new();
     snapshot
         .scan_items(partition("p").hash, &KeyRange::all(), &mut |sort_key, item| {
-            shown.push((sort_key, item.is_ok()));
+            scanned.push((sort_key, item.is_ok()));
             ControlFlow::Continue(())
         })
         .unwrap();
-    assert_eq!(shown, expected);
-    shown.clear();
+    assert_eq!(scanned, expected);
+    scanned.clear();
     snapshot
         .scan_segment(Segment::of(partition("p").hash), None, &mut |_, sort_key, item| {
-            shown.push((sort_key, item.is_ok()));
+            scanned.push((sort_key, item.is_ok()));
             ControlFlow::Continue(())
         })
         .unwrap();
-    assert_eq!(shown, expected);
+    assert_eq!(scanned, expected);
 }

@@ -3,7 +3,7 @@
 use crate::model::{Model, commit, open, options};
 use std::fs;
 use troupe_actors::store::journalled::{Durability, LanesOptions};
-use troupe_actors::store::lmdb::{LmdbOptions, LmdbStore, Loss, OpenError};
+use troupe_actors::store::lmdb::{FileLoss, LmdbOptions, LmdbStore, OpenError};
 use troupe_actors::store::set::StoreSet;
 use troupe_actors::store::{Epoch, LaneId, Store};
 
@@ -41,7 +41,7 @@ fn a_file_that_is_no_store_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("data.mdb"), vec![b'x'; 40_000]).unwrap();
     let refused = LmdbStore::open(dir.path(), &options(1));
-    assert!(matches!(refused, Err(OpenError::Lost { loss: Loss::Damaged, .. })), "{refused:?}");
+    assert!(matches!(refused, Err(OpenError::Lost { loss: FileLoss::Damaged, .. })), "{refused:?}");
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn the_number_of_lanes_is_chosen_once() {
 }
 
 #[test]
-fn an_environment_says_how_full_it_is() {
+fn a_store_reports_its_size() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path(), 1);
     let empty = store.stats().unwrap();
@@ -78,7 +78,7 @@ fn an_environment_says_how_full_it_is() {
 }
 
 #[test]
-fn the_file_is_longer_than_what_is_used_so_that_few_commits_make_it_grow() {
+fn the_file_grows_ahead_so_that_few_transactions_extend_it() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path(), 1);
     let mut model = Model::default();

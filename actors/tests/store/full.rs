@@ -72,8 +72,8 @@ macro_rules! stories {
             }
 
             #[test]
-            fn tombstones_for_keys_that_never_were_fill_the_map_and_leave_the_reserve() {
-                super::tombstones_for_keys_that_never_were_fill_the_map_and_leave_the_reserve::<$store>();
+            fn tombstones_for_unwritten_keys_fill_the_map_but_not_the_reserve() {
+                super::tombstones_for_unwritten_keys_fill_the_map_but_not_the_reserve::<$store>();
             }
 
             #[test]
@@ -110,7 +110,7 @@ impl Opened for NodeStore {
 }
 
 /// Regression: such a tombstone adds a row but did not count as growth, so tombstones used up the reserve.
-fn tombstones_for_keys_that_never_were_fill_the_map_and_leave_the_reserve<S: Opened>() {
+fn tombstones_for_unwritten_keys_fill_the_map_but_not_the_reserve<S: Opened>() {
     let dir = tempfile::tempdir().unwrap();
     let store = S::open_in(dir.path(), &LmdbOptions { map_size: 4 << 20, ..options(1) });
     let mut model = Model::default();
@@ -182,14 +182,14 @@ fn a_disk_that_others_filled_takes_deletions_and_inserts_once_they_leave<S: Open
     let mut model = Model::default();
     let writes: Vec<_> = (0..500).map(|n| model.put("p1", &format!("{n:03}"), Some(&VALUE))).collect();
     commit(&store, &writes);
-    let stranger = disk.0.path().join("stranger");
+    let filler = disk.0.path().join("stranger");
     // This write fills the disk.
-    assert!(std::fs::write(&stranger, vec![1; 8 << 20]).is_err());
+    assert!(std::fs::write(&filler, vec![1; 8 << 20]).is_err());
     assert_eq!(fill(&store, &mut model, 0), CommitError::DiskFull);
     model.check(&store);
     assert!(empty(&store, &mut model) >= 500);
     model.check(&store);
-    std::fs::remove_file(&stranger).unwrap();
+    std::fs::remove_file(&filler).unwrap();
     let writes: Vec<_> = (0..500).map(|n| model.put("p2", &format!("{n:03}"), Some(&VALUE))).collect();
     commit(&store, &writes);
     model.check(&store);
@@ -199,7 +199,7 @@ fn a_disk_that_others_filled_takes_deletions_and_inserts_once_they_leave<S: Open
 #[test]
 fn what_was_acknowledged_reaches_the_tree_of_a_disk_that_others_fill_meanwhile() {
     let Some(disk) = SmallDisk::mount_of(32) else { return };
-    let (dir, stranger) = (disk.0.path().join("store"), disk.0.path().join("stranger"));
+    let (dir, filler) = (disk.0.path().join("store"), disk.0.path().join("stranger"));
     let journal = JournalOptions { bytes_max: 4 << 20, ..JOURNAL };
     let open = |epoch| NodeStore::open(&dir, &options(epoch), journal).unwrap();
     let mut store = open(1);
@@ -219,13 +219,13 @@ fn what_was_acknowledged_reaches_the_tree_of_a_disk_that_others_fill_meanwhile()
         // As if deletions or another process had used up the reserve.
         std::fs::remove_file(dir.join("reserve")).unwrap();
         // This write fills the disk.
-        assert!(std::fs::write(&stranger, vec![1; 32 << 20]).is_err());
+        assert!(std::fs::write(&filler, vec![1; 32 << 20]).is_err());
         store.checkpoint().unwrap();
         written.check(&store);
         drop(store);
         store = open(2);
         written.check(&store);
-        std::fs::remove_file(&stranger).unwrap();
+        std::fs::remove_file(&filler).unwrap();
     }
 }
 
@@ -235,12 +235,12 @@ fn a_store_opens_on_a_disk_that_others_filled() {
     let dir = disk.0.path().join("store");
     drop(LmdbStore::open(&dir, &options(1)).unwrap());
     // Nothing is left but the reserve.
-    let stranger = disk.0.path().join("stranger");
-    assert!(std::fs::write(&stranger, vec![1; 8 << 20]).is_err());
+    let filler = disk.0.path().join("stranger");
+    assert!(std::fs::write(&filler, vec![1; 8 << 20]).is_err());
     let store = LmdbStore::open(&dir, &options(2)).unwrap();
     assert!(!dir.join("reserve").exists(), "opening took no room");
     assert_eq!(fill(&store, &mut Model::default(), 0), CommitError::DiskFull);
-    std::fs::remove_file(&stranger).unwrap();
+    std::fs::remove_file(&filler).unwrap();
     let mut model = Model::default();
     commit(&store, &[model.put("p", "s", Some(&VALUE))]);
     model.check(&store);

@@ -29,8 +29,8 @@ fn index_key(partition: &Partition) -> Vec<u8> {
 fn lacking(store: &impl Store, shard: ShardIndex) -> Vec<Write> {
     let (mut lacking, mut after) = (Vec::new(), None);
     loop {
-        let looked = store.snapshot().unwrap().look_for_missing(shard, after, 2).unwrap();
-        lacking.extend(looked.lacking);
+        let looked = store.snapshot().unwrap().verify_rows(shard, after, 2).unwrap();
+        lacking.extend(looked.corrections);
         match looked.next {
             Some(next) => after = Some(next),
             None => return lacking,
@@ -53,7 +53,7 @@ fn of_one_shard() -> (MemoryStore, Vec<Partition>) {
 }
 
 #[test]
-fn whichever_item_is_hidden_its_partition_is_found_to_lack_it_and_corrected() {
+fn the_row_check_finds_any_hidden_item_and_corrects_its_partition() {
     let partitions = of_one_shard().1;
     for (hidden, sort_key) in partitions.iter().flat_map(|partition| NAMES.map(|name| (partition, name))) {
         let (store, _) = of_one_shard();
@@ -88,7 +88,7 @@ fn a_row_whose_content_is_damaged_is_not_missing_and_one_under_another_key_is() 
 }
 
 #[test]
-fn an_item_whose_partition_nobody_can_name_goes() {
+fn an_item_whose_partition_key_is_lost_is_removed() {
     let (store, partitions) = of_one_shard();
     for nameless in [&partitions[0], &partitions[3]] {
         change(&store, Keyspace::Names, &nameless.hash.0, None);
@@ -145,7 +145,7 @@ fn a_store_that_lost_nothing_finds_nothing_missing_however_it_was_left() {
 }
 
 #[test]
-fn names_and_index_are_made_anew_from_each_other_and_nothing_is_lost() {
+fn names_and_index_are_rebuilt_from_each_other_without_loss() {
     let kinds = [("p", Keyspace::Names), ("p", Keyspace::Partitions), ("r", Keyspace::Partitions)];
     for (name, keyspace) in kinds {
         let dir = tempfile::tempdir().unwrap();
@@ -165,7 +165,7 @@ fn names_and_index_are_made_anew_from_each_other_and_nothing_is_lost() {
 
 /// The partitions span more shards than are rebuilt at once.
 #[test]
-fn an_index_that_is_gone_is_made_anew() {
+fn a_lost_index_is_rebuilt() {
     let dir = tempfile::tempdir().unwrap();
     let (store, mut model) = journalled(dir.path());
     let names: Vec<String> = (0..60).map(|n| format!("other-{n}")).collect();
@@ -181,7 +181,7 @@ fn an_index_that_is_gone_is_made_anew() {
 }
 
 #[test]
-fn a_shard_of_which_an_item_is_hidden_with_the_row_that_counts_it_is_known_to_lack_something() {
+fn losing_an_item_and_its_index_row_marks_the_shard_as_incomplete() {
     let dir = tempfile::tempdir().unwrap();
     let (store, _) = journalled(dir.path());
     store.checkpoint().unwrap();
@@ -198,7 +198,7 @@ fn a_shard_of_which_an_item_is_hidden_with_the_row_that_counts_it_is_known_to_la
 }
 
 #[test]
-fn a_partition_that_is_hidden_with_all_that_tells_of_it_is_known_to_be_missing() {
+fn losing_every_row_of_a_partition_marks_the_shard_as_incomplete() {
     let dir = tempfile::tempdir().unwrap();
     let (store, _) = journalled(dir.path());
     store.checkpoint().unwrap();

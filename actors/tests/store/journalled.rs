@@ -7,11 +7,11 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use troupe_actors::causality::Item;
-use troupe_actors::store::journal::{Header, JournalError};
-use troupe_actors::store::journalled::{Durability, JournalledStore, NodeStore, Step};
+use troupe_actors::store::journal::{JournalError, JournalHeader};
+use troupe_actors::store::journalled::{CheckpointStep, Durability, JournalledStore, NodeStore};
 use troupe_actors::store::lmdb::OpenError;
 use troupe_actors::store::memory::MemoryStore;
-use troupe_actors::store::tree::{Tree, TreeNeed};
+use troupe_actors::store::tree::{SpaceNeed, Tree};
 use troupe_actors::store::{Epoch, Snapshot, Store};
 
 /// Commits so many groups of three items.
@@ -45,7 +45,7 @@ fn a_store_that_was_not_closed_finds_everything_again() {
 }
 
 #[test]
-fn the_journal_goes_round_and_is_found_wherever_it_was_left() {
+fn the_journal_wraps_around_and_is_recovered_at_any_position() {
     let dir = tempfile::tempdir().unwrap();
     let mut model = Model::default();
     let value = [7; 20_000];
@@ -77,8 +77,8 @@ fn a_group_larger_than_the_journal_goes_to_the_tree_after_all_before_it() {
 }
 
 #[test]
-fn nobody_hears_of_a_commit_that_the_disk_refused() {
-    let header = Header { environment: 7, capacity: 32 << 10 };
+fn a_commit_whose_sync_failed_is_not_the_last_commit() {
+    let header = JournalHeader { environment: 7, capacity: 32 << 10 };
     let file = RecordedFile::new(header);
     let tree = MemoryStore::new(Epoch(1));
     let store = JournalledStore::new(tree, file.clone(), header, Durability::Commit).unwrap();
@@ -91,7 +91,7 @@ fn nobody_hears_of_a_commit_that_the_disk_refused() {
 }
 
 #[test]
-fn a_snapshot_is_of_one_moment_whatever_the_checkpoint_does() {
+fn a_snapshot_is_consistent_during_checkpoints() {
     let dir = tempfile::tempdir().unwrap();
     let store = open_journalled(dir.path(), 1);
     let mut model = Model::default();
@@ -148,7 +148,7 @@ fn checkpoints_in_the_background_keep_the_journal_from_filling_up() {
 }
 
 #[test]
-fn room_that_no_row_needs_any_more_goes_back_to_the_disk() {
+fn reserved_space_is_released_after_a_checkpoint() {
     let dir = tempfile::tempdir().unwrap();
     let store = open_journalled(dir.path(), 1);
     let mut model = Model::default();
@@ -156,7 +156,7 @@ fn room_that_no_row_needs_any_more_goes_back_to_the_disk() {
         let found = fs::metadata(dir.path().join("data.mdb")).unwrap();
         (found.blocks() * 512).saturating_sub(found.len())
     };
-    store.tree().promise_room(TreeNeed { shared_bytes: 8 << 20, own_bytes: 0 }).unwrap();
+    store.tree().reserve_space(SpaceNeed { shared_bytes: 8 << 20, own_bytes: 0 }).unwrap();
     let promised = behind_the_end();
     commit(&store, &[model.put("p", "s", Some(b"v"))]);
     assert_eq!(behind_the_end(), promised, "a row waits");
@@ -168,17 +168,17 @@ fn room_that_no_row_needs_any_more_goes_back_to_the_disk() {
 }
 
 #[test]
-fn a_checkpoint_that_has_nothing_to_do_says_so() {
+fn a_checkpoint_reports_each_step_and_then_idles() {
     let dir = tempfile::tempdir().unwrap();
     let store = open_journalled(dir.path(), 1);
     let mut model = Model::default();
-    assert_eq!(store.checkpoint_step(9), Ok(Step::Idle));
+    assert_eq!(store.checkpoint_step(9), Ok(CheckpointStep::Idle));
     commit(&store, &[model.put("p", "s", Some(b"v"))]);
     // The item, its partition, and the partition's names.
-    assert_eq!(store.checkpoint_step(1), Ok(Step::Partial));
-    assert_eq!(store.checkpoint_step(1), Ok(Step::Partial));
-    assert_eq!(store.checkpoint_step(1), Ok(Step::Finished));
-    assert_eq!(store.checkpoint_step(1), Ok(Step::Idle));
+    assert_eq!(store.checkpoint_step(1), Ok(CheckpointStep::Partial));
+    assert_eq!(store.checkpoint_step(1), Ok(CheckpointStep::Partial));
+    assert_eq!(store.checkpoint_step(1), Ok(CheckpointStep::Finished));
+    assert_eq!(store.checkpoint_step(1), Ok(CheckpointStep::Idle));
     model.check(&store);
 }
 
@@ -193,7 +193,7 @@ fn refusal(dir: &Path) -> JournalError {
 }
 
 #[test]
-fn a_journal_that_is_missing_or_empty_is_refused_and_not_made_anew() {
+fn a_missing_or_empty_journal_is_refused_and_not_recreated() {
     let dir = tempfile::tempdir().unwrap();
     let mut model = Model::default();
     write_groups(&open_journalled(dir.path(), 1), &mut model, 0..3);
@@ -218,7 +218,7 @@ fn a_journal_of_another_store_is_refused() {
 }
 
 #[test]
-fn a_damaged_record_with_good_ones_behind_it_is_refused_with_its_place() {
+fn a_damaged_record_before_intact_ones_is_refused_with_its_offset() {
     let dir = tempfile::tempdir().unwrap();
     let mut model = Model::default();
     write_groups(&open_journalled(dir.path(), 1), &mut model, 0..3);

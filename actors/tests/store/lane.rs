@@ -33,15 +33,15 @@ fn put(number: u64) -> Write {
 
 /// A shard's end of its lane.
 #[derive(Clone)]
-struct Door {
+struct TestSender {
     lane: LaneHandle,
     done: mpsc::UnboundedSender<Persisted>,
 }
 
-impl Door {
-    fn new(lane: &actix::Addr<LaneActor>) -> (Door, Answers) {
+impl TestSender {
+    fn new(lane: &actix::Addr<LaneActor>) -> (TestSender, Outcomes) {
         let (done, answers) = mpsc::unbounded_channel();
-        (Door { lane: LaneHandle::new(lane.clone().recipient()), done }, Answers(answers))
+        (TestSender { lane: LaneHandle::new(lane.clone().recipient()), done }, Outcomes(answers))
     }
 
     fn send(&self, number: u64) {
@@ -49,23 +49,23 @@ impl Door {
     }
 
     fn send_writes(&self, shard: ShardIndex, fence: Fence, number: u64, writes: Vec<Write>) {
-        let room = self.lane.reserve(writes.iter().map(Write::bytes).sum()).unwrap();
+        let permit = self.lane.reserve(writes.iter().map(Write::bytes).sum()).unwrap();
         let (owner, batch, done) = (Owner::Shard(shard), BatchId(number), self.done.clone());
-        self.lane.send(Persist { owner, fence, batch, writes, room, done: Arc::new(done) }).unwrap();
+        self.lane.send(Persist { owner, fence, batch, writes, permit, done: Arc::new(done) }).unwrap();
     }
 }
 
 /// The outcomes that a shard receives.
-struct Answers(mpsc::UnboundedReceiver<Persisted>);
+struct Outcomes(mpsc::UnboundedReceiver<Persisted>);
 
-type Answer = (u64, Result<(), PersistError>);
+type BatchOutcome = (u64, Result<(), PersistError>);
 
-impl Answers {
-    async fn next(&mut self) -> Option<Answer> {
+impl Outcomes {
+    async fn next(&mut self) -> Option<BatchOutcome> {
         self.0.recv().await.map(|persisted| (persisted.batch.0, persisted.outcome))
     }
 
-    fn ready(&mut self) -> Option<Answer> {
+    fn ready(&mut self) -> Option<BatchOutcome> {
         self.0.try_recv().ok().map(|persisted| (persisted.batch.0, persisted.outcome))
     }
 }
@@ -94,9 +94,9 @@ fn every_answered_batch_is_there_after_a_drain_and_a_clean_close() {
         &store,
         |_| (),
         async |lane| {
-            let (door, mut answers) = Door::new(&lane);
+            let (sender, mut answers) = TestSender::new(&lane);
             for number in 0..count {
-                door.send(number);
+                sender.send(number);
             }
             lane.send(Drain).await.unwrap();
             for number in 0..count {
@@ -119,23 +119,23 @@ fn every_answered_batch_is_there_after_a_drain_and_a_clean_close() {
 }
 
 #[test]
-fn a_batch_that_builds_on_a_refused_one_is_refused_and_the_next_fence_goes_on() {
+fn a_batch_after_a_refused_one_is_refused_and_the_next_fence_is_accepted() {
     let store = Arc::new(MemoryStore::new(Epoch(1)));
     with_lane(
         &store,
         |_| (),
         async |lane| {
-            let (door, mut answers) = Door::new(&lane);
+            let (sender, mut answers) = TestSender::new(&lane);
             store.fail(Some(CommitError::MapFull));
-            door.send(1);
+            sender.send(1);
             let full = Err(PersistError::Full(CommitError::MapFull));
             assert_eq!(answers.next().await, Some((1, full)));
             store.fail(None);
-            door.send(2);
+            sender.send(2);
             assert_eq!(answers.next().await, Some((2, Err(PersistError::Fenced))));
             let shard = partition().shard();
             let meta = ShardMeta::new(Epoch(1), vec![ActorId(1)], 9);
-            door.send_writes(shard, FENCE.raised(), 3, vec![Write::PutShardMeta { shard, meta }]);
+            sender.send_writes(shard, FENCE.raised(), 3, vec![Write::PutShardMeta { shard, meta }]);
             assert_eq!(answers.next().await, Some((3, Ok(()))));
         },
     );
@@ -151,12 +151,12 @@ fn a_store_that_refused_a_batch_begins_a_new_epoch_even_if_it_was_closed_cleanly
         &store,
         |_| (),
         async |lane| {
-            let (door, mut answers) = Door::new(&lane);
+            let (sender, mut answers) = TestSender::new(&lane);
             let mut miscounted = put(1);
             if let Write::PutItem { delta, .. } = &mut miscounted {
                 delta.counters.entries = -1;
             }
-            door.send_writes(partition().shard(), FENCE, 1, vec![miscounted]);
+            sender.send_writes(partition().shard(), FENCE, 1, vec![miscounted]);
             assert!(answers.next().await.unwrap().1.is_err());
         },
     );
@@ -172,10 +172,10 @@ fn a_broken_store_is_reported_and_takes_nothing_more() {
     let (report, reported) = std::sync::mpsc::channel();
     let on_broken = move |failure: &CommitError| report.send(failure.clone()).unwrap();
     with_lane(&store, on_broken, async |lane| {
-        let (door, mut answers) = Door::new(&lane);
+        let (sender, mut answers) = TestSender::new(&lane);
         store.fail(Some(CommitError::Broken(eio.clone())));
         for batch in [1, 2] {
-            door.send(batch);
+            sender.send(batch);
             assert_eq!(answers.next().await, Some((batch, Err(PersistError::Broken(eio.clone())))));
             store.fail(None);
         }
@@ -190,10 +190,10 @@ fn what_queues_up_while_a_commit_blocks_is_the_next_group() {
         &Arc::new(store),
         |_| (),
         async |lane| {
-            let (door, mut answers) = Door::new(&lane);
-            door.send(0);
+            let (sender, mut answers) = TestSender::new(&lane);
+            sender.send(0);
             assert_eq!(begun.recv(), Ok(1));
-            (1..=500).for_each(|number| door.send(number));
+            (1..=500).for_each(|number| sender.send(number));
             go_on.send(()).unwrap();
             assert_eq!(begun.recv(), Ok(500));
             assert_eq!(answers.next().await, Some((0, Ok(()))));
@@ -214,7 +214,7 @@ fn a_small_write_is_in_the_next_transaction_whatever_large_ones_wait_before_it()
         &Arc::new(store),
         |_| (),
         async |lane| {
-            let (door, mut answers) = Door::new(&lane);
+            let (sender, mut answers) = TestSender::new(&lane);
             let large = |number: u64| {
                 let mut item = Item::empty();
                 let value = Value::Bytes(vec![7; 4 << 20].into());
@@ -227,13 +227,13 @@ fn a_small_write_is_in_the_next_transaction_whatever_large_ones_wait_before_it()
                     vec![Write::put_item(of_partition, sort_key, Position(number), &Item::empty(), &item)],
                 )
             };
-            door.send(0);
+            sender.send(0);
             assert_eq!(begun.recv(), Ok(1));
             for number in 1..=20 {
                 let (shard, writes) = large(number);
-                door.send_writes(shard, FENCE, number, writes);
+                sender.send_writes(shard, FENCE, number, writes);
             }
-            door.send(21);
+            sender.send(21);
             go_on.send(()).unwrap();
             assert_eq!(begun.recv(), Ok(2), "the oldest, and the small one");
             go_on.send(()).unwrap();
@@ -249,7 +249,7 @@ fn a_small_write_is_in_the_next_transaction_whatever_large_ones_wait_before_it()
 }
 
 #[test]
-fn room_in_a_lane_is_counted_in_bytes_and_in_batches_and_comes_back_by_being_dropped() {
+fn permits_count_bytes_and_batches_and_are_freed_on_drop() {
     let store = Arc::new(MemoryStore::new(Epoch(1)));
     with_lane(
         &store,
@@ -280,15 +280,15 @@ struct Node {
 impl Node {
     /// Sends all batches at once, and returns for each whether it was stored.
     async fn send(&mut self, batches: Vec<(Partition, Vec<Write>)>) -> Vec<bool> {
-        let (door, mut answers) = Door::new(&self.lane);
+        let (sender, mut answers) = TestSender::new(&self.lane);
         let mut kept = vec![false; batches.len()];
         let shards: Vec<_> = batches.iter().map(|(partition, _)| partition.shard()).collect();
         for (batch, (partition, writes)) in (0..).zip(batches) {
             let shard = partition.shard();
             let fence = *self.fences.entry(shard).or_insert(FENCE);
-            door.send_writes(shard, fence, batch, writes);
+            sender.send_writes(shard, fence, batch, writes);
         }
-        drop(door);
+        drop(sender);
         while let Some((batch, outcome)) = answers.next().await {
             match outcome {
                 Ok(()) => kept[batch as usize] = true,

@@ -4,7 +4,7 @@ use crate::model::{Model, commit, open, options};
 use std::fs::{self, File};
 use std::path::Path;
 use troupe_actors::store::journalled::{Durability, LanesOptions};
-use troupe_actors::store::lmdb::{LmdbStore, Loss, OpenError};
+use troupe_actors::store::lmdb::{FileLoss, LmdbStore, OpenError};
 use troupe_actors::store::set::StoreSet;
 use troupe_actors::store::{Epoch, Store};
 
@@ -27,7 +27,7 @@ fn node_with(lanes_if_new: u16) -> tempfile::TempDir {
 
 /// Checks that opening fails with the expected loss, and returns the message.
 #[track_caller]
-fn refusal(home: &Path, lanes_if_new: u16, expect: Loss) -> String {
+fn refusal(home: &Path, lanes_if_new: u16, expect: FileLoss) -> String {
     let error = StoreSet::open_all(home, &lanes(lanes_if_new)).unwrap_err();
     assert!(matches!(&error, OpenError::Lost { loss, .. } if *loss == expect), "{error}");
     error.to_string()
@@ -44,9 +44,9 @@ fn a_store_file_that_is_missing_or_empty_is_refused() {
             let home = node_with(lanes);
             let data = home.path().join(format!("store/lane-{damaged}-of-{lanes}/data.mdb"));
             truncate(&data, 0);
-            refusal(home.path(), lanes, Loss::Empty);
+            refusal(home.path(), lanes, FileLoss::Empty);
             fs::remove_file(&data).unwrap();
-            refusal(home.path(), lanes, Loss::Missing);
+            refusal(home.path(), lanes, FileLoss::Missing);
             assert!(!data.exists());
         }
     }
@@ -59,9 +59,9 @@ fn a_lane_whose_folder_was_emptied_or_removed_is_refused() {
             let home = node_with(lanes);
             let folder = home.path().join(format!("store/lane-{damaged}-of-{lanes}"));
             fs::remove_dir_all(&folder).unwrap();
-            refusal(home.path(), lanes, Loss::Folder);
+            refusal(home.path(), lanes, FileLoss::Folder);
             fs::create_dir(&folder).unwrap();
-            refusal(home.path(), lanes, Loss::Missing);
+            refusal(home.path(), lanes, FileLoss::Missing);
         }
     }
 }
@@ -71,7 +71,7 @@ fn a_lane_whose_folder_was_emptied_or_removed_is_refused() {
 fn a_node_whose_whole_store_is_gone_is_refused_until_its_folder_is_removed() {
     let home = node_with(2);
     fs::remove_dir_all(home.path().join("store")).unwrap();
-    let message = refusal(home.path(), 2, Loss::Folder);
+    let message = refusal(home.path(), 2, FileLoss::Folder);
     assert!(message.contains("Restore it from a backup"), "{message}");
     assert!(message.ends_with(&format!("remove {}", home.path().display())), "{message}");
     fs::remove_dir_all(home.path()).unwrap();
@@ -83,7 +83,7 @@ fn a_refused_lane_leaves_the_epoch_of_the_others_alone() {
     let home = node_with(2);
     let (folder, aside) = (home.path().join("store/lane-0-of-2"), home.path().join("aside"));
     fs::rename(&folder, &aside).unwrap();
-    refusal(home.path(), 2, Loss::Folder);
+    refusal(home.path(), 2, FileLoss::Folder);
     fs::rename(&aside, &folder).unwrap();
     let set = StoreSet::open_all(home.path(), &LanesOptions { fresh_epoch: Epoch(2), ..lanes(2) }).unwrap();
     let epochs: Vec<_> = set.iter().map(|store| store.epoch()).collect();
@@ -106,7 +106,8 @@ fn a_store_file_that_was_cut_short_is_refused_before_it_is_mapped() {
     for bytes in [1, 151, 152, 4096, 8192, 100_000, needed_bytes / 2, needed_bytes - 1] {
         truncate(&data, bytes);
         let error = LmdbStore::open(dir.path(), &options(2)).unwrap_err();
-        let OpenError::Lost { loss: Loss::Short { bytes: found, needed_bytes: needed }, .. } = error else {
+        let OpenError::Lost { loss: FileLoss::Short { bytes: found, needed_bytes: needed }, .. } = error
+        else {
             panic!("{bytes}: {error}")
         };
         assert_eq!(found, bytes);
@@ -119,7 +120,7 @@ fn a_store_file_that_was_cut_short_is_refused_before_it_is_mapped() {
 }
 
 #[test]
-fn a_first_start_that_was_cut_short_is_taken_up() {
+fn an_interrupted_first_start_is_resumed() {
     let home = node_with(2);
     // First the last lane is missing. Then the first lane to be created also lacks its data file.
     fs::remove_file(home.path().join("has-store")).unwrap();

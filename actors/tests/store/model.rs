@@ -12,7 +12,7 @@ use troupe_actors::store::partition::{PartitionState, StoredPartition};
 use troupe_actors::store::range::KeyRange;
 use troupe_actors::store::segments::Segment;
 use troupe_actors::store::{
-    Epoch, LaneId, Position, Shown, Snapshot, Store, StoreSnapshot, StoredItem, Write,
+    Epoch, LaneId, Position, ScannedItem, Snapshot, Store, StoreSnapshot, StoredItem, Write,
 };
 
 pub(crate) const BUCKET: BucketId = BucketId([1; 32]);
@@ -152,14 +152,14 @@ impl Model {
             let partition = partition(&name);
             let segment = Segment::of(partition.hash);
             *digests.entry(segment).or_default() ^= state.digest;
-            let (expected, mut shown) = (StoredPartition { partition, state }, Vec::new());
+            let (expected, mut scanned) = (StoredPartition { partition, state }, Vec::new());
             assert_eq!(snapshot.partition(expected.partition.hash).unwrap().as_ref(), Some(&expected));
             let mut visit = |partition| {
-                shown.push(partition);
+                scanned.push(partition);
                 ControlFlow::Continue(())
             };
             snapshot.scan_segment_partitions(segment, None, &mut visit).unwrap();
-            assert!(shown.contains(&expected), "{shown:?}");
+            assert!(scanned.contains(&expected), "{scanned:?}");
         }
         for shard in ShardIndex::all() {
             let of_shard = digests.iter().filter(|(segment, _)| segment.shard == shard);
@@ -174,8 +174,8 @@ impl Model {
 
 pub(crate) fn items(snapshot: &impl Snapshot, name: &str, range: &KeyRange) -> Vec<(String, Item<'static>)> {
     let mut items = Vec::new();
-    let mut visit = |sort_key: &str, shown: Shown<'_>| {
-        items.push((sort_key.to_owned(), shown.unwrap().item.into_owned()));
+    let mut visit = |sort_key: &str, scanned: ScannedItem<'_>| {
+        items.push((sort_key.to_owned(), scanned.unwrap().item.into_owned()));
         ControlFlow::Continue(())
     };
     snapshot.scan_items(partition(name).hash, range, &mut visit).unwrap();

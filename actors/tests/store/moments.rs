@@ -4,11 +4,11 @@ use crate::model::{Model, commit};
 use crate::recorded::RecordedFile;
 use std::sync::{Arc, Mutex, OnceLock};
 use troupe_actors::mutation::{Mutation, turn_on};
-use troupe_actors::store::journal::Header;
+use troupe_actors::store::journal::JournalHeader;
 use troupe_actors::store::journalled::{Durability, JournalledStore};
 use troupe_actors::store::memory::{MemorySnapshot, MemoryStore};
 use troupe_actors::store::rows::RowChange;
-use troupe_actors::store::tree::{Tree, TreeNeed};
+use troupe_actors::store::tree::{SpaceNeed, Tree};
 use troupe_actors::store::{CommitError, Epoch, StoreError, Write};
 
 type Meanwhile = Box<dyn FnOnce(&Interrupted) + Send>;
@@ -36,8 +36,8 @@ impl Tree for InterruptedTree {
         self.tree.apply(rows)
     }
 
-    fn promise_room(&self, need: TreeNeed) -> Result<(), CommitError> {
-        self.tree.promise_room(need)
+    fn reserve_space(&self, need: SpaceNeed) -> Result<(), CommitError> {
+        self.tree.reserve_space(need)
     }
 
     fn epoch(&self) -> Epoch {
@@ -52,7 +52,7 @@ impl Tree for InterruptedTree {
 /// Commits `before` and checkpoints `rows_before` of its rows. Then takes a snapshot that is interrupted by a commit of
 /// `after` and by `steps_meanwhile` checkpoint steps. The snapshot must contain all of `after` or none of it.
 fn check(rows_before: usize, steps_meanwhile: usize) {
-    let header = Header { environment: 7, capacity: 64 << 10 };
+    let header = JournalHeader { environment: 7, capacity: 64 << 10 };
     let place = Arc::new(OnceLock::new());
     let tree = InterruptedTree {
         tree: MemoryStore::new(Epoch(1)),
@@ -79,15 +79,15 @@ fn check(rows_before: usize, steps_meanwhile: usize) {
     };
     *store.tree().meanwhile.lock().unwrap() = Some(Box::new(meanwhile));
     let snapshot = store.snapshot().unwrap();
-    let shown = crate::model::items(&snapshot, "p", &troupe_actors::store::range::KeyRange::all());
-    let values: Vec<_> = shown.iter().map(|(_, item)| item.values()[0].bytes().unwrap()).collect();
+    let scanned = crate::model::items(&snapshot, "p", &troupe_actors::store::range::KeyRange::all());
+    let values: Vec<_> = scanned.iter().map(|(_, item)| item.values()[0].bytes().unwrap()).collect();
     let is_whole = values == vec![&b"before"[..]; 4] || values == vec![&b"after"[..]; 4];
     assert!(is_whole, "{rows_before} rows before, {steps_meanwhile} steps: {values:?}");
 }
 
 #[test]
 fn a_relaxed_journal_is_synced_in_the_background() {
-    let header = Header { environment: 7, capacity: 64 << 10 };
+    let header = JournalHeader { environment: 7, capacity: 64 << 10 };
     let file = RecordedFile::new(header);
     let store =
         JournalledStore::new(MemoryStore::new(Epoch(1)), file.clone(), header, Durability::Relaxed).unwrap();
@@ -105,7 +105,7 @@ fn a_relaxed_journal_is_synced_in_the_background() {
 
 #[test]
 fn no_row_of_a_relaxed_journal_reaches_the_tree_before_its_record_is_synced() {
-    let header = Header { environment: 7, capacity: 64 << 10 };
+    let header = JournalHeader { environment: 7, capacity: 64 << 10 };
     let file = RecordedFile::new(header);
     let store =
         JournalledStore::new(MemoryStore::new(Epoch(1)), file.clone(), header, Durability::Relaxed).unwrap();
@@ -115,7 +115,7 @@ fn no_row_of_a_relaxed_journal_reaches_the_tree_before_its_record_is_synced() {
 }
 
 #[test]
-fn a_snapshot_that_does_not_look_again_is_found() {
+fn a_snapshot_that_skips_its_check_is_detected() {
     let found = std::thread::spawn(|| {
         turn_on(Some(Mutation::OldTableHidesNewerTree));
         check(6, 1);

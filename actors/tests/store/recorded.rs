@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
-use troupe_actors::store::journal::{HEADER_BYTES, Header, JournalFile, SECTOR_BYTES};
+use troupe_actors::store::journal::{HEADER_BYTES, JournalFile, JournalHeader, SECTOR_BYTES};
 
 /// A file in memory. Clones are the same file.
 #[derive(Clone, Debug)]
@@ -20,7 +20,7 @@ struct State {
 
 impl RecordedFile {
     /// An empty journal.
-    pub(crate) fn new(header: Header) -> RecordedFile {
+    pub(crate) fn new(header: JournalHeader) -> RecordedFile {
         let mut synced = vec![0; (HEADER_BYTES + header.capacity) as usize];
         let first = header.encode();
         synced[..first.len()].copy_from_slice(&first);

@@ -4,14 +4,14 @@
 use crate::model::{Model, commit, key};
 use crate::recorded::RecordedFile;
 use std::sync::atomic::{AtomicBool, Ordering};
-use troupe_actors::store::journal::Header;
+use troupe_actors::store::journal::JournalHeader;
 use troupe_actors::store::journalled::{Durability, JournalledStore};
 use troupe_actors::store::memory::{MemorySnapshot, MemoryStore};
 use troupe_actors::store::rows::RowChange;
-use troupe_actors::store::tree::{Tree, TreeNeed};
+use troupe_actors::store::tree::{SpaceNeed, Tree};
 use troupe_actors::store::{CommitError, Epoch, FailureCause, Snapshot, Store, StoreError, Write};
 
-const HEADER: Header = Header { environment: 7, capacity: 32 << 10 };
+const HEADER: JournalHeader = JournalHeader { environment: 7, capacity: 32 << 10 };
 
 struct TroubledTree {
     tree: MemoryStore,
@@ -38,7 +38,7 @@ impl Tree for TroubledTree {
         }
     }
 
-    fn promise_room(&self, _: TreeNeed) -> Result<(), CommitError> {
+    fn reserve_space(&self, _: SpaceNeed) -> Result<(), CommitError> {
         if self.is_full.load(Ordering::Acquire) { Err(CommitError::DiskFull) } else { Ok(()) }
     }
 
@@ -94,7 +94,7 @@ fn what_was_acknowledged_waits_in_the_journal_for_a_tree_that_is_full() {
 }
 
 #[test]
-fn a_writer_that_waits_for_room_is_told_when_the_tree_takes_nothing() {
+fn a_writer_that_waits_for_journal_space_fails_when_the_tree_is_full() {
     let store = store();
     let mut model = Model::default();
     let wait_for_the_tree = || {

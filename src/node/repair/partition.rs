@@ -7,7 +7,7 @@ use tokio::sync::mpsc;
 use troupe_actors::ids::{Partition, PartitionHash, ShardIndex, SortKey};
 use troupe_actors::limits::AUDIT_STEP_BYTES;
 use troupe_actors::store::Write;
-use troupe_actors::store::audit::{Audit, Audited, Auditing};
+use troupe_actors::store::integrity::audit::{AuditReport, AuditStep, PartitionAudit};
 use troupe_actors::store::journalled::NodeStore;
 use troupe_actors::store::lane::{BatchId, Owner, Persist, PersistError};
 
@@ -54,21 +54,21 @@ impl Run<'_> {
         &mut self,
         store: &NodeStore,
         partition: PartitionHash,
-    ) -> Result<ControlFlow<(), Option<Audit>>, String> {
+    ) -> Result<ControlFlow<(), Option<AuditReport>>, String> {
         // One that is written to all the while is read at once, and paid for afterwards.
         for step_bytes in [AUDIT_STEP_BYTES, AUDIT_STEP_BYTES, usize::MAX] {
-            let mut audit = Auditing::new(partition);
+            let mut audit = PartitionAudit::new(partition);
             loop {
                 let step = store.snapshot().and_then(|snapshot| audit.step(&snapshot, step_bytes));
-                let Audited { bytes, is_over } = step.map_err(|error| error.to_string())?;
+                let AuditStep { bytes, is_done } = step.map_err(|error| error.to_string())?;
                 if self.spend(bytes).is_break() {
                     return Ok(ControlFlow::Break(()));
                 }
-                if is_over {
+                if is_done {
                     break;
                 }
             }
-            if audit.is_of_one_moment() {
+            if audit.is_consistent() {
                 return Ok(ControlFlow::Continue(audit.finish()));
             }
         }
@@ -119,10 +119,10 @@ impl Run<'_> {
         let lane = &self.shared.parts.lanes[self.shared.parts.stores.lane_of(shard)];
         let (done, mut answered) = mpsc::unbounded_channel();
         self.shared.parts.runtime.block_on(async {
-            let room = lane.reserve_next(write.bytes()).await.map_err(|_| PersistError::Stopping)?;
+            let permit = lane.reserve_next(write.bytes()).await.map_err(|_| PersistError::Stopping)?;
             // It builds on nothing: a batch by itself under a fence of its own.
             let (owner, fence, batch) = (Owner::Repair, lane.fresh_fence(), BatchId(0));
-            let persist = Persist { owner, fence, batch, writes: vec![write], room, done: Arc::new(done) };
+            let persist = Persist { owner, fence, batch, writes: vec![write], permit, done: Arc::new(done) };
             lane.send(persist).map_err(|_| PersistError::Stopping)?;
             answered.recv().await.map_or(Err(PersistError::Stopping), |persisted| persisted.outcome)
         })

@@ -41,7 +41,7 @@ impl ShardTask {
     pub fn of_row(state: ShardState) -> ShardTask {
         match state {
             ShardState::Live => ShardTask::Maintain(0),
-            ShardState::Amnesiac | ShardState::Clockless => ShardTask::Recover(0),
+            ShardState::Recovering | ShardState::Clockless => ShardTask::Recover(0),
             ShardState::Receiving => ShardTask::Receive,
             ShardState::Dropping => ShardTask::Remove,
         }
@@ -52,7 +52,7 @@ impl ShardTask {
         match self {
             ShardTask::NotHeld => None,
             ShardTask::Maintain(_) => Some(ShardState::Live),
-            ShardTask::Recover(_) => Some(ShardState::Amnesiac),
+            ShardTask::Recover(_) => Some(ShardState::Recovering),
             ShardTask::Receive => Some(ShardState::Receiving),
             ShardTask::Remove => Some(ShardState::Dropping),
         }

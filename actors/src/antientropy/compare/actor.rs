@@ -64,7 +64,7 @@ impl Entropy {
             let snapshot = parts.shards.store(shard).snapshot()?;
             let state = match snapshot.shard_meta(shard) {
                 // The shard has logged the damage, and is recovering.
-                Err(StoreError::Corrupt { .. }) => Some(ShardState::Amnesiac),
+                Err(StoreError::Corrupt { .. }) => Some(ShardState::Recovering),
                 meta => meta?.map(|meta| meta.state),
             };
             held.extend(state.map(|state| (shard, ShardTask::of_row(state))));
@@ -259,7 +259,7 @@ impl EntropyActor {
         let shards = self.parts.shards.clone();
         let voided = (self.parts.voided_by)();
         let is_amnesiac = |shard| match self.notifier.state(shard) {
-            Some(state) => state == ShardState::Amnesiac,
+            Some(state) => state == ShardState::Recovering,
             None => shards.is_amnesiac(shard),
         };
         for event in self.core.look_at_memory(is_amnesiac, voided) {

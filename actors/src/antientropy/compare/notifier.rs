@@ -162,7 +162,7 @@ mod tests {
     fn updates_queue_behind_a_delivery_and_the_last_one_wins() {
         let mut notifier = ShardNotifier::default();
         assert_eq!(delivered(notifier.held(shard(), ShardState::Receiving)).states, [ShardState::Receiving]);
-        assert!(notifier.held(shard(), ShardState::Amnesiac).is_none());
+        assert!(notifier.held(shard(), ShardState::Recovering).is_none());
         assert!(notifier.held(shard(), ShardState::Live).is_none());
         assert_eq!(notifier.state(shard()), Some(ShardState::Live));
         assert_eq!(delivered(notifier.delivered(shard())).states, [ShardState::Live]);

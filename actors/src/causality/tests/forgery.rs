@@ -197,7 +197,7 @@ proptest! {
     }
 
     #[test]
-    fn what_was_sealed_here_opens_here(
+    fn sealed_text_opens_with_the_same_key(
         pairs in prop::collection::btree_map(any::<u64>(), any::<u64>(), 0..40)
     ) {
         let pairs: Vec<_> = pairs.into_iter().map(|(actor, time)| (ActorId(actor), time)).collect();

@@ -135,7 +135,7 @@ proptest! {
     }
 
     #[test]
-    fn a_poll_has_news_exactly_when_a_live_value_was_not_seen(steps in steps()) {
+    fn a_poll_returns_exactly_when_a_live_value_was_not_seen(steps in steps()) {
         let world = World::after(&steps);
         for (token, _, covered) in &world.tokens {
             for replica in &world.replicas {
@@ -146,7 +146,7 @@ proptest! {
     }
 
     #[test]
-    fn a_write_counts_beforehand_what_it_leaves(steps in steps()) {
+    fn the_siblings_that_survive_a_write_are_predicted(steps in steps()) {
         let world = World::after(&steps);
         let replica = &world.replicas[0];
         let unused = dot(1, 1_000);
@@ -204,7 +204,7 @@ proptest! {
 }
 
 #[test]
-fn values_that_are_equal_are_shown_once_and_kept_twice() {
+fn equal_values_are_returned_once_and_stored_twice() {
     let mut item = Item::empty();
     item.write(dot(1, 1), &Context::empty(), bytes("a"));
     item.write(dot(1, 2), &Context::empty(), bytes("a"));
@@ -265,7 +265,7 @@ fn an_actor_that_forgets_its_dots_and_keeps_its_name_loses_acknowledged_writes()
         item
     };
     // The disk went back to before `second`; the clock was set back as well.
-    let overwritten_after_amnesia = |actor: u64| {
+    let overwritten_after_data_loss = |actor: u64| {
         let mut item = Item::empty();
         item.write(dot(1, 10), &Context::empty(), bytes("first"));
         item.write(dot(actor, 15), &Context::empty(), bytes("acknowledged"));
@@ -273,6 +273,9 @@ fn an_actor_that_forgets_its_dots_and_keeps_its_name_loses_acknowledged_writes()
         item.write(dot(3, 1), &replicated.token_context(), bytes("third"));
         item
     };
-    assert!(!live(&overwritten_after_amnesia(1)).contains(&dot(1, 15)), "an old name covers what nobody saw");
-    assert!(live(&overwritten_after_amnesia(2)).contains(&dot(2, 15)), "a new name does not");
+    assert!(
+        !live(&overwritten_after_data_loss(1)).contains(&dot(1, 15)),
+        "an old name covers what nobody saw"
+    );
+    assert!(live(&overwritten_after_data_loss(2)).contains(&dot(2, 15)), "a new name does not");
 }

@@ -127,8 +127,8 @@ impl Handler<PersistAll> for SlowLane {
 async fn nothing_is_published_before_the_lane_has_stored_it() {
     let (sender, mut batches) = mpsc::unbounded_channel();
     let lane = LaneHandle::new(SlowLane(sender).start().recipient());
-    let answer = |Persist { batch, room, done, .. }: Persist| {
-        done.persisted(Persisted { batch, outcome: Ok(()), room });
+    let answer = |Persist { batch, permit, done, .. }: Persist| {
+        done.persisted(Persisted { batch, outcome: Ok(()), permit });
     };
     let start = actix_rt::spawn(async move { Control::start(&[], lane, options(1)).await.unwrap() });
     let secret = batches.recv().await.unwrap();

@@ -56,7 +56,7 @@ impl Shards {
     pub(super) fn hold_back(&self, shard: ShardIndex) -> Result<(), StoreError> {
         match self.is_looked_through(shard) {
             true => Ok(()),
-            false => Err(StoreError::Unreadable(FailureCause::NotLookedThrough.into())),
+            false => Err(StoreError::Unreadable(FailureCause::RowsNotVerified.into())),
         }
     }
 }

@@ -156,9 +156,9 @@ fn flood(count: usize, value: &[u8]) -> (usize, usize) {
                 biased;
                 outcome = &mut other, if at_other.is_none() => at_other = Some(outcome.unwrap().map(|()| seen)),
                 outcome = &mut first, if at_first.is_none() => at_first = Some(outcome.unwrap().map(|()| seen)),
-                Some(Persist { owner, batch, room, done, .. }) = batches.recv() => {
+                Some(Persist { owner, batch, permit, done, .. }) = batches.recv() => {
                     seen += usize::from(owner == crate::store::lane::Owner::Shard(flooded));
-                    done.persisted(Persisted { batch, outcome: Ok(()), room });
+                    done.persisted(Persisted { batch, outcome: Ok(()), permit });
                 }
             }
         }
@@ -226,16 +226,16 @@ fn a_shard_with_hidden_rows_is_used_only_once_it_is_stored_that_it_lacks_some() 
         shards.look_through_first(Arc::new(|_| true));
         assert!(shards.view(shard).is_err() && shards.rows(shard).is_err());
         let mut answered = enqueue(&shards, write_to("p", "hidden", b"new"));
-        let Persist { batch, room, done, writes, .. } = batches.recv().await.unwrap();
+        let Persist { batch, permit, done, writes, .. } = batches.recv().await.unwrap();
         assert!(matches!(&writes[..], [Write::Recount { .. }, Write::PutShardMeta { .. }]), "{writes:?}");
         assert!(shards.is_amnesiac(shard) && shards.view(shard).is_err());
         shards.store(shard).commit(&mut writes.iter()).unwrap();
-        done.persisted(Persisted { batch, outcome: Ok(()), room });
-        let Persist { batch, room, done, writes, .. } = batches.recv().await.unwrap();
+        done.persisted(Persisted { batch, outcome: Ok(()), permit });
+        let Persist { batch, permit, done, writes, .. } = batches.recv().await.unwrap();
         assert!(matches!(&writes[..], [Write::PutItem { .. }, ..]), "{writes:?}");
         assert_eq!(shards.view(shard).unwrap().clock, Context::empty(), "nothing is dead by the clock");
         assert!(answered.try_recv().is_err());
-        done.persisted(Persisted { batch, outcome: Ok(()), room });
+        done.persisted(Persisted { batch, outcome: Ok(()), permit });
         assert_eq!(answered.await, Ok(Ok(())));
     });
 }

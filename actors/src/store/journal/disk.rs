@@ -1,6 +1,6 @@
 //! A journal on a disk.
 
-use super::header::{HEADER_BYTES, Header};
+use super::header::{HEADER_BYTES, JournalHeader};
 use super::{JournalFile, SECTOR_BYTES};
 use rustix::fs::statvfs;
 use std::fs::File;
@@ -34,7 +34,7 @@ impl DiskFile {
     ///
     /// # Errors
     /// The I/O error, for example if the disk is full. The file left behind is not a valid journal.
-    pub(crate) fn create(dir: &Path, header: Header) -> io::Result<DiskFile> {
+    pub(crate) fn create(dir: &Path, header: JournalHeader) -> io::Result<DiskFile> {
         let file = File::options().read(true).write(true).create(true).truncate(true).open(dir.join(NAME))?;
         // Zeros are written because blocks that are only preallocated need a metadata update on their first write,
         // which slows down each sync.

@@ -19,14 +19,14 @@ const LENGTH: usize = 28;
 
 /// The content of the first page.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Header {
+pub struct JournalHeader {
     /// The number that the environment's records carry.
     pub environment: u64,
     /// Bytes of records that the journal holds.
     pub capacity: u64,
 }
 
-impl Header {
+impl JournalHeader {
     /// The bytes at the beginning of the file.
     pub fn encode(self) -> [u8; 28] {
         let mut bytes = [0; LENGTH];
@@ -43,18 +43,18 @@ impl Header {
     ///
     /// # Errors
     /// The I/O error.
-    pub(crate) fn read<F: super::JournalFile>(file: &F) -> io::Result<Option<Header>> {
+    pub(crate) fn read<F: super::JournalFile>(file: &F) -> io::Result<Option<JournalHeader>> {
         let mut bytes = [0; LENGTH];
         match file.read_at(&mut bytes, 0) {
-            Ok(()) => Ok(Header::decode(&bytes)),
+            Ok(()) => Ok(JournalHeader::decode(&bytes)),
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(None),
             Err(error) => Err(error),
         }
     }
 
-    fn decode(bytes: &[u8; LENGTH]) -> Option<Header> {
+    fn decode(bytes: &[u8; LENGTH]) -> Option<JournalHeader> {
         let number = |at: usize| bytes[at..].first_chunk().map(|bytes| u64::from_be_bytes(*bytes));
-        let header = Header { environment: number(8)?, capacity: number(16)? };
+        let header = JournalHeader { environment: number(8)?, capacity: number(16)? };
         (header.encode() == *bytes).then_some(header)
     }
 }
@@ -65,19 +65,19 @@ mod tests {
 
     #[test]
     fn the_bytes_of_the_header_never_change() {
-        let header = Header { environment: 0x0102, capacity: 0x0003_0000 };
+        let header = JournalHeader { environment: 0x0102, capacity: 0x0003_0000 };
         let bytes = header.encode();
         assert_eq!(hex::encode(bytes), "5452504a00000001000000000000010200000000000300007a00a670");
-        assert_eq!(Header::decode(&bytes), Some(header));
+        assert_eq!(JournalHeader::decode(&bytes), Some(header));
     }
 
     #[test]
     fn a_page_with_any_one_bit_changed_is_no_header() {
-        let bytes = Header { environment: 1, capacity: 4096 }.encode();
+        let bytes = JournalHeader { environment: 1, capacity: 4096 }.encode();
         for bit in 0..LENGTH * 8 {
             let mut changed = bytes;
             changed[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(Header::decode(&changed), None);
+            assert_eq!(JournalHeader::decode(&changed), None);
         }
     }
 }

@@ -1,10 +1,10 @@
 //! The open journal: appends records, tracks syncs, and releases records that the tree holds.
 
-use super::header::{HEADER_BYTES, Header};
+use super::header::{HEADER_BYTES, JournalHeader};
 use super::record::{RecordBuilder, padded_bytes};
-use super::recovery::{self, Found, Gap};
+use super::recovery::{self, Gap, IntactRecord};
 use super::ring::Ring;
-use super::{JournalFile, Stamp};
+use super::{JournalFile, RecordStamp};
 use crate::mutation::{Mutation, is_on};
 use std::io;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ pub(crate) struct Journal<F> {
     file: Arc<F>,
     environment: u64,
     /// The newest record.
-    last: Stamp,
+    last: RecordStamp,
     /// The last sequence that is known to be synced.
     durable: u64,
     ring: Ring,
@@ -32,9 +32,9 @@ pub(crate) enum ReplayError {
 
 /// The tree's record of its journal, where replay starts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Known {
+pub(crate) struct ReplayStart {
     /// The record up to which the tree holds everything.
-    pub(crate) applied: Stamp,
+    pub(crate) applied: RecordStamp,
     /// The last sequence of which the tree may hold some rows.
     pub(crate) written: u64,
     /// How often the environment has been opened.
@@ -49,11 +49,11 @@ impl<F: JournalFile> Journal<F> {
     /// store that number before a record is appended.
     pub(crate) fn replay(
         file: F,
-        header: Header,
-        known: Known,
-        mut show: impl FnMut(Arc<[u8]>, &Found),
+        header: JournalHeader,
+        known: ReplayStart,
+        mut apply: impl FnMut(Arc<[u8]>, &IntactRecord),
     ) -> Result<Journal<F>, ReplayError> {
-        let Header { environment, capacity } = header;
+        let JournalHeader { environment, capacity } = header;
         let found = recovery::scan(&file, environment, capacity)?;
         // A tree that is older than the journal has an outdated count of openings.
         let newest = found.iter().map(|found| found.head.stamp.opening).max().unwrap_or(0);
@@ -67,19 +67,19 @@ impl<F: JournalFile> Journal<F> {
         for found in &chain {
             let mut record = vec![0; found.head.bytes()];
             file.read_at(&mut record, found.offset)?;
-            show(record.into(), found);
+            apply(record.into(), found);
         }
         let sequence = chain.last().map_or(known.applied.sequence, |last| last.head.stamp.sequence);
         let ring = match (chain.first(), chain.last()) {
             (Some(first), Some(last)) => Ring::holding(capacity, first.offset, last.end()),
             (None, _) | (_, None) => Ring::empty(capacity, HEADER_BYTES),
         };
-        let last = Stamp { opening, sequence };
+        let last = RecordStamp { opening, sequence };
         Ok(Journal { file: Arc::new(file), environment, last, durable: sequence, ring })
     }
 
     /// Whether a record with this many bytes of rows fits now.
-    pub(crate) fn has_room_for(&self, rows_bytes: usize) -> bool {
+    pub(crate) fn has_space_for(&self, rows_bytes: usize) -> bool {
         self.ring.place(padded_bytes(rows_bytes) as u64).is_some()
     }
 
@@ -92,7 +92,7 @@ impl<F: JournalFile> Journal<F> {
     ///
     /// # Errors
     /// The I/O error. The record does not count, and the next one overwrites it.
-    pub(crate) fn append(&mut self, record: RecordBuilder) -> io::Result<Option<(Vec<u8>, Stamp)>> {
+    pub(crate) fn append(&mut self, record: RecordBuilder) -> io::Result<Option<(Vec<u8>, RecordStamp)>> {
         let Some((offset, head)) = self.ring.place(record.padded_bytes() as u64) else { return Ok(None) };
         let stamp = self.next();
         let bytes = record.finish(self.environment, stamp, self.durable);
@@ -103,8 +103,8 @@ impl<F: JournalFile> Journal<F> {
     }
 
     /// The stamp of the next record.
-    pub(crate) fn next(&self) -> Stamp {
-        Stamp { sequence: self.last.sequence + 1, ..self.last }
+    pub(crate) fn next(&self) -> RecordStamp {
+        RecordStamp { sequence: self.last.sequence + 1, ..self.last }
     }
 
     /// Skips the sequence number of a group that was written directly to the tree.
@@ -114,13 +114,13 @@ impl<F: JournalFile> Journal<F> {
     }
 
     /// The newest record.
-    pub(crate) fn last(&self) -> Stamp {
+    pub(crate) fn last(&self) -> RecordStamp {
         self.last
     }
 
     /// The newest record that was synced.
-    pub(crate) fn last_durable(&self) -> Stamp {
-        Stamp { sequence: self.durable, ..self.last }
+    pub(crate) fn last_durable(&self) -> RecordStamp {
+        RecordStamp { sequence: self.durable, ..self.last }
     }
 
     /// Records that everything up to `sequence` is synced.

@@ -19,7 +19,7 @@
 //!   record;
 //! * *sequence*: one more than that of the previous record;
 //! * *opening*: how often the environment had been opened. A record lost in a crash leaves its sequence to a record of
-//!   a later opening, and this number tells the two apart;
+//!   a later opening, and this number tells the two out_of_line;
 //! * *durable*: the last sequence known to be synced when the record was written. It distinguishes a crash from
 //!   corruption (`recovery.rs`).
 
@@ -32,7 +32,7 @@ pub(crate) mod recovery;
 pub(crate) mod ring;
 
 pub use error::JournalError;
-pub use header::{HEADER_BYTES, Header};
+pub use header::{HEADER_BYTES, JournalHeader};
 use std::io;
 
 /// The unit that a disk writes atomically. Records start at multiples of it.
@@ -40,7 +40,7 @@ pub const SECTOR_BYTES: usize = 512;
 
 /// Identifies a record by its opening and sequence.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub struct Stamp {
+pub struct RecordStamp {
     /// Counts the openings of the environment from 1.
     pub opening: u64,
     /// Counts the groups of the environment from 1: its commit sequence.

@@ -15,7 +15,7 @@
 //!
 //! Integers are big-endian. Opening, sequence and durable are explained at the top of `journal`.
 
-use super::{SECTOR_BYTES, Stamp};
+use super::{RecordStamp, SECTOR_BYTES};
 use crate::store::rows::{Keyspace, RowChange};
 
 const MAGIC: &[u8; 4] = b"TRPR";
@@ -32,7 +32,7 @@ const REMOVED: u32 = u32::MAX;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct RecordHead {
     pub(crate) environment: u64,
-    pub(crate) stamp: Stamp,
+    pub(crate) stamp: RecordStamp,
     /// The last sequence that was known to be synced when the record was written.
     pub(crate) durable: u64,
     /// Bytes of its rows.
@@ -48,7 +48,7 @@ impl RecordHead {
         }
         Some(RecordHead {
             environment: u64_at(head, 16),
-            stamp: Stamp { opening: u64_at(head, 24), sequence: u64_at(head, 32) },
+            stamp: RecordStamp { opening: u64_at(head, 24), sequence: u64_at(head, 32) },
             durable: u64_at(head, 40),
             rows_bytes: u32_at(head, 8),
         })
@@ -103,7 +103,7 @@ impl RecordBuilder {
     }
 
     /// The whole record, padding included.
-    pub(crate) fn finish(mut self, environment: u64, stamp: Stamp, durable: u64) -> Vec<u8> {
+    pub(crate) fn finish(mut self, environment: u64, stamp: RecordStamp, durable: u64) -> Vec<u8> {
         let rows_bytes = (self.0.len() - HEAD_BYTES) as u32;
         self.0[..4].copy_from_slice(MAGIC);
         self.0[8..12].copy_from_slice(&rows_bytes.to_be_bytes());
@@ -162,7 +162,7 @@ mod tests {
     fn record(rows: &[OwnedRow]) -> Vec<u8> {
         let mut builder = RecordBuilder::with_capacity(0);
         rows.iter().for_each(|row| builder.push(&change(row)));
-        builder.finish(0x0102, Stamp { opening: 3, sequence: 300 }, 299)
+        builder.finish(0x0102, RecordStamp { opening: 3, sequence: 300 }, 299)
     }
 
     fn rows() -> impl Strategy<Value = Vec<OwnedRow>> {
@@ -194,7 +194,7 @@ mod tests {
         fn a_record_is_read_as_it_was_written(rows in rows()) {
             let bytes = record(&rows);
             let head = RecordHead::decode(&bytes).unwrap();
-            prop_assert_eq!(head.stamp, Stamp { opening: 3, sequence: 300 });
+            prop_assert_eq!(head.stamp, RecordStamp { opening: 3, sequence: 300 });
             prop_assert_eq!((head.environment, head.durable), (0x0102, 299));
             prop_assert_eq!(padded_bytes(head.rows_bytes as usize), bytes.len());
             let record = &bytes[..head.bytes()];
@@ -222,7 +222,7 @@ mod tests {
         }
 
         #[test]
-        fn no_bytes_are_too_wild_to_be_looked_at(bytes in prop::collection::vec(any::<u8>(), 0..200), at in 0..210usize) {
+        fn no_bytes_make_the_row_decoder_panic(bytes in prop::collection::vec(any::<u8>(), 0..200), at in 0..210usize) {
             let _ = (RecordHead::decode(&bytes), is_intact(&bytes), row_at(&bytes, at), ordered_key_at(&bytes, at));
         }
     }

@@ -6,7 +6,7 @@
 
 use super::header::HEADER_BYTES;
 use super::record::{self, RecordHead};
-use super::{JournalFile, SECTOR_BYTES, Stamp};
+use super::{JournalFile, RecordStamp, SECTOR_BYTES};
 use std::io;
 
 /// The size of each read during the scan.
@@ -14,13 +14,13 @@ const WINDOW_BYTES: usize = 1 << 20;
 
 /// An intact record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Found {
+pub(crate) struct IntactRecord {
     pub(crate) head: RecordHead,
     /// Where it begins in the file.
     pub(crate) offset: u64,
 }
 
-impl Found {
+impl IntactRecord {
     /// Where the next record may begin.
     pub(crate) fn end(&self) -> u64 {
         self.offset + record::padded_bytes(self.head.rows_bytes as usize) as u64
@@ -32,8 +32,8 @@ impl Found {
 pub enum Gap {
     /// A later record proves the loss.
     #[error(
-        "record {missing} should begin at byte {expected_at} and is missing or damaged, yet record {behind} at byte \
-         {behind_at} was written after it was durable"
+        "record {missing} should begin at byte {expected_at} and is missing or damaged, yet record {later} at byte \
+         {later_at} was written after it was durable"
     )]
     Damaged {
         /// The sequence of the first record that is missing.
@@ -41,9 +41,9 @@ pub enum Gap {
         /// Where it should be; 0 if the record before it is not in the journal either.
         expected_at: u64,
         /// The sequence of an intact record behind it.
-        behind: u64,
+        later: u64,
         /// Where that one begins.
-        behind_at: u64,
+        later_at: u64,
     },
     /// The tree holds rows of records that the journal lacks.
     #[error(
@@ -60,7 +60,11 @@ pub enum Gap {
 }
 
 /// Finds every intact record of an environment in the file.
-pub(crate) fn scan<F: JournalFile>(file: &F, environment: u64, capacity: u64) -> io::Result<Vec<Found>> {
+pub(crate) fn scan<F: JournalFile>(
+    file: &F,
+    environment: u64,
+    capacity: u64,
+) -> io::Result<Vec<IntactRecord>> {
     let mut found = Vec::new();
     let (mut window, mut record) = (Vec::new(), Vec::new());
     let mut window_at = 0;
@@ -78,7 +82,7 @@ pub(crate) fn scan<F: JournalFile>(file: &F, environment: u64, capacity: u64) ->
             record.resize(head.bytes(), 0);
             file.read_at(&mut record, offset)?;
             if record::is_intact(&record) {
-                let intact = Found { head, offset };
+                let intact = IntactRecord { head, offset };
                 found.push(intact);
                 offset = intact.end();
                 continue;
@@ -93,10 +97,14 @@ pub(crate) fn scan<F: JournalFile>(file: &F, environment: u64, capacity: u64) ->
 ///
 /// # Errors
 /// [`Gap`] if durable records are missing.
-pub(crate) fn follow(mut found: Vec<Found>, applied: Stamp, written: u64) -> Result<Vec<Found>, Gap> {
+pub(crate) fn follow(
+    mut found: Vec<IntactRecord>,
+    applied: RecordStamp,
+    written: u64,
+) -> Result<Vec<IntactRecord>, Gap> {
     // Of two records with the same sequence, the one from the later opening counts.
     found.sort_unstable_by_key(|found| (found.head.stamp.sequence, found.head.stamp.opening));
-    let mut chain: Vec<Found> = Vec::new();
+    let mut chain: Vec<IntactRecord> = Vec::new();
     let mut expected_at = 0;
     let mut last = applied;
     for record in &found {
@@ -117,9 +125,9 @@ pub(crate) fn follow(mut found: Vec<Found>, applied: Stamp, written: u64) -> Res
     let proof = found
         .iter()
         .find(|record| record.head.durable >= missing && record.head.stamp.opening >= last.opening);
-    if let Some(behind) = proof {
-        let (behind, behind_at) = (behind.head.stamp.sequence, behind.offset);
-        return Err(Gap::Damaged { missing, expected_at, behind, behind_at });
+    if let Some(later) = proof {
+        let (later, later_at) = (later.head.stamp.sequence, later.offset);
+        return Err(Gap::Damaged { missing, expected_at, later, later_at });
     }
     if last.sequence < written {
         return Err(Gap::Older { missing, expected_at, written });

@@ -78,7 +78,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn records_never_lie_over_others_that_are_still_needed(
+        fn records_never_overwrite_unreleased_ones(
             steps in prop::collection::vec((1..=10u64, any::<bool>()), 1..200), offset in 0..20u64,
         ) {
             let mut ring = Ring::empty(20, HEADER_BYTES + offset);

@@ -1,7 +1,7 @@
 //! What goes on beside the writers: checkpoints, and the syncs of a relaxed journal. Each runs on a thread that its
 //! caller gives it, until [`JournalledStore::stop_background`].
 
-use super::checkpoint::Step;
+use super::checkpoint::CheckpointStep;
 use super::pace::{StepRows, rest};
 use super::{Durability, JournalledStore};
 use crate::clock::monotonic_now;
@@ -14,7 +14,7 @@ use std::time::Duration;
 
 /// The result of a background thread's wait.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Next {
+enum Wakeup {
     Work,
     Stop,
 }
@@ -29,7 +29,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         let mut rows = StepRows::default();
         self.writer().has_checkpointer = true;
         let outcome = loop {
-            if self.wait_until_due() == Next::Stop {
+            if self.wait_until_due() == Wakeup::Stop {
                 break Ok(());
             }
             if let Err(broken) = self.checkpoint_paced(&mut rows) {
@@ -50,7 +50,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         if self.durability == Durability::Commit {
             return Ok(());
         }
-        while self.sleep(Duration::from_millis(RELAXED_SYNC_INTERVAL_MS)) == Next::Work {
+        while self.sleep(Duration::from_millis(RELAXED_SYNC_INTERVAL_MS)) == Wakeup::Work {
             if !self.writer().journal.is_synced() {
                 self.sync_journal()?;
             }
@@ -66,16 +66,16 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     }
 
     /// Waits until the journal fills up or the oldest active row is [`CHECKPOINT_INTERVAL_MS`] old.
-    fn wait_until_due(&self) -> Next {
+    fn wait_until_due(&self) -> Wakeup {
         let interval = Duration::from_millis(CHECKPOINT_INTERVAL_MS);
         let mut writer = self.writer();
         loop {
             let age = writer.active_since.map(|since| monotonic_now().saturating_duration_since(since));
             if writer.is_stopping {
-                return Next::Stop;
+                return Wakeup::Stop;
             }
             if writer.is_checkpoint_due() || age.is_some_and(|age| age >= interval) {
-                return Next::Work;
+                return Wakeup::Work;
             }
             let left = age.map_or(interval, |age| interval.saturating_sub(age));
             (writer, _) =
@@ -91,21 +91,21 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             let step = self.checkpoint_step(rows.get());
             let took = monotonic_now().saturating_duration_since(step_began);
             let pause = match step {
-                Ok(Step::Idle) => {
+                Ok(CheckpointStep::Idle) => {
                     self.writer().is_urgent = false;
                     return Ok(());
                 }
-                Ok(Step::Finished) => {
+                Ok(CheckpointStep::Finished) => {
                     let took = monotonic_now().saturating_duration_since(began);
                     self.writer().last_checkpoint = took;
                     return Ok(());
                 }
-                Ok(Step::Partial) => {
+                Ok(CheckpointStep::Partial) => {
                     *rows = rows.after(took);
                     let writer = self.writer();
                     rest(took, writer.journal.used_bytes(), writer.journal.capacity())
                 }
-                Err(cause @ (CommitError::MapFull | CommitError::DiskFull)) => match rows.after_no_room() {
+                Err(cause @ (CommitError::MapFull | CommitError::DiskFull)) => match rows.after_no_space() {
                     Some(fewer) => {
                         *rows = fewer;
                         Duration::ZERO
@@ -120,7 +120,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
                     return Err(broken);
                 }
             };
-            if self.sleep(pause) == Next::Stop {
+            if self.sleep(pause) == Wakeup::Stop {
                 return Ok(());
             }
         }
@@ -133,11 +133,11 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         self.to_writer.notify_all();
     }
 
-    fn sleep(&self, pause: Duration) -> Next {
+    fn sleep(&self, pause: Duration) -> Wakeup {
         let writer = self.writer();
-        let is_asleep = |writer: &mut super::Writer<F>| !writer.is_stopping;
+        let is_asleep = |writer: &mut super::WriteState<F>| !writer.is_stopping;
         let woken = self.to_background.wait_timeout_while(writer, pause, is_asleep);
         let (writer, _) = woken.unwrap_or_else(PoisonError::into_inner);
-        if writer.is_stopping { Next::Stop } else { Next::Work }
+        if writer.is_stopping { Wakeup::Stop } else { Wakeup::Work }
     }
 }

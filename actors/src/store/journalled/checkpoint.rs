@@ -10,7 +10,7 @@ use super::{Durability, JournalledStore, marks};
 use crate::limits::CHECKPOINT_STEP_BYTES_MAX;
 use crate::mutation::{Mutation, is_on};
 use crate::store::journal::record::row_bytes;
-use crate::store::journal::{JournalFile, Stamp};
+use crate::store::journal::{JournalFile, RecordStamp};
 use crate::store::memtable::{Memtable, ordered_key};
 use crate::store::rows::RowChange;
 use crate::store::tree::Tree;
@@ -22,7 +22,7 @@ use std::sync::{Arc, PoisonError};
 pub(super) struct Checkpoint {
     table: Arc<Memtable>,
     /// The last record whose rows are in the memtable.
-    last: Stamp,
+    last: RecordStamp,
     /// The end of that record in the journal.
     head: u64,
     /// The last row written to the tree, as keyspace and key.
@@ -33,7 +33,7 @@ pub(super) struct Checkpoint {
 
 /// The result of one transaction of a checkpoint.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Step {
+pub enum CheckpointStep {
     /// The tree already holds everything.
     Idle,
     /// More rows of the frozen memtable remain.
@@ -57,7 +57,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     ///
     /// # Errors
     /// [`CommitError`]: the transaction was not applied and can be retried.
-    pub fn checkpoint_step(&self, rows_max: usize) -> Result<Step, CommitError> {
+    pub fn checkpoint_step(&self, rows_max: usize) -> Result<CheckpointStep, CommitError> {
         let mut running = self.checkpoint.lock().unwrap_or_else(PoisonError::into_inner);
         self.step(&mut running, rows_max)
     }
@@ -66,17 +66,17 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         let mut rows = StepRows::most();
         loop {
             match self.step(running, rows.get()) {
-                Ok(Step::Idle) => return Ok(()),
-                Ok(Step::Partial | Step::Finished) => {}
+                Ok(CheckpointStep::Idle) => return Ok(()),
+                Ok(CheckpointStep::Partial | CheckpointStep::Finished) => {}
                 Err(error @ (CommitError::MapFull | CommitError::DiskFull)) => {
-                    rows = rows.after_no_room().ok_or(error)?;
+                    rows = rows.after_no_space().ok_or(error)?;
                 }
                 Err(error @ CommitError::Broken(_)) => return Err(error),
             }
         }
     }
 
-    fn step(&self, running: &mut Option<Checkpoint>, rows_max: usize) -> Result<Step, CommitError> {
+    fn step(&self, running: &mut Option<Checkpoint>, rows_max: usize) -> Result<CheckpointStep, CommitError> {
         // It is unknown whether the failed transaction was applied, so further checksums could be wrong.
         if let Some(broken) = &self.writer().broken {
             return Err(broken.clone());
@@ -85,7 +85,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             Some(checkpoint) => checkpoint,
             None => match self.freeze() {
                 Some(checkpoint) => running.insert(checkpoint),
-                None => return Ok(Step::Idle),
+                None => return Ok(CheckpointStep::Idle),
             },
         };
         self.sync_before(checkpoint)?;
@@ -107,7 +107,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         *self.sums() = sums;
         if !is_last {
             checkpoint.done = rows.last().map(|row| ordered_key(row.keyspace, row.key));
-            return Ok(Step::Partial);
+            return Ok(CheckpointStep::Partial);
         }
         // The tree holds everything durably, so readers do not need the memtable and recovery does not need the
         // records.
@@ -119,16 +119,16 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         // Dropping a large memtable is slow, so the lock is released first.
         drop(writer);
         *running = None;
-        self.give_back_room();
-        Ok(Step::Finished)
+        self.release_space();
+        Ok(CheckpointStep::Finished)
     }
 
     /// Releases the tree's reserved space if no row waits for it.
-    fn give_back_room(&self) {
+    fn release_space(&self) {
         // A running commit has reserved space for rows that are not in a memtable yet.
         let Ok(_nobody_commits) = self.committing.try_lock() else { return };
         if self.tables.load().are_empty() {
-            self.tree.give_back_room();
+            self.tree.release_space();
         }
     }
 

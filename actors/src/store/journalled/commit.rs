@@ -1,16 +1,16 @@
 //! Committing a group: its final rows, one record, one sync, then the table.
 
 use super::pace::write_delay;
-use super::{Durability, JournalledStore, Writer, marks};
+use super::{Durability, JournalledStore, WriteState, marks};
 use crate::clock::monotonic_now;
 use crate::limits::{CHECKPOINT_JOURNAL_PARTS, ROOM_LOOKED_FOR_BYTES};
 use crate::mutation::{Mutation, is_on};
-use crate::store::final_rows::FinalRows;
 use crate::store::group::Group;
 use crate::store::journal::JournalFile;
 use crate::store::journal::record::{self, HEAD_BYTES, RecordBuilder};
 use crate::store::memtable::Memtable;
-use crate::store::tree::{Tree, TreeNeed};
+use crate::store::tree::{SpaceNeed, Tree};
+use crate::store::write_set::WriteSet;
 use crate::store::{CommitError, FailureCause, Write};
 use std::io;
 use std::sync::{Arc, MutexGuard, PoisonError};
@@ -21,11 +21,11 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         let (group, began) = (Group::of(writes)?, monotonic_now());
         // Only commits change rows, so what is read here stays valid while `committing` is held.
         let snapshot = self.snapshot()?;
-        let rows = FinalRows::of(&group, &snapshot)?;
+        let rows = WriteSet::of(&group, &snapshot)?;
         drop(snapshot);
         if group.grows {
-            self.promise_room(
-                rows.iter().map(|row| TreeNeed::of(&row)).fold(TreeNeed::default(), TreeNeed::and),
+            self.reserve_space(
+                rows.iter().map(|row| SpaceNeed::of(&row)).fold(SpaceNeed::default(), SpaceNeed::and),
             )?;
         }
         let rows_bytes = rows.iter().map(|row| record::row_bytes(&row)).sum();
@@ -36,7 +36,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         }
         let mut record = RecordBuilder::with_capacity(rows_bytes);
         rows.iter().for_each(|row| record.push(&row));
-        let mut writer = self.wait_for_room(rows_bytes)?;
+        let mut writer = self.wait_for_space(rows_bytes)?;
         let record = self.append(&mut writer, record, rows_bytes)?;
         if writer.active.is_empty() {
             writer.active_since = Some(monotonic_now());
@@ -56,13 +56,13 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     /// Appends and syncs the record. Freezing takes the same lock, so a frozen memtable never holds part of a record.
     fn append(
         &self,
-        writer: &mut Writer<F>,
+        writer: &mut WriteState<F>,
         record: RecordBuilder,
         rows_bytes: usize,
     ) -> Result<Arc<[u8]>, CommitError> {
         let (mut bytes, stamp) = match writer.journal.append(record) {
             Ok(Some(appended)) => appended,
-            Ok(None) => return Err(writer.breaks(FailureCause::JournalRoom)),
+            Ok(None) => return Err(writer.breaks(FailureCause::JournalSpace)),
             // A copy-on-write file system may need free space even to overwrite blocks.
             Err(error) if error.kind() == io::ErrorKind::StorageFull => return Err(CommitError::DiskFull),
             Err(error) => return Err(writer.breaks(FailureCause::Journal(error))),
@@ -82,34 +82,34 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     /// Whether an ordinary write finds room.
     pub(super) fn look_for_ordinary_room(&self) -> Result<(), CommitError> {
         // A reservation allocates disk blocks, so it is skipped while space is plentiful.
-        if self.writer().stalled.is_none() && !self.tree.is_short_of_room() {
+        if self.writer().stalled.is_none() && !self.tree.is_low_on_space() {
             return Ok(());
         }
         let _committing = self.committing.lock().unwrap_or_else(PoisonError::into_inner);
-        self.promise_room(TreeNeed { shared_bytes: 0, own_bytes: ROOM_LOOKED_FOR_BYTES })
+        self.reserve_space(SpaceNeed { shared_bytes: 0, own_bytes: ROOM_LOOKED_FOR_BYTES })
     }
 
     /// Reserves space in the tree for `need` and for all acknowledged rows that the tree still lacks.
-    fn promise_room(&self, need: TreeNeed) -> Result<(), CommitError> {
+    fn reserve_space(&self, need: SpaceNeed) -> Result<(), CommitError> {
         if let Some(cause) = &self.writer().stalled {
             return Err(cause.clone());
         }
-        match self.tree.promise_room(self.pending_need().and(need)) {
+        match self.tree.reserve_space(self.pending_need().and(need)) {
             // Pending rows are counted at their worst case, so a checkpoint may free up space.
             Err(CommitError::MapFull | CommitError::DiskFull) if !self.tables.load().are_empty() => {
                 self.checkpoint()?;
-                self.tree.promise_room(self.pending_need().and(need))
+                self.tree.reserve_space(self.pending_need().and(need))
             }
             outcome => outcome,
         }
     }
 
-    fn pending_need(&self) -> TreeNeed {
-        self.tables.load().layers().map(Memtable::need).fold(TreeNeed::default(), TreeNeed::and)
+    fn pending_need(&self) -> SpaceNeed {
+        self.tables.load().layers().map(Memtable::need).fold(SpaceNeed::default(), SpaceNeed::and)
     }
 
     /// Waits until a record fits into the journal. Adds a delay as back pressure when the journal is filling up.
-    fn wait_for_room(&self, rows_bytes: usize) -> Result<MutexGuard<'_, Writer<F>>, CommitError> {
+    fn wait_for_space(&self, rows_bytes: usize) -> Result<MutexGuard<'_, WriteState<F>>, CommitError> {
         let mut writer = self.writer();
         let delay = write_delay(writer.journal.used_bytes(), writer.journal.capacity());
         if writer.has_checkpointer && !delay.is_zero() {
@@ -119,7 +119,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             if let Some(broken) = &writer.broken {
                 return Err(broken.clone());
             }
-            if writer.journal.has_room_for(rows_bytes) {
+            if writer.journal.has_space_for(rows_bytes) {
                 return Ok(writer);
             }
             if let Some(cause) = &writer.stalled {
@@ -139,7 +139,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
 
     /// Commits a group that is too large for the journal: checkpoints everything before it, then writes its rows and
     /// its sequence to the tree in one transaction.
-    fn commit_to_tree(&self, rows: &FinalRows<'_>) -> Result<(), CommitError> {
+    fn commit_to_tree(&self, rows: &WriteSet<'_>) -> Result<(), CommitError> {
         let mut running = self.checkpoint.lock().unwrap_or_else(PoisonError::into_inner);
         self.checkpoint_all(&mut running)?;
         let mut writer = self.writer();
@@ -158,7 +158,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     }
 }
 
-impl<F: JournalFile> Writer<F> {
+impl<F: JournalFile> WriteState<F> {
     /// Whether a checkpoint should start before the interval has passed.
     pub(super) fn is_checkpoint_due(&self) -> bool {
         self.is_urgent || self.journal.used_bytes() >= self.journal.capacity() / CHECKPOINT_JOURNAL_PARTS

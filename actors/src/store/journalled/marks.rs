@@ -1,32 +1,36 @@
 //! The rows in which a tree records its journal: its identity, its openings, and how much of it is applied.
 
-use crate::store::journal::log::Known;
-use crate::store::journal::{Header, JournalError, Stamp};
+use crate::store::integrity::metadata_sums::MetadataSums;
+use crate::store::journal::log::ReplayStart;
+use crate::store::journal::{JournalError, JournalHeader, RecordStamp};
 use crate::store::keys::environment::{self, APPLIED_KEY, JOURNAL_KEY, OPENING_KEY, SUMS_KEY};
-use crate::store::row_sums::RowSums;
 use crate::store::rows::{Keyspace, RowChange, RowView};
 use crate::store::tree::Tree;
 use crate::store::{CommitError, StoreError};
 
 /// The header of the tree's journal; `None` if it never had one.
-pub(super) fn journal_of<T: Tree>(tree: &T) -> Result<Option<Header>, StoreError> {
+pub(super) fn journal_of<T: Tree>(tree: &T) -> Result<Option<JournalHeader>, StoreError> {
     let numbers = numbers(&tree.view()?, JOURNAL_KEY)?;
-    Ok(numbers.map(|[environment, capacity]| Header { environment, capacity }))
+    Ok(numbers.map(|[environment, capacity]| JournalHeader { environment, capacity }))
 }
 
 /// Reads where replay starts. Fails if the tree belongs to another journal.
-pub(super) fn read<T: Tree>(tree: &T, header: Header) -> Result<Known, JournalError> {
+pub(super) fn read<T: Tree>(tree: &T, header: JournalHeader) -> Result<ReplayStart, JournalError> {
     if journal_of(tree)?.is_some_and(|own| own != header) {
         return Err(JournalError::Foreign);
     }
     let view = tree.view()?;
     let [opening, sequence, written] = numbers(&view, APPLIED_KEY)?.unwrap_or_default();
     let [openings] = numbers(&view, OPENING_KEY)?.unwrap_or_default();
-    Ok(Known { applied: Stamp { opening, sequence }, written, openings })
+    Ok(ReplayStart { applied: RecordStamp { opening, sequence }, written, openings })
 }
 
 /// Records the journal's identity and the number of this opening.
-pub(super) fn write_opening<T: Tree>(tree: &T, header: Header, opening: u64) -> Result<(), CommitError> {
+pub(super) fn write_opening<T: Tree>(
+    tree: &T,
+    header: JournalHeader,
+    opening: u64,
+) -> Result<(), CommitError> {
     let journal = environment::encode_u64s([header.environment, header.capacity]);
     let opening = environment::encode_u64s([opening]);
     let rows = [mark(JOURNAL_KEY, &journal), mark(OPENING_KEY, &opening)];
@@ -35,7 +39,7 @@ pub(super) fn write_opening<T: Tree>(tree: &T, header: Header, opening: u64) -> 
 
 /// Encodes the `applied` row: the last record that the tree holds completely, and the last of which it may hold some
 /// rows.
-pub(super) fn encode_applied(applied: Stamp, written: u64) -> Vec<u8> {
+pub(super) fn encode_applied(applied: RecordStamp, written: u64) -> Vec<u8> {
     environment::encode_u64s([applied.opening, applied.sequence, written])
 }
 
@@ -45,8 +49,8 @@ pub(super) fn apply<'r, T: Tree>(
     tree: &T,
     rows: impl Iterator<Item = RowChange<'r>>,
     applied: &'r [u8],
-    before: Option<&RowSums>,
-    after: Option<&RowSums>,
+    before: Option<&MetadataSums>,
+    after: Option<&MetadataSums>,
 ) -> Result<(), CommitError> {
     let sums = after.map(|after| after.rows_since(before)).unwrap_or_default();
     let bound = after.map(|_| mark(SUMS_KEY, applied));
@@ -57,14 +61,14 @@ pub(super) fn apply<'r, T: Tree>(
 }
 
 /// Reads the metadata checksums, if they were written with the current `applied` row.
-pub(super) fn sums(view: &impl RowView) -> Result<Option<RowSums>, StoreError> {
+pub(super) fn sums(view: &impl RowView) -> Result<Option<MetadataSums>, StoreError> {
     let bound = view.row(Keyspace::Environment, SUMS_KEY)?;
     let is_current = bound.is_some_and(|bound| bound == applied(view).unwrap_or_default());
-    is_current.then(|| RowSums::read(view)).transpose()
+    is_current.then(|| MetadataSums::read(view)).transpose()
 }
 
 /// Writes all metadata checksums.
-pub(super) fn write_sums<T: Tree>(tree: &T, sums: &RowSums) -> Result<(), CommitError> {
+pub(super) fn write_sums<T: Tree>(tree: &T, sums: &MetadataSums) -> Result<(), CommitError> {
     let view = tree.view()?;
     let (bound, sums) = (applied(&view)?, sums.rows_since(None));
     let sums = sums.iter().map(|(key, row)| mark(key, row));

@@ -5,19 +5,20 @@ use std::cmp::Ordering;
 use std::iter::Peekable;
 
 /// The rows of one layer in merge order. A removed row has no value.
-pub(super) type Layer<'v> = Box<dyn Iterator<Item = Result<(&'v [u8], Option<&'v [u8]>), StoreError>> + 'v>;
+pub(super) type RowLayer<'v> =
+    Box<dyn Iterator<Item = Result<(&'v [u8], Option<&'v [u8]>), StoreError>> + 'v>;
 
 /// An iterator over the visible rows.
-pub(super) struct Merge<'v> {
+pub(super) struct MergedRows<'v> {
     /// The newest first.
-    layers: Vec<Peekable<Layer<'v>>>,
+    layers: Vec<Peekable<RowLayer<'v>>>,
     descending: bool,
 }
 
-impl<'v> Merge<'v> {
+impl<'v> MergedRows<'v> {
     /// Merges layers, the newest first. Each must be ascending by key, or each descending.
-    pub(super) fn new(layers: Vec<Layer<'v>>, descending: bool) -> Merge<'v> {
-        Merge { layers: layers.into_iter().map(Iterator::peekable).collect(), descending }
+    pub(super) fn new(layers: Vec<RowLayer<'v>>, descending: bool) -> MergedRows<'v> {
+        MergedRows { layers: layers.into_iter().map(Iterator::peekable).collect(), descending }
     }
 
     /// The key that comes next.
@@ -39,7 +40,7 @@ impl<'v> Merge<'v> {
     }
 }
 
-impl<'v> Iterator for Merge<'v> {
+impl<'v> Iterator for MergedRows<'v> {
     type Item = Result<(&'v [u8], &'v [u8]), StoreError>;
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -81,14 +82,14 @@ mod tests {
         prop::collection::vec(prop::collection::btree_map(key, value, 0..12), 0..4)
     }
 
-    fn layer(rows: &Rows, descending: bool) -> Layer<'_> {
+    fn layer(rows: &Rows, descending: bool) -> RowLayer<'_> {
         let rows = rows.iter().map(|(key, value)| Ok((key.as_slice(), value.as_deref())));
         if descending { Box::new(rows.rev()) } else { Box::new(rows) }
     }
 
     proptest! {
         #[test]
-        fn what_shows_is_the_newest_state_of_each_row(layers in layers(), descending: bool) {
+        fn the_merge_yields_the_newest_state_of_each_row(layers in layers(), descending: bool) {
             let mut expected = Rows::new();
             for rows in layers.iter().rev() {
                 expected.extend(rows.clone());
@@ -97,19 +98,19 @@ mod tests {
             if descending {
                 expected.reverse();
             }
-            let merge = Merge::new(layers.iter().map(|rows| layer(rows, descending)).collect(), descending);
-            let shown: Result<Vec<_>, _> = merge.map(|row| row.map(|(key, value)| (key.to_vec(), value.to_vec()))).collect();
-            prop_assert_eq!(shown, Ok(expected));
+            let merge = MergedRows::new(layers.iter().map(|rows| layer(rows, descending)).collect(), descending);
+            let scanned: Result<Vec<_>, _> = merge.map(|row| row.map(|(key, value)| (key.to_vec(), value.to_vec()))).collect();
+            prop_assert_eq!(scanned, Ok(expected));
         }
     }
 
     #[test]
     fn a_layer_that_cannot_be_read_ends_the_merge() {
         let error = StoreError::Unreadable(FailureCause::Io(std::io::Error::other("a page is gone")).into());
-        let broken: Layer<'_> = Box::new([Ok((&b"b"[..], None)), Err(error.clone())].into_iter());
-        let sound: Layer<'_> =
+        let broken: RowLayer<'_> = Box::new([Ok((&b"b"[..], None)), Err(error.clone())].into_iter());
+        let sound: RowLayer<'_> =
             Box::new([Ok((&b"a"[..], Some(&b"1"[..]))), Ok((b"c", Some(b"2")))].into_iter());
-        let shown: Vec<_> = Merge::new(vec![sound, broken], false).collect();
-        assert_eq!(shown, [Ok((&b"a"[..], &b"1"[..])), Err(error)]);
+        let scanned: Vec<_> = MergedRows::new(vec![sound, broken], false).collect();
+        assert_eq!(scanned, [Ok((&b"a"[..], &b"1"[..])), Err(error)]);
     }
 }

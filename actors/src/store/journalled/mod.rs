@@ -32,29 +32,29 @@ mod background;
 mod checkpoint;
 mod commit;
 mod durability;
-mod lanes;
+mod folders;
 mod marks;
+mod memtables;
 mod merge;
 mod open;
 mod pace;
 mod snapshot;
 mod stats;
 mod stock;
-mod tables;
 
-pub use checkpoint::Step;
+pub use checkpoint::CheckpointStep;
 pub use durability::Durability;
-pub use lanes::LanesOptions;
+pub use folders::LanesOptions;
 pub use open::JournalOptions;
 pub use snapshot::JournalledSnapshot;
 pub use stats::{Commits, JournalStats, NodeStats};
 
+use super::integrity::metadata_sums::MetadataSums;
 use super::journal::disk::DiskFile;
 use super::journal::log::Journal;
-use super::journal::{Header, JournalError, JournalFile, Stamp};
+use super::journal::{JournalError, JournalFile, JournalHeader, RecordStamp};
 use super::lmdb::LmdbStore;
 use super::memtable::Memtable;
-use super::row_sums::RowSums;
 use super::segments::SegmentDigests;
 use super::tree::Tree;
 use super::{CommitError, Epoch, Store, StoreError, Write};
@@ -63,9 +63,9 @@ use crate::mutation::{Mutation, is_on};
 use crate::store::StoreSnapshot;
 use arc_swap::ArcSwap;
 use checkpoint::Checkpoint;
+use memtables::Memtables;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
-use tables::Tables;
 
 /// The store of a node: a journal file in front of LMDB.
 pub type NodeStore = JournalledStore<LmdbStore, DiskFile>;
@@ -76,11 +76,11 @@ pub struct JournalledStore<T, F> {
     tree: T,
     durability: Durability,
     /// The memtables as published to readers.
-    tables: ArcSwap<Tables>,
+    tables: ArcSwap<Memtables>,
     digests: SegmentDigests,
-    writer: Mutex<Writer<F>>,
+    writer: Mutex<WriteState<F>>,
     /// The checksums of the tree's metadata rows; `None` if they are not maintained.
-    sums: Mutex<Option<RowSums>>,
+    sums: Mutex<Option<MetadataSums>>,
     /// Held during a commit, so that groups become durable in order.
     committing: Mutex<()>,
     /// The checkpoint in progress. Lock it before `writer`, never after.
@@ -95,11 +95,11 @@ pub struct JournalledStore<T, F> {
 
 /// The state shared by commits and checkpoints.
 #[derive(Debug)]
-struct Writer<F> {
+struct WriteState<F> {
     journal: Journal<F>,
     active: Memtable,
     /// The record up to which the tree holds everything.
-    applied: Stamp,
+    applied: RecordStamp,
     /// When the oldest row of the active memtable was inserted.
     active_since: Option<Instant>,
     /// Whether a writer waits for journal space.
@@ -126,11 +126,11 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     pub fn new(
         tree: T,
         file: F,
-        header: Header,
+        header: JournalHeader,
         durability: Durability,
     ) -> Result<JournalledStore<T, F>, JournalError> {
         let store = JournalledStore::replayed(tree, file, header, durability)?;
-        store.take_stock()?;
+        store.load_metadata()?;
         Ok(store)
     }
 
@@ -138,7 +138,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     fn replayed(
         tree: T,
         file: F,
-        header: Header,
+        header: JournalHeader,
         durability: Durability,
     ) -> Result<JournalledStore<T, F>, JournalError> {
         let known = marks::read(&tree, header)?;
@@ -146,7 +146,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         let journal = Journal::replay(file, header, known, |record, _| active.insert(&record))?;
         marks::write_opening(&tree, header, journal.last().opening)?;
         let is_empty = active.is_empty();
-        let writer = Writer {
+        let writer = WriteState {
             journal,
             active: active.clone(),
             applied: known.applied,
@@ -162,7 +162,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         Ok(JournalledStore {
             tree,
             durability,
-            tables: ArcSwap::from_pointee(Tables { active, frozen: None, generation: 0 }),
+            tables: ArcSwap::from_pointee(Memtables { active, frozen: None, generation: 0 }),
             digests: SegmentDigests::default(),
             writer: Mutex::new(writer),
             sums: Mutex::new(None),
@@ -186,7 +186,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
 
     /// The newest group that may have been acknowledged. A group whose sync failed is excluded: a peer that learned of
     /// it would conclude after the next start that this node lost data.
-    pub fn last_commit(&self) -> Stamp {
+    pub fn last_commit(&self) -> RecordStamp {
         let writer = self.writer();
         match self.durability {
             Durability::Commit => writer.journal.last_durable(),
@@ -194,7 +194,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         }
     }
 
-    fn writer(&self) -> MutexGuard<'_, Writer<F>> {
+    fn writer(&self) -> MutexGuard<'_, WriteState<F>> {
         // A panic in a lane or a checkpoint ends the process.
         self.writer.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -224,7 +224,7 @@ impl<T: Tree, F: JournalFile> Store for JournalledStore<T, F> {
         self.commit_group(writes)
     }
 
-    fn look_for_room(&self) -> Result<(), CommitError> {
+    fn check_free_space(&self) -> Result<(), CommitError> {
         self.look_for_ordinary_room()
     }
 

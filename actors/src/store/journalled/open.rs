@@ -3,7 +3,7 @@
 use super::marks;
 use super::{Durability, JournalledStore, NodeStore};
 use crate::store::journal::disk::{self, DiskFile};
-use crate::store::journal::{Header, JournalError};
+use crate::store::journal::{JournalError, JournalHeader};
 use crate::store::lmdb::{LmdbOptions, LmdbStore, OpenError};
 use crate::store::migration;
 use std::path::Path;
@@ -33,7 +33,7 @@ impl NodeStore {
             store.checkpoint().map_err(failed)?;
             migration::run(&store.tree).map_err(failed)?;
         }
-        store.take_stock().map_err(failed)?;
+        store.load_metadata().map_err(failed)?;
         Ok(store)
     }
 
@@ -57,10 +57,10 @@ fn open_file(
     tree: &LmdbStore,
     options: &LmdbOptions,
     journal_bytes_max: u64,
-) -> Result<(DiskFile, Header), JournalError> {
+) -> Result<(DiskFile, JournalHeader), JournalError> {
     if let Some(header) = marks::journal_of(tree)? {
         let file = DiskFile::open(dir)?;
-        if Header::read(&file)? != Some(header) {
+        if JournalHeader::read(&file)? != Some(header) {
             return Err(JournalError::Foreign);
         }
         return Ok((file, header));
@@ -68,6 +68,6 @@ fn open_file(
     let capacity = disk::capacity_for(dir, options.lane.lanes, journal_bytes_max)?;
     // All lanes of a node start with the same epoch, but their journals must not be interchangeable.
     let environment = options.fresh_epoch.0.wrapping_add(u64::from(options.lane.lane));
-    let header = Header { environment, capacity };
+    let header = JournalHeader { environment, capacity };
     Ok((DiskFile::create(dir, header)?, header))
 }

@@ -53,7 +53,7 @@ impl StepRows {
 
     /// Shrinks the size after a transaction ran out of space: LMDB copies pages on write, so fewer rows need fewer free
     /// pages. `None` if the size was already one row.
-    pub(super) fn after_no_room(self) -> Option<StepRows> {
+    pub(super) fn after_no_space(self) -> Option<StepRows> {
         (self.0 > 1).then_some(StepRows((self.0 / 4).max(1)))
     }
 
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn a_checkpoint_rests_only_while_there_is_time() {
+    fn a_checkpoint_pauses_less_as_the_journal_fills() {
         let took = Duration::from_millis(100);
         assert_eq!(rest(took, 0, 100), took);
         assert_eq!(rest(took, 25, 100), took / 2);
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn transactions_are_as_long_as_they_are_meant_to_be() {
+    fn transactions_converge_on_their_target_duration() {
         // A disk that writes ten rows a millisecond.
         let mut rows = StepRows::default();
         for _ in 0..20 {
@@ -96,7 +96,7 @@ mod tests {
         assert!((CHECKPOINT_STEP_MS / 2..=CHECKPOINT_STEP_MS).contains(&took_ms), "{took_ms}");
         (0..20).for_each(|_| rows = rows.after(Duration::ZERO));
         assert_eq!(rows.get(), *CHECKPOINT_STEP_ROWS.end());
-        while let Some(fewer) = rows.after_no_room() {
+        while let Some(fewer) = rows.after_no_space() {
             rows = fewer;
         }
         assert_eq!(rows.get(), 1);

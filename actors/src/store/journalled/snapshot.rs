@@ -6,8 +6,8 @@
 //!
 //! Without the check, old memtables would hide some newer rows of the view and expose others.
 
-use super::merge::{Layer, Merge};
-use super::tables::Tables;
+use super::memtables::Memtables;
+use super::merge::{MergedRows, RowLayer};
 use crate::mutation::{Mutation, is_on};
 use crate::store::StoreError;
 use crate::store::lmdb::LmdbSnapshot;
@@ -20,13 +20,13 @@ use std::sync::Arc;
 
 /// A view of a journalled store.
 pub struct JournalledSnapshot<V> {
-    tables: Arc<Tables>,
+    tables: Arc<Memtables>,
     tree: V,
 }
 
 impl<V: RowView> JournalledSnapshot<V> {
     pub(super) fn take<'t, T: Tree<View<'t> = V>>(
-        tables: &ArcSwap<Tables>,
+        tables: &ArcSwap<Memtables>,
         tree: &'t T,
     ) -> Result<JournalledSnapshot<V>, StoreError> {
         let mut taken = tables.load_full();
@@ -43,7 +43,7 @@ impl<V: RowView> JournalledSnapshot<V> {
 
 impl<V: RowView> JournalledSnapshot<V> {
     /// The net number of rows that the memtables add to a keyspace.
-    fn rows_beyond_the_tree(&self, keyspace: Keyspace) -> Result<i64, StoreError> {
+    fn rows_added_by_memtables(&self, keyspace: Keyspace) -> Result<i64, StoreError> {
         let mut more = 0;
         let everything = (Bound::Unbounded, Bound::Unbounded);
         for (newer, table) in self.tables.layers().enumerate() {
@@ -62,7 +62,7 @@ impl<V: RowView> JournalledSnapshot<V> {
 impl JournalledSnapshot<LmdbSnapshot<'_>> {
     /// How many rows a keyspace has.
     pub(super) fn rows(&self, keyspace: Keyspace) -> Result<u64, StoreError> {
-        let beyond = self.rows_beyond_the_tree(keyspace)?;
+        let beyond = self.rows_added_by_memtables(keyspace)?;
         Ok(self.tree.rows(keyspace)?.saturating_add_signed(beyond))
     }
 }
@@ -82,21 +82,21 @@ impl<V: RowView> RowView for JournalledSnapshot<V> {
         descending: bool,
     ) -> Result<RowIter<'_>, StoreError> {
         let layers = self.tables.layers().map(|table| layer(table, keyspace, &bounds, descending));
-        let mut layers: Vec<Layer<'_>> = layers.collect();
+        let mut layers: Vec<RowLayer<'_>> = layers.collect();
         let tree = self.tree.range(keyspace, bounds, descending)?;
         if layers.is_empty() {
             return Ok(tree);
         }
         layers.push(Box::new(tree.map(|row| row.map(|(key, value)| (key, Some(value))))));
-        Ok(Box::new(Merge::new(layers, descending)))
+        Ok(Box::new(MergedRows::new(layers, descending)))
     }
 
-    fn note_damage(&self, key: &[u8]) {
-        self.tree.note_damage(key);
+    fn report_damage(&self, key: &[u8]) {
+        self.tree.report_damage(key);
     }
 }
 
-fn layer<'v>(table: &'v Memtable, keyspace: Keyspace, bounds: &RowBounds, descending: bool) -> Layer<'v> {
+fn layer<'v>(table: &'v Memtable, keyspace: Keyspace, bounds: &RowBounds, descending: bool) -> RowLayer<'v> {
     let rows = table.range(keyspace, bounds).map(|row| Ok((row.key, row.value)));
     if descending { Box::new(rows.rev()) } else { Box::new(rows) }
 }

@@ -1,11 +1,11 @@
 //! Taking stock when a store is opened: its digests, and whether the rows are all there that they are read from.
 
 use super::{JournalledStore, marks};
+use crate::store::integrity::metadata_sums::MetadataSums;
+use crate::store::integrity::rebuild::{mark_lost, restore};
 use crate::store::journal::{JournalError, JournalFile};
-use crate::store::restoring::{give_up, restore};
-use crate::store::row_sums::RowSums;
 use crate::store::rows::{Keyspace, RowChange};
-use crate::store::segments::Stock;
+use crate::store::segments::MetadataScan;
 use crate::store::tree::Tree;
 use crate::store::{CommitError, StoreError};
 use std::ops::Bound;
@@ -14,8 +14,9 @@ use std::sync::{MutexGuard, PoisonError};
 impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     /// Verifies the metadata rows against their checksums, rebuilds lost ones, and loads the digests. Afterwards each
     /// transaction maintains the checksums.
-    pub(super) fn take_stock(&self) -> Result<(), JournalError> {
-        let (found, known) = (self.digests.take_stock(&self.snapshot()?)?, marks::sums(&self.tree.view()?)?);
+    pub(super) fn load_metadata(&self) -> Result<(), JournalError> {
+        let (found, known) =
+            (self.digests.rebuild_from(&self.snapshot()?)?, marks::sums(&self.tree.view()?)?);
         let in_the_tree = self.without_tables(found.sums)?;
         let lost = known.as_ref().map(|known| known.differing(&in_the_tree)).unwrap_or_default();
         if lost.is_empty() {
@@ -35,21 +36,21 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         self.sums().clone_from(&known);
         self.checkpoint()?;
         restore(&self.tree, &lost)?;
-        let restored = self.digests.take_stock(&self.snapshot()?)?;
+        let restored = self.digests.rebuild_from(&self.snapshot()?)?;
         let after = self.sums().take().unwrap_or_default();
         let lost = after.differing(&restored.sums);
         for shard in &lost {
             log::error!("the disk lost a part of shard {shard}: it is compared with its other replicas");
         }
-        give_up(&self.tree, &lost)?;
-        let Stock { sums, unreadable } = self.digests.take_stock(&self.snapshot()?)?;
+        mark_lost(&self.tree, &lost)?;
+        let MetadataScan { sums, unreadable } = self.digests.rebuild_from(&self.snapshot()?)?;
         marks::write_sums(&self.tree, &sums)?;
         *self.sums() = Some(sums);
         unreadable.map_or(Ok(()), |error| Err(error.into()))
     }
 
     /// Turns the checksums of a snapshot into those of the tree alone.
-    fn without_tables(&self, mut sums: RowSums) -> Result<RowSums, StoreError> {
+    fn without_tables(&self, mut sums: MetadataSums) -> Result<MetadataSums, StoreError> {
         let (tables, view) = (self.tables.load(), self.tree.view()?);
         let everything = (Bound::Unbounded, Bound::Unbounded);
         for keyspace in [Keyspace::Partitions, Keyspace::Shards, Keyspace::Names] {
@@ -64,7 +65,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     pub(super) fn sums_after<'r>(
         &self,
         changes: impl Iterator<Item = RowChange<'r>>,
-    ) -> Result<Option<RowSums>, CommitError> {
+    ) -> Result<Option<MetadataSums>, CommitError> {
         let mut sums = self.sums().clone();
         if let Some(sums) = &mut sums {
             sums.follow(&self.tree.view()?, changes)?;
@@ -73,7 +74,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     }
 
     /// Only the holder of the `checkpoint` lock changes them.
-    pub(super) fn sums(&self) -> MutexGuard<'_, Option<RowSums>> {
+    pub(super) fn sums(&self) -> MutexGuard<'_, Option<MetadataSums>> {
         self.sums.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -26,16 +26,16 @@ pub(crate) const NAME: &str = "items";
 const HASH_BYTES: usize = 16;
 
 /// Row kind: all values are inline.
-const WHOLE: u8 = 2;
+const INLINE: u8 = 2;
 
 /// Row kind: some values are out of line.
-const WITH_VALUES_APART: u8 = 3;
+const OUT_OF_LINE: u8 = 3;
 
 const CHECKSUM_AT: usize = 1;
 const CHANGED_AT: usize = 5;
 const ITEM_AT: usize = 13;
-const APART_AT: usize = 17;
-const APART_BYTES: usize = 8;
+const REFERENCES_AT: usize = 17;
+const REFERENCE_BYTES: usize = 8;
 
 /// An encoded item row. Clones share the bytes, which are copied only by the commit.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -46,7 +46,7 @@ impl ItemRow {
     pub fn new(partition: PartitionHash, sort_key: &SortKey, changed: Position, item: &Item<'_>) -> ItemRow {
         let mut row = vec![0; ITEM_AT + item.encoded_bytes()];
         item.encode_into(&mut row[ITEM_AT..]);
-        row[0] = WHOLE;
+        row[0] = INLINE;
         row[CHANGED_AT..ITEM_AT].copy_from_slice(&changed.0.to_be_bytes());
         let key = crc32c::crc32c_append(crc32c::crc32c(&partition.0), sort_key.as_str().as_bytes());
         let checksum = checksum(key, &row);
@@ -72,7 +72,7 @@ impl ItemRow {
 
 /// A reference to an out-of-line value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Apart {
+pub(crate) struct OutOfLineValue {
     /// The sibling's index in the item.
     pub(crate) sibling: u32,
     /// The CRC32C of its bytes.
@@ -80,17 +80,22 @@ pub(crate) struct Apart {
 }
 
 /// Encodes the row for `key` of an item whose out-of-line values were emptied.
-pub(crate) fn encode_apart(key: &[u8], changed: Position, apart: &[Apart], item: &Item<'_>) -> Vec<u8> {
-    let item_at = APART_AT + apart.len() * APART_BYTES;
+pub(crate) fn encode_out_of_line(
+    key: &[u8],
+    changed: Position,
+    references: &[OutOfLineValue],
+    item: &Item<'_>,
+) -> Vec<u8> {
+    let item_at = REFERENCES_AT + references.len() * REFERENCE_BYTES;
     let mut row = vec![0; item_at + item.encoded_bytes()];
     item.encode_into(&mut row[item_at..]);
-    row[0] = WITH_VALUES_APART;
+    row[0] = OUT_OF_LINE;
     row[CHANGED_AT..ITEM_AT].copy_from_slice(&changed.0.to_be_bytes());
     // The count is less than the row's length, which is less than 2^32.
-    row[ITEM_AT..APART_AT].copy_from_slice(&(apart.len() as u32).to_be_bytes());
-    for (place, apart) in row[APART_AT..item_at].chunks_exact_mut(APART_BYTES).zip(apart) {
-        place[..4].copy_from_slice(&apart.sibling.to_be_bytes());
-        place[4..].copy_from_slice(&apart.checksum.to_be_bytes());
+    row[ITEM_AT..REFERENCES_AT].copy_from_slice(&(references.len() as u32).to_be_bytes());
+    for (place, reference) in row[REFERENCES_AT..item_at].chunks_exact_mut(REFERENCE_BYTES).zip(references) {
+        place[..4].copy_from_slice(&reference.sibling.to_be_bytes());
+        place[4..].copy_from_slice(&reference.checksum.to_be_bytes());
     }
     let checksum = checksum(crc32c::crc32c(key), &row);
     row[CHECKSUM_AT..CHANGED_AT].copy_from_slice(&checksum.to_be_bytes());
@@ -101,33 +106,36 @@ pub(crate) fn encode_apart(key: &[u8], changed: Position, apart: &[Apart], item:
 ///
 /// # Errors
 /// [`StoreError::Corrupt`] if it is not what was stored under this key.
-pub(crate) fn decode<'r>(key: &[u8], row: &'r [u8]) -> Result<(StoredItem<'r>, Vec<Apart>), StoreError> {
+pub(crate) fn decode<'r>(
+    key: &[u8],
+    row: &'r [u8],
+) -> Result<(StoredItem<'r>, Vec<OutOfLineValue>), StoreError> {
     let is_intact = row.len() > ITEM_AT
         && row[CHECKSUM_AT..CHANGED_AT] == checksum(crc32c::crc32c(key), row).to_be_bytes();
     let parts = if is_intact { split(row) } else { None };
-    let (apart, item) = parts.ok_or_else(|| corrupt(key))?;
+    let (references, item) = parts.ok_or_else(|| corrupt(key))?;
     let item = Item::decode(item).ok_or_else(|| corrupt(key))?;
-    Ok((StoredItem { changed: Position(changed(row)), item }, apart))
+    Ok((StoredItem { changed: Position(changed(row)), item }, references))
 }
 
 /// Decodes a freshly encoded inline row, without verifying it.
-pub(crate) fn decode_whole(row: &[u8]) -> Option<(Position, Item<'_>)> {
+pub(crate) fn decode_inline(row: &[u8]) -> Option<(Position, Item<'_>)> {
     Some((Position(changed(row)), Item::decode(row.get(ITEM_AT..)?)?))
 }
 
 /// Splits a row into its out-of-line references and the encoded item.
-fn split(row: &[u8]) -> Option<(Vec<Apart>, &[u8])> {
+fn split(row: &[u8]) -> Option<(Vec<OutOfLineValue>, &[u8])> {
     match *row.first()? {
-        WHOLE => Some((Vec::new(), row.get(ITEM_AT..)?)),
-        WITH_VALUES_APART => {
+        INLINE => Some((Vec::new(), row.get(ITEM_AT..)?)),
+        OUT_OF_LINE => {
             let count = u32::from_be_bytes(*row.get(ITEM_AT..)?.first_chunk()?) as usize;
-            let item_at = APART_AT.checked_add(count.checked_mul(APART_BYTES)?)?;
-            let (list, _) = row.get(APART_AT..item_at)?.as_chunks::<APART_BYTES>();
-            let apart = list.iter().map(|&[a, b, c, d, e, f, g, h]| Apart {
+            let item_at = REFERENCES_AT.checked_add(count.checked_mul(REFERENCE_BYTES)?)?;
+            let (list, _) = row.get(REFERENCES_AT..item_at)?.as_chunks::<REFERENCE_BYTES>();
+            let references = list.iter().map(|&[a, b, c, d, e, f, g, h]| OutOfLineValue {
                 sibling: u32::from_be_bytes([a, b, c, d]),
                 checksum: u32::from_be_bytes([e, f, g, h]),
             });
-            Some((apart.collect(), row.get(item_at..)?))
+            Some((references.collect(), row.get(item_at..)?))
         }
         _ => None,
     }
@@ -135,7 +143,7 @@ fn split(row: &[u8]) -> Option<(Vec<Apart>, &[u8])> {
 
 /// Whether flipping one bit of the value repairs the row, which proves that the key is intact. Only the beginning of a
 /// long row is tried, which takes a few milliseconds.
-pub(crate) fn is_damaged_behind_its_key(key: &[u8], row: &[u8]) -> bool {
+pub(crate) fn has_intact_key(key: &[u8], row: &[u8]) -> bool {
     let mut row = row.to_vec();
     let tried = row.len().min(2 * VALUE_WITH_ITEM_BYTES_MAX);
     (0..8 * tried).any(|bit| {
@@ -225,17 +233,17 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_a_row_with_values_apart_never_change() {
+    fn the_bytes_of_a_row_with_out_of_line_values_never_change() {
         let mut item = Item::empty();
         let empty = Value::Bytes(b"".as_slice().into());
         item.write(Dot { actor: ActorId(1), time: 2 }, &Context::empty(), empty);
-        let apart = vec![Apart { sibling: 0, checksum: 0x0102_0304 }];
-        let row = encode_apart(b"key", Position(301), &apart, &item);
+        let references = vec![OutOfLineValue { sibling: 0, checksum: 0x0102_0304 }];
+        let row = encode_out_of_line(b"key", Position(301), &references, &item);
         assert_eq!(
             hex::encode(&row),
             "033c7aa7b4000000000000012d0000000100000000010203040101000000000000000001020100"
         );
-        assert_eq!(decode(b"key", &row), Ok((StoredItem { changed: Position(301), item }, apart)));
+        assert_eq!(decode(b"key", &row), Ok((StoredItem { changed: Position(301), item }, references)));
         for at in 0..row.len() {
             let mut damaged = row.clone();
             damaged[at] ^= 0x80;
@@ -283,14 +291,14 @@ mod tests {
             damaged[at] ^= 1 << bit;
             let key = key([7; 16], "s");
             prop_assert_eq!(decode(&key, &damaged), Err(corrupt(&key)));
-            prop_assert!(is_damaged_behind_its_key(&key, &damaged));
-            prop_assert!(!is_damaged_behind_its_key(&self::key([7; 16], "t"), row.as_bytes()));
+            prop_assert!(has_intact_key(&key, &damaged));
+            prop_assert!(!has_intact_key(&self::key([7; 16], "t"), row.as_bytes()));
             damaged.truncate(at);
             prop_assert!(decode(&key, &damaged).is_err());
         }
 
         #[test]
-        fn rows_are_ordered_by_place_and_then_by_the_bytes_of_the_sort_key(
+        fn rows_are_ordered_by_hash_and_then_by_the_bytes_of_the_sort_key(
             a in (any::<[u8; 16]>(), "\\PC{1,8}"), b in (any::<[u8; 16]>(), "\\PC{1,8}"), same_place: bool,
         ) {
             let b = if same_place { (a.0, b.1) } else { b };

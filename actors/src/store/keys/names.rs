@@ -21,7 +21,7 @@ const UNLISTED: u8 = 2;
 
 /// A decoded row.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Names {
+pub(crate) struct NamesRow {
     pub(crate) partition: Partition,
     /// The partition's state, if it has no index row.
     pub(crate) unlisted: Option<PartitionState>,
@@ -43,11 +43,11 @@ pub(crate) fn encode(partition: &Partition, unlisted: Option<PartitionState>, ro
 }
 
 /// The inverse of [`encode`]; `None` if the row is malformed.
-pub(crate) fn decode(hash: PartitionHash, row: &[u8]) -> Option<Names> {
+pub(crate) fn decode(hash: PartitionHash, row: &[u8]) -> Option<NamesRow> {
     let (bucket, row) = row.split_first_chunk::<32>()?;
     let (unlisted, name) = split_state(row)?;
     let key = PartitionKey::new(std::str::from_utf8(name).ok()?).ok()?;
-    Some(Names { partition: Partition { bucket: BucketId(*bucket), key, hash }, unlisted })
+    Some(NamesRow { partition: Partition { bucket: BucketId(*bucket), key, hash }, unlisted })
 }
 
 /// The partition hash in a row's key.
@@ -96,7 +96,7 @@ mod tests {
         );
         let of_format_4 = hex::decode(format!("{bucket}01000000000000010200000000000000036d61696c")).unwrap();
         let unlisted = Some(PartitionState { stored_bytes: 0, ..state });
-        assert_eq!(decode(partition.hash, &of_format_4), Some(Names { partition, unlisted }));
+        assert_eq!(decode(partition.hash, &of_format_4), Some(NamesRow { partition, unlisted }));
     }
 
     proptest! {
@@ -108,12 +108,12 @@ mod tests {
             let unlisted = state.map(|(rows, digest, stored_bytes)| PartitionState { rows, digest, stored_bytes, ..PartitionState::default() });
             let row = row(&partition, unlisted);
             let hash = partition.hash;
-            prop_assert_eq!(decode(hash, &row), Some(Names { partition, unlisted }));
+            prop_assert_eq!(decode(hash, &row), Some(NamesRow { partition, unlisted }));
             prop_assert_eq!(hash_of(&hash.0), Some(hash));
         }
 
         #[test]
-        fn no_bytes_are_too_wild_to_be_looked_at(row in prop::collection::vec(any::<u8>(), 0..80)) {
+        fn no_bytes_make_the_row_decoder_panic(row in prop::collection::vec(any::<u8>(), 0..80)) {
             let _ = (decode(PartitionHash([0; 16]), &row), hash_of(&row));
         }
     }

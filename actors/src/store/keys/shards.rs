@@ -31,12 +31,12 @@ pub(crate) fn shard_of(key: &[u8]) -> Option<ShardIndex> {
 
 /// The fields of [`ShardMeta`] in their stored order.
 #[derive(Serialize, Deserialize)]
-struct Row(Epoch, Vec<ActorId>, u64, Vec<(ActorId, u64)>, ShardState, Position);
+struct ShardRow(Epoch, Vec<ActorId>, u64, Vec<(ActorId, u64)>, ShardState, Position);
 
 /// The row's content.
 pub(crate) fn encode(shard: ShardIndex, meta: &ShardMeta) -> Vec<u8> {
     let ShardMeta { epoch, actors, watermark, clock, state, forgotten } = meta;
-    let row = Row(*epoch, actors.clone(), *watermark, clock.pairs().to_vec(), *state, *forgotten);
+    let row = ShardRow(*epoch, actors.clone(), *watermark, clock.pairs().to_vec(), *state, *forgotten);
     let mut bytes = postcard::to_allocvec(&row)
         .expect("a vector takes every byte, and a shard's row is numbers and lists of numbers");
     bytes.extend(checksum(shard, &bytes).to_be_bytes());
@@ -53,7 +53,7 @@ pub(crate) fn decode(shard: ShardIndex, row: &[u8]) -> Option<ShardMeta> {
     if u32::from_be_bytes(*sum) != checksum(shard, body) {
         return None;
     }
-    let (Row(epoch, actors, watermark, clock, state, forgotten), rest) =
+    let (ShardRow(epoch, actors, watermark, clock, state, forgotten), rest) =
         postcard::take_from_bytes(body).ok()?;
     let clock = Context::from_ascending(clock).filter(|_| rest.is_empty())?;
     Some(ShardMeta { epoch, actors, watermark, clock, state, forgotten })
@@ -119,7 +119,7 @@ mod tests {
                 ShardState::Live,
                 ShardState::Receiving,
                 ShardState::Dropping,
-                ShardState::Amnesiac,
+                ShardState::Recovering,
                 ShardState::Clockless,
             ];
             let state = states[usize::from(state)];

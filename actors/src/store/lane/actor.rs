@@ -20,7 +20,7 @@ pub struct Drain;
 /// answer.
 #[derive(Debug, Clone, Copy, Message)]
 #[rtype(result = "Result<(), CommitError>")]
-pub struct LookForRoom;
+pub struct CheckFreeSpace;
 
 /// Mailbox slots for messages other than batches.
 const DRAINS_MAX: usize = 16;
@@ -74,7 +74,7 @@ impl LaneActor {
                 let began = monotonic_now();
                 let outcome = self.store.commit(&mut writes);
                 let ended = monotonic_now();
-                group.iter().for_each(|batch| batch.payload.room.committed(began, ended));
+                group.iter().for_each(|batch| batch.payload.permit.committed(began, ended));
                 Some(Event::Committed { group, outcome })
             }
             Effect::EndEpoch => {
@@ -82,8 +82,8 @@ impl LaneActor {
                 None
             }
             Effect::Answer(batch, outcome) => {
-                let Persist { batch, room, done, .. } = batch.payload;
-                done.persisted(Persisted { batch, outcome, room });
+                let Persist { batch, permit, done, .. } = batch.payload;
+                done.persisted(Persisted { batch, outcome, permit });
                 None
             }
             Effect::ReportBroken(failure) => {
@@ -133,10 +133,10 @@ impl Handler<Drain> for LaneActor {
     }
 }
 
-impl Handler<LookForRoom> for LaneActor {
+impl Handler<CheckFreeSpace> for LaneActor {
     type Result = Result<(), CommitError>;
 
-    fn handle(&mut self, _: LookForRoom, _: &mut Context<LaneActor>) -> Self::Result {
-        self.store.look_for_room()
+    fn handle(&mut self, _: CheckFreeSpace, _: &mut Context<LaneActor>) -> Self::Result {
+        self.store.check_free_space()
     }
 }

@@ -4,7 +4,7 @@
 mod tests;
 
 use super::batch::Batch;
-use super::queue::Queue;
+use super::queue::BatchQueue;
 use super::{Fence, Owner, PersistError};
 use crate::limits::FULL_PROBE_INTERVAL_MS;
 use crate::mutation::{Mutation, is_on};
@@ -49,7 +49,7 @@ pub enum Effect<B> {
 /// The state of a lane.
 #[derive(Debug)]
 pub struct LaneCore<B> {
-    pending: Queue<B>,
+    pending: BatchQueue<B>,
     /// Groups that ran out of space, to be retried without growing batches or in halves. They precede `pending`.
     retries: VecDeque<Vec<Batch<B>>>,
     /// Refused batches, answered once no earlier batch awaits a retry.
@@ -58,14 +58,14 @@ pub struct LaneCore<B> {
     is_committing: bool,
     /// The fence and arrival order of each owner's refused batch. Later batches under that fence are refused too.
     refused: BTreeMap<Owner, (Fence, u64)>,
-    condition: Condition,
+    condition: StoreHealth,
 }
 
 /// Whether the store accepts writes.
 #[derive(Clone, PartialEq, Eq, Debug)]
-enum Condition {
+enum StoreHealth {
     /// All writes are accepted.
-    Sound,
+    Writable,
     /// The last growing group ran out of space.
     Full { cause: CommitError, probe_at_ms: u64 },
     /// A commit failed fatally.
@@ -75,13 +75,13 @@ enum Condition {
 impl<B> Default for LaneCore<B> {
     fn default() -> LaneCore<B> {
         LaneCore {
-            pending: Queue::default(),
+            pending: BatchQueue::default(),
             retries: VecDeque::new(),
             refusals: Vec::new(),
             flush_is_scheduled: false,
             is_committing: false,
             refused: BTreeMap::new(),
-            condition: Condition::Sound,
+            condition: StoreHealth::Writable,
         }
     }
 }
@@ -99,7 +99,7 @@ impl<B> LaneCore<B> {
             Event::Committed { group, outcome } => {
                 self.is_committing = false;
                 self.committed(now_ms, group, outcome, &mut effects);
-                self.go_on(now_ms, &mut effects);
+                self.after_commit(now_ms, &mut effects);
             }
         }
         effects
@@ -138,7 +138,7 @@ impl<B> LaneCore<B> {
     }
 
     /// After a commit, runs pending retries and then schedules the batches that arrived meanwhile.
-    fn go_on(&mut self, now_ms: u64, effects: &mut Vec<Effect<B>>) {
+    fn after_commit(&mut self, now_ms: u64, effects: &mut Vec<Effect<B>>) {
         self.retry(now_ms, effects);
         if !self.is_committing {
             self.answer_refusals(effects);
@@ -176,15 +176,15 @@ impl<B> LaneCore<B> {
     /// Refuses the batches that cannot be stored, in order, and returns the others.
     fn admit(&mut self, now_ms: u64, group: Vec<Batch<B>>) -> Vec<Batch<B>> {
         let refuses_growth = match &mut self.condition {
-            Condition::Sound => None,
-            Condition::Full { probe_at_ms, .. }
+            StoreHealth::Writable => None,
+            StoreHealth::Full { probe_at_ms, .. }
                 if now_ms >= *probe_at_ms && group.iter().any(|b| b.grows) =>
             {
                 *probe_at_ms = now_ms.saturating_add(FULL_PROBE_INTERVAL_MS);
                 None
             }
-            Condition::Full { cause, .. } => Some(PersistError::Full(cause.clone())),
-            Condition::Broken(failure) => {
+            StoreHealth::Full { cause, .. } => Some(PersistError::Full(cause.clone())),
+            StoreHealth::Broken(failure) => {
                 let error = PersistError::Broken(failure.clone());
                 self.refusals.extend(group.into_iter().map(|batch| (batch, error.clone())));
                 return Vec::new();
@@ -228,27 +228,27 @@ impl<B> LaneCore<B> {
         match outcome {
             Ok(()) => {
                 if group.iter().any(|batch| batch.grows) {
-                    self.condition = Condition::Sound;
+                    self.condition = StoreHealth::Writable;
                 }
                 effects.extend(group.into_iter().map(|batch| Effect::Answer(batch, Ok(()))));
             }
             Err(CommitError::Broken(failure)) => {
                 effects.push(Effect::ReportBroken(failure.clone()));
-                self.condition = Condition::Broken(failure);
+                self.condition = StoreHealth::Broken(failure);
                 self.retries.push_front(group);
             }
             Err(cause @ (CommitError::MapFull | CommitError::DiskFull)) => {
-                self.found_no_room(now_ms, group, cause);
+                self.out_of_space(now_ms, group, cause);
             }
         }
     }
 
     /// Handles a group that ran out of space. Growing batches are refused and the others retried. A group without
     /// growing batches is retried in halves.
-    fn found_no_room(&mut self, now_ms: u64, mut group: Vec<Batch<B>>, cause: CommitError) {
+    fn out_of_space(&mut self, now_ms: u64, mut group: Vec<Batch<B>>, cause: CommitError) {
         if group.iter().any(|batch| batch.grows) {
             let probe_at_ms = now_ms.saturating_add(FULL_PROBE_INTERVAL_MS);
-            self.condition = Condition::Full { cause, probe_at_ms };
+            self.condition = StoreHealth::Full { cause, probe_at_ms };
             self.retries.push_front(group);
         } else if group.len() > 1 {
             let later = group.split_off(group.len() / 2);

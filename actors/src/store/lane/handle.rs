@@ -14,23 +14,23 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 #[derive(Clone)]
 pub struct LaneHandle {
     lane: Recipient<PersistAll>,
-    room: Arc<Semaphore>,
+    capacity: Arc<Semaphore>,
     openings: Arc<AtomicU64>,
 }
 
 /// Lane capacity for one batch, held from before the batch is built until its writer receives the outcome. Dropping it
 /// frees the capacity.
 #[derive(Debug)]
-pub struct Room {
+pub struct LanePermit {
     _bytes: OwnedSemaphorePermit,
     followed: Option<FollowedWrite>,
 }
 
-impl Room {
+impl LanePermit {
     /// Attaches the timing record of the write in the batch.
     #[must_use]
-    pub fn for_write(self, followed: Option<FollowedWrite>) -> Room {
-        Room { followed, ..self }
+    pub fn for_write(self, followed: Option<FollowedWrite>) -> LanePermit {
+        LanePermit { followed, ..self }
     }
 
     /// Notes when the batch's transaction began and ended.
@@ -58,7 +58,7 @@ impl LaneHandle {
     pub fn new(lane: Recipient<PersistAll>) -> LaneHandle {
         LaneHandle {
             lane,
-            room: Arc::new(Semaphore::new(LANE_BYTES_MAX)),
+            capacity: Arc::new(Semaphore::new(LANE_BYTES_MAX)),
             openings: Arc::new(AtomicU64::new(0)),
         }
     }
@@ -70,23 +70,25 @@ impl LaneHandle {
 
     /// Reserves capacity for a batch of `bytes` ([`crate::store::Write::bytes`]); `None` if the lane is full. A batch
     /// larger than [`LANE_BYTES_MAX`] is admitted when the lane is empty.
-    pub fn reserve(&self, bytes: usize) -> Option<Room> {
-        let room = Arc::clone(&self.room).try_acquire_many_owned(permits(bytes)).ok()?;
-        Some(Room { _bytes: room, followed: None })
+    pub fn reserve(&self, bytes: usize) -> Option<LanePermit> {
+        let permit = Arc::clone(&self.capacity).try_acquire_many_owned(permits(bytes)).ok()?;
+        Some(LanePermit { _bytes: permit, followed: None })
     }
 
     /// Waits for capacity for a batch of `bytes`. Waiters are served in order.
     ///
     /// # Errors
     /// [`LaneGone`].
-    pub fn reserve_next(&self, bytes: usize) -> impl Future<Output = Result<Room, LaneGone>> + use<> {
-        let room = Arc::clone(&self.room).acquire_many_owned(permits(bytes));
-        async { room.await.map(|room| Room { _bytes: room, followed: None }).map_err(|_| LaneGone) }
+    pub fn reserve_next(&self, bytes: usize) -> impl Future<Output = Result<LanePermit, LaneGone>> + use<> {
+        let permit = Arc::clone(&self.capacity).acquire_many_owned(permits(bytes));
+        async {
+            permit.await.map(|permit| LanePermit { _bytes: permit, followed: None }).map_err(|_| LaneGone)
+        }
     }
 
     /// Bytes of reserved capacity.
     pub fn waiting_bytes(&self) -> usize {
-        LANE_BYTES_MAX - self.room.available_permits()
+        LANE_BYTES_MAX - self.capacity.available_permits()
     }
 
     /// Sends a batch. Batches of one writer are stored in the order in which they are sent.
@@ -103,14 +105,14 @@ impl LaneHandle {
         if let Err(SendError::Full(batches) | SendError::Closed(batches)) =
             self.lane.try_send(PersistAll(batches))
         {
-            for Persist { batch, room, done, .. } in batches.0 {
-                done.persisted(Persisted { batch, outcome: Err(PersistError::Stopping), room });
+            for Persist { batch, permit, done, .. } in batches.0 {
+                done.persisted(Persisted { batch, outcome: Err(PersistError::Stopping), permit });
             }
         }
     }
 
     /// Whether both lead to the same lane.
     pub fn is_same(&self, other: &LaneHandle) -> bool {
-        Arc::ptr_eq(&self.room, &other.room)
+        Arc::ptr_eq(&self.capacity, &other.capacity)
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! writers ── Persist ──▶ mailbox ──▶ pending ── one transaction, one fsync ──▶ disk
-//!    ▲        + Room                                    │
+//!    ▲        + LanePermit                              │
 //!    └───────────────────── Persisted ──────────────────┘
 //! ```
 //!
@@ -22,7 +22,7 @@ mod handle;
 mod queue;
 
 pub use batch::Batch;
-pub use handle::{LaneGone, LaneHandle, Room};
+pub use handle::{LaneGone, LaneHandle, LanePermit};
 
 use super::{CommitError, Failure, Write};
 use crate::ids::ShardIndex;
@@ -88,7 +88,7 @@ pub struct Persist {
     /// The writes, in order.
     pub writes: Vec<Write>,
     /// The batch's lane capacity, held until the owner receives the outcome.
-    pub room: Room,
+    pub permit: LanePermit,
     /// Receives the outcome. The lane's capacity bounds the number of undelivered outcomes.
     pub done: Arc<dyn OnPersisted>,
 }
@@ -114,7 +114,7 @@ pub struct Persisted {
     /// Whether it is durable.
     pub outcome: Result<(), PersistError>,
     /// The batch's lane capacity, freed when this is dropped.
-    pub room: Room,
+    pub permit: LanePermit,
 }
 
 /// A batch is not known to be stored.

@@ -11,15 +11,15 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Batches in the order of arrival.
 #[derive(Debug)]
-pub(super) struct Queue<B>(VecDeque<Batch<B>>);
+pub(super) struct BatchQueue<B>(VecDeque<Batch<B>>);
 
-impl<B> Default for Queue<B> {
-    fn default() -> Queue<B> {
-        Queue(VecDeque::new())
+impl<B> Default for BatchQueue<B> {
+    fn default() -> BatchQueue<B> {
+        BatchQueue(VecDeque::new())
     }
 }
 
-impl<B> Queue<B> {
+impl<B> BatchQueue<B> {
     pub(super) fn push(&mut self, batch: Batch<B>) {
         self.0.push_back(batch);
     }
@@ -90,7 +90,7 @@ mod tests {
 
     /// Checks the groups, as indices, that batches of these shards and sizes form.
     fn check(batches: &[(usize, usize)], groups: &[&[u64]]) {
-        let mut queue = Queue::default();
+        let mut queue = BatchQueue::default();
         for (order, &(shard, bytes)) in (0..).zip(batches) {
             queue.push(batch(order, shard, bytes));
         }
@@ -104,7 +104,7 @@ mod tests {
     const LARGE: usize = GROUP_BYTES_MAX;
 
     #[test]
-    fn what_fits_is_one_group() {
+    fn batches_that_fit_form_one_group() {
         check(&[(1, 10), (2, 20), (1, 30)], &[&[0, 1, 2]]);
         check(&[(1, 10 * LARGE), (2, LARGE)], &[&[0, 1]]);
     }
@@ -122,7 +122,7 @@ mod tests {
 
     #[test]
     fn the_oldest_batch_is_always_taken_however_many_small_ones_come() {
-        let mut queue = Queue::default();
+        let mut queue = BatchQueue::default();
         queue.push(batch(0, 1, 1));
         queue.push(batch(1, 2, LARGE));
         for round in 0..3_u64 {

@@ -32,12 +32,12 @@ pub(super) struct Compaction {
     file: Destination,
     /// The last row that was copied.
     last: Option<(Keyspace, Vec<u8>)>,
-    is_whole: bool,
+    is_complete: bool,
 }
 
 /// The steps of putting the new file in the place of the old one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Placing {
+pub(super) enum InstallStep {
     /// The new file says, as the old one does, that it was closed cleanly. The witness that proves it comes last of all.
     Marked,
     /// It is closed.
@@ -45,16 +45,16 @@ pub(super) enum Placing {
     /// It has the old one's name.
     Renamed,
     /// Its folder is gone.
-    TidiedUp,
+    CleanedUp,
 }
 
 /// What a step copied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Compacted {
+pub struct CompactionStep {
     /// Bytes of rows.
     pub bytes: usize,
     /// Whether the new file holds everything.
-    pub is_whole: bool,
+    pub is_complete: bool,
 }
 
 impl LmdbStore {
@@ -62,10 +62,10 @@ impl LmdbStore {
     ///
     /// # Errors
     /// [`CopyError`]; then there is no new file any more, and nothing else is lost.
-    pub fn compact_step(&self) -> Result<Compacted, CopyError> {
+    pub fn compact_step(&self) -> Result<CompactionStep, CopyError> {
         let mut compaction = self.compaction();
         let (advanced, bytes) = self.step(compaction.take()).inspect_err(|_| discard(&self.dir))?;
-        Ok(Compacted { bytes, is_whole: compaction.insert(advanced).is_whole })
+        Ok(CompactionStep { bytes, is_complete: compaction.insert(advanced).is_complete })
     }
 
     /// Throws the new file away.
@@ -86,24 +86,24 @@ impl LmdbStore {
         let compaction = match compaction {
             Some(compaction) => compaction,
             None => {
-                self.has_room_for(self.stats()?.used_bytes)?;
+                self.has_space_for(self.stats()?.used_bytes)?;
                 Compaction::begin(&self.dir)?
             }
         };
-        self.has_room_for(CHECKPOINT_STEP_BYTES_MAX as u64)?;
-        if compaction.is_whole { Ok((compaction, 0)) } else { compaction.copy(&self.snapshot()?) }
+        self.has_space_for(CHECKPOINT_STEP_BYTES_MAX as u64)?;
+        if compaction.is_complete { Ok((compaction, 0)) } else { compaction.copy(&self.snapshot()?) }
     }
 
-    fn has_room_for(&self, bytes: u64) -> Result<(), CopyError> {
+    fn has_space_for(&self, bytes: u64) -> Result<(), CopyError> {
         let needed = bytes.saturating_add(COPY_FREE_BYTES_MIN);
-        if self.reserve.has_left(needed) { Ok(()) } else { Err(CopyError::NoRoom { needed }) }
+        if self.reserve.has_left(needed) { Ok(()) } else { Err(CopyError::NoSpace { needed }) }
     }
 
     /// Puts a new file that holds everything in the place of the old one, which nobody uses any more but to close it.
     /// The process may end behind each step; all of them are taken unless a test ends it there.
-    pub(super) fn place_compacted(&self, last: Placing) -> Result<(), OpenError> {
+    pub(super) fn place_compacted(&self, last: InstallStep) -> Result<(), OpenError> {
         let mut compaction = self.compaction();
-        let Some(whole) = compaction.take().filter(|compaction| compaction.is_whole) else {
+        let Some(whole) = compaction.take().filter(|compaction| compaction.is_complete) else {
             discard(&self.dir);
             return Ok(());
         };
@@ -112,16 +112,16 @@ impl LmdbStore {
         let dir = self.dir.join(FOLDER);
         let io = |error| OpenError::io(&dir, error);
         let file = whole.file.apply(&[clean])?;
-        if last == Placing::Marked {
+        if last == InstallStep::Marked {
             return Ok(());
         }
         file.close()?;
-        if last == Placing::Closed {
+        if last == InstallStep::Closed {
             return Ok(());
         }
         fs::rename(dir.join("data.mdb"), self.dir.join("data.mdb")).map_err(io)?;
         witness::sync_dir(&self.dir).map_err(io)?;
-        if last == Placing::Renamed {
+        if last == InstallStep::Renamed {
             return Ok(());
         }
         log::info!("{}: the compacted file took the place of the old one", self.dir.display());
@@ -135,7 +135,7 @@ impl Compaction {
         remove_leftover(store).map_err(|error| OpenError::io(&dir, error))?;
         fs::create_dir_all(&dir).map_err(|error| OpenError::io(&dir, error))?;
         // Every row comes from the store, those that it knows of itself by included.
-        Ok(Compaction { file: Destination::create(&dir)?, last: None, is_whole: false })
+        Ok(Compaction { file: Destination::create(&dir)?, last: None, is_complete: false })
     }
 
     fn copy(self, view: &impl RowView) -> Result<(Compaction, usize), CopyError> {
@@ -157,7 +157,7 @@ impl Compaction {
         }
         let file = self.file.append(&rows)?;
         let last = rows.last().map(|(keyspace, key, _)| (*keyspace, key.to_vec())).or(self.last);
-        Ok((Compaction { file, last, is_whole: bytes < CHECKPOINT_STEP_BYTES_MAX }, bytes))
+        Ok((Compaction { file, last, is_complete: bytes < CHECKPOINT_STEP_BYTES_MAX }, bytes))
     }
 
     /// Whether the place of this row was copied already.
@@ -165,7 +165,7 @@ impl Compaction {
         let is_before = |(keyspace, key): &(Keyspace, Vec<u8>)| {
             ordered_key(row.keyspace, row.key) <= ordered_key(*keyspace, key)
         };
-        self.is_whole || self.last.as_ref().is_some_and(is_before)
+        self.is_complete || self.last.as_ref().is_some_and(is_before)
     }
 }
 

@@ -22,10 +22,10 @@ const UNFINISHED: u32 = 0;
 pub enum CopyError {
     /// The caller cancelled it.
     #[error("it was given up")]
-    GivenUp,
+    Cancelled,
     /// The disk has too little free space.
     #[error("the disk has no room for it: it takes up to {needed} bytes")]
-    NoRoom {
+    NoSpace {
         /// Its size plus the space that must stay free.
         needed: u64,
     },
@@ -44,7 +44,7 @@ impl LmdbStore {
         view: &impl RowView,
         dir: &Path,
         lane: LaneId,
-        go_on: &mut dyn FnMut(usize) -> ControlFlow<()>,
+        on_progress: &mut dyn FnMut(usize) -> ControlFlow<()>,
     ) -> Result<(), CopyError> {
         let io = |source| OpenError::io(dir, source);
         fs::create_dir_all(dir).map_err(io)?;
@@ -63,8 +63,8 @@ impl LmdbStore {
                 if bytes >= CHECKPOINT_STEP_BYTES_MAX {
                     copy = copy.append(&rows)?;
                     rows.clear();
-                    if go_on(std::mem::take(&mut bytes)).is_break() {
-                        return Err(CopyError::GivenUp);
+                    if on_progress(std::mem::take(&mut bytes)).is_break() {
+                        return Err(CopyError::Cancelled);
                     }
                 }
             }

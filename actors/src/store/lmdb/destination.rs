@@ -2,9 +2,9 @@
 //! of the store's size does not fit into the address space.
 
 use super::env::{make_tables, open_environment};
-use super::growth::Growth;
+use super::growth::DataFile;
 use super::stats::PageUse;
-use super::{OpenError, Tables};
+use super::{Databases, OpenError};
 use crate::limits::{COPY_MAP_GROWTH_PARTS, COPY_MAP_STEP_BYTES};
 use crate::store::rows::{Keyspace, RowChange};
 use heed::{Env, MdbError, PutFlags, RwTxn, WithoutTls};
@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 #[derive(Debug)]
 pub(super) struct Destination {
     env: Env<WithoutTls>,
-    tables: Tables,
+    tables: Databases,
     dir: PathBuf,
     map_size: usize,
 }
@@ -41,7 +41,8 @@ impl Destination {
 
     /// Closes the file at the length that its root page states.
     pub(super) fn close(self) -> Result<(), OpenError> {
-        let covered = Growth::open(&self.dir).and_then(|file| file.cover(PageUse::of(&self.env).file_bytes));
+        let covered =
+            DataFile::open(&self.dir).and_then(|file| file.cover(PageUse::of(&self.env).file_bytes));
         self.env.prepare_for_closing().wait();
         covered.map_err(|error| OpenError::io(&self.dir, error))
     }
@@ -55,7 +56,7 @@ impl Destination {
     /// Repeats the transaction in a larger map until it fits, or the address space is used up.
     fn commit(
         mut self,
-        write: impl Fn(&Tables, &mut RwTxn<'_>) -> heed::Result<()>,
+        write: impl Fn(&Databases, &mut RwTxn<'_>) -> heed::Result<()>,
     ) -> Result<Destination, OpenError> {
         loop {
             let committed = self.env.write_txn().and_then(|mut txn| {

@@ -1,7 +1,7 @@
 //! LMDB's part of an environment: its lock, its memory map and its tables.
 
-use super::Tables;
-use super::error::{OpenError, Refusal};
+use super::Databases;
+use super::error::{OpenAbort, OpenError};
 use crate::limits::STORE_READERS_MAX;
 use crate::store::Epoch;
 use crate::store::keys::environment::{self, LaneId};
@@ -50,11 +50,11 @@ pub(super) fn lock(dir: &Path) -> Result<FolderLock, OpenError> {
 }
 
 #[expect(unsafe_code, reason = "LMDB maps a file into memory; the proof is at the block")]
-pub(super) fn open_environment(dir: &Path, map_size: usize) -> Result<Env<WithoutTls>, Refusal> {
+pub(super) fn open_environment(dir: &Path, map_size: usize) -> Result<Env<WithoutTls>, OpenAbort> {
     let page_bytes = 1 << 16; // A multiple of every page size in use.
     let mut open = EnvOpenOptions::new().read_txn_without_tls();
     open.map_size(map_size.div_ceil(page_bytes).max(1).saturating_mul(page_bytes));
-    open.max_dbs(Tables::COUNT).max_readers(STORE_READERS_MAX);
+    open.max_dbs(Databases::COUNT).max_readers(STORE_READERS_MAX);
     // SAFETY: A memory map is sound as long as no other process changes the file behind it. This process holds the folder's lock
     // (`lock`, taken before), so that no other Troupe maps or writes `data.mdb`, and LMDB itself writes only pages that
     // no reader's root reaches, ordered by its own lock file, which is in use (`NO_LOCK` is never set). Within this
@@ -62,17 +62,17 @@ pub(super) fn open_environment(dir: &Path, map_size: usize) -> Result<Env<Withou
     let opened = unsafe { open.open(dir) };
     opened.map_err(|error| match error {
         heed::Error::Io(cause) if cause.kind() == ErrorKind::OutOfMemory => {
-            Refusal::Known(OpenError::AddressSpace { dir: dir.to_path_buf(), map_size })
+            OpenAbort::Known(OpenError::AddressSpace { dir: dir.to_path_buf(), map_size })
         }
-        error => Refusal::Lmdb(error),
+        error => OpenAbort::Lmdb(error),
     })
 }
 
 /// Opens the tables, or makes them, in one transaction with what `prepare` does to that of the environment.
 pub(super) fn make_tables(
     env: &Env<WithoutTls>,
-    prepare: impl FnOnce(&mut RwTxn<'_>, RowTable<'_>) -> Result<(), Refusal>,
-) -> Result<Tables, Refusal> {
+    prepare: impl FnOnce(&mut RwTxn<'_>, RowTable<'_>) -> Result<(), OpenAbort>,
+) -> Result<Databases, OpenAbort> {
     let tables = env
         .create_databases_and_commit(env.write_txn()?, |opener, txn| {
             let mut table = |name| opener.create_database::<Bytes, Bytes>(txn, Some(name));
@@ -81,7 +81,7 @@ pub(super) fn make_tables(
             let [control, environment] = [table(environment::CONTROL)?, table(environment::NAME)?];
             let [names, values] = [table(names::NAME)?, table(values::NAME)?];
             prepare(txn, environment)?;
-            Ok::<_, Refusal>(CommitOrAbort::<_, ()>::Commit([
+            Ok::<_, OpenAbort>(CommitOrAbort::<_, ()>::Commit([
                 items,
                 partitions,
                 shards,
@@ -93,5 +93,5 @@ pub(super) fn make_tables(
         })?
         .unwrap_commit();
     let [items, partitions, shards, control, environment, names, values] = tables;
-    Ok(Tables { items, partitions, shards, control, environment, names, values })
+    Ok(Databases { items, partitions, shards, control, environment, names, values })
 }

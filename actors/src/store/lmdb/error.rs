@@ -1,6 +1,6 @@
 //! Errors of opening a store.
 
-use super::loss::Loss;
+use super::loss::FileLoss;
 use crate::store::journal::JournalError;
 use crate::store::keys::environment::LaneId;
 use crate::store::{CommitError, StoreError};
@@ -46,7 +46,7 @@ pub enum OpenError {
         /// The environment's folder.
         dir: PathBuf,
         /// What is missing.
-        loss: Loss,
+        loss: FileLoss,
         /// The folder to remove in order to start empty.
         home: PathBuf,
     },
@@ -108,23 +108,23 @@ pub enum OpenError {
 }
 
 /// Why the opening transaction was aborted.
-pub(super) enum Refusal {
+pub(super) enum OpenAbort {
     Known(OpenError),
     Lmdb(heed::Error),
 }
 
-impl Refusal {
+impl OpenAbort {
     pub(super) fn at(self, dir: &Path) -> OpenError {
         match self {
-            Refusal::Known(error) => error,
-            Refusal::Lmdb(error) => OpenError::lmdb(dir, error),
+            OpenAbort::Known(error) => error,
+            OpenAbort::Lmdb(error) => OpenError::lmdb(dir, error),
         }
     }
 }
 
-impl From<heed::Error> for Refusal {
-    fn from(error: heed::Error) -> Refusal {
-        Refusal::Lmdb(error)
+impl From<heed::Error> for OpenAbort {
+    fn from(error: heed::Error) -> OpenAbort {
+        OpenAbort::Lmdb(error)
     }
 }
 

@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// A handle for growing the data file. LMDB has its own.
 #[derive(Debug)]
-pub(super) struct Growth {
+pub(super) struct DataFile {
     file: File,
     /// Up to where the file is known to have blocks.
     reserved_bytes: AtomicU64,
@@ -32,20 +32,20 @@ pub(super) enum Reservation {
     /// The blocks are allocated.
     Made,
     /// The disk is full.
-    NoRoom,
+    NoSpace,
     /// The file system cannot preallocate.
     Unsupported,
 }
 
-impl Growth {
+impl DataFile {
     /// For `dir/data.mdb`.
-    pub(super) fn open(dir: &Path) -> io::Result<Growth> {
+    pub(super) fn open(dir: &Path) -> io::Result<DataFile> {
         let file = File::options().write(true).open(dir.join("data.mdb"))?;
         let found = file.metadata()?;
         // A copied file may be sparse. Blocks past the end are allocated again, which costs nothing.
         let has_holes = found.blocks().saturating_mul(512) < found.len();
         let reserved_bytes = AtomicU64::new(if has_holes { 0 } else { found.len() });
-        Ok(Growth { file, reserved_bytes, can_reserve: AtomicBool::new(true) })
+        Ok(DataFile { file, reserved_bytes, can_reserve: AtomicBool::new(true) })
     }
 
     /// Allocates blocks for the first `bytes` of the file without changing its length.
@@ -70,7 +70,7 @@ impl Growth {
         }
         match outcome {
             Ok(()) => Reservation::Made,
-            Err(Errno::NOSPC | Errno::DQUOT | Errno::FBIG) => Reservation::NoRoom,
+            Err(Errno::NOSPC | Errno::DQUOT | Errno::FBIG) => Reservation::NoSpace,
             Err(error) => {
                 if self.can_reserve.swap(false, Ordering::Relaxed) {
                     log::warn!(
@@ -136,11 +136,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_made_as_long_as_is_asked_and_never_shorter() {
+    fn the_file_is_extended_and_never_shortened() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("data.mdb");
         std::fs::write(&path, [1; 10]).unwrap();
-        let growth = Growth::open(dir.path()).unwrap();
+        let growth = DataFile::open(dir.path()).unwrap();
         for (used_bytes, length) in [(10, 10), (4, 10), (25, 25)] {
             growth.cover(used_bytes).unwrap();
             assert_eq!(std::fs::metadata(&path).unwrap().len(), length);
@@ -149,28 +149,28 @@ mod tests {
     }
 
     #[test]
-    fn what_is_reserved_is_on_the_disk_and_the_file_is_no_longer_for_it() {
+    fn reserved_space_is_allocated_without_extending_the_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("data.mdb");
         std::fs::write(&path, [1; 10]).unwrap();
-        let growth = Growth::open(dir.path()).unwrap();
+        let growth = DataFile::open(dir.path()).unwrap();
         match growth.reserve(100_000) {
             Reservation::Made => {}
             Reservation::Unsupported => return,
-            Reservation::NoRoom => panic!("the disk is full"),
+            Reservation::NoSpace => panic!("the disk is full"),
         }
         let found = std::fs::metadata(&path).unwrap();
         assert_eq!(found.len(), 10);
         assert!(found.blocks() * 512 >= 100_000, "{} blocks", found.blocks());
-        assert_eq!(growth.reserve(u64::MAX >> 1), Reservation::NoRoom, "more than any disk has");
+        assert_eq!(growth.reserve(u64::MAX >> 1), Reservation::NoSpace, "more than any disk has");
     }
 
     #[test]
-    fn what_is_given_back_is_not_on_the_disk_any_more_and_can_be_had_again() {
+    fn released_space_is_freed_and_can_be_reserved_again() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("data.mdb");
         std::fs::write(&path, [1; 10]).unwrap();
-        let growth = Growth::open(dir.path()).unwrap();
+        let growth = DataFile::open(dir.path()).unwrap();
         let blocks_bytes = || std::fs::metadata(&path).unwrap().blocks() * 512;
         for _ in 0..2 {
             if growth.reserve(3 * STORE_RESERVATION_BYTES) != Reservation::Made {

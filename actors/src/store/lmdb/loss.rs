@@ -22,7 +22,7 @@ const PAGE_BYTES: std::ops::RangeInclusive<u32> = 256..=65_536;
 
 /// The part of a store's files that is lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Loss {
+pub enum FileLoss {
     /// The folder of a store that once existed.
     #[error("the folder is missing")]
     Folder,
@@ -54,24 +54,24 @@ pub(in crate::store) fn check(home: &Path, dir: &Path, was_made: bool) -> Result
     }
 }
 
-fn find(dir: &Path, was_made: bool) -> io::Result<Option<Loss>> {
+fn find(dir: &Path, was_made: bool) -> io::Result<Option<FileLoss>> {
     if !dir.is_dir() {
-        return Ok(was_made.then_some(Loss::Folder));
+        return Ok(was_made.then_some(FileLoss::Folder));
     }
     let file = match File::open(dir.join("data.mdb")) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            return Ok((was_made || has_traces(dir)?).then_some(Loss::Missing));
+            return Ok((was_made || has_traces(dir)?).then_some(FileLoss::Missing));
         }
         Err(error) => return Err(error),
     };
     let bytes = file.metadata()?.len();
     if bytes == 0 {
-        return Ok((was_made || has_traces(dir)?).then_some(Loss::Empty));
+        return Ok((was_made || has_traces(dir)?).then_some(FileLoss::Empty));
     }
     Ok(match needed_bytes(&file, bytes)? {
-        Some(needed_bytes) => (bytes < needed_bytes).then_some(Loss::Short { bytes, needed_bytes }),
-        None => Some(Loss::Damaged),
+        Some(needed_bytes) => (bytes < needed_bytes).then_some(FileLoss::Short { bytes, needed_bytes }),
+        None => Some(FileLoss::Damaged),
     })
 }
 
@@ -86,31 +86,31 @@ fn needed_bytes(file: &File, bytes: u64) -> io::Result<Option<u64>> {
     if bytes < META_BYTES as u64 {
         return Ok(Some(2 * PAGE_BYTES_DEFAULT));
     }
-    let Some(first) = Meta::read(file, 0)? else { return Ok(None) };
+    let Some(first) = MetaPage::read(file, 0)? else { return Ok(None) };
     let both = 2 * u64::from(first.page_bytes);
     if bytes < both {
         return Ok(Some(both));
     }
-    let Some(second) = Meta::read(file, u64::from(first.page_bytes))? else { return Ok(None) };
+    let Some(second) = MetaPage::read(file, u64::from(first.page_bytes))? else { return Ok(None) };
     let newest = if second.transaction > first.transaction { second } else { first };
     Ok(Some(newest.last_page.saturating_add(1).saturating_mul(u64::from(first.page_bytes))))
 }
 
 /// One of the two root pages. The one with the larger transaction number is current.
 #[derive(Clone, Copy)]
-struct Meta {
+struct MetaPage {
     page_bytes: u32,
     last_page: u64,
     transaction: u64,
 }
 
-impl Meta {
-    fn read(file: &File, at: u64) -> io::Result<Option<Meta>> {
+impl MetaPage {
+    fn read(file: &File, at: u64) -> io::Result<Option<MetaPage>> {
         let mut page = [0; META_BYTES];
         file.read_exact_at(&mut page, at)?;
         let u32_at = |at: usize| page[at..].first_chunk().map_or(0, |bytes| u32::from_ne_bytes(*bytes));
         let u64_at = |at: usize| page[at..].first_chunk().map_or(0, |bytes| u64::from_ne_bytes(*bytes));
-        let meta = Meta { page_bytes: u32_at(40), last_page: u64_at(136), transaction: u64_at(144) };
+        let meta = MetaPage { page_bytes: u32_at(40), last_page: u64_at(136), transaction: u64_at(144) };
         let is_meta = u32_at(16) == MAGIC && PAGE_BYTES.contains(&meta.page_bytes);
         Ok(is_meta.then_some(meta))
     }

@@ -2,15 +2,15 @@
 
 use super::compact;
 use super::env::{LmdbOptions, RowTable, lock, make_tables, open_environment};
-use super::error::{OpenError, Refusal};
-use super::growth::Growth;
+use super::error::{OpenAbort, OpenError};
+use super::growth::DataFile;
 use super::loss;
 use super::readers;
 use super::reserve::DiskReserve;
 use super::witness;
-use super::{LmdbStore, Tables};
-use crate::store::damage::Damage;
-use crate::store::epoch::{Left, Testimony};
+use super::{Databases, LmdbStore};
+use crate::store::epoch::{CloseEvidence, FileIdentity};
+use crate::store::integrity::damage::DamagedRows;
 use crate::store::keys::environment::{self, LaneId};
 use crate::store::segments::SegmentDigests;
 use crate::store::{Epoch, migration};
@@ -39,7 +39,7 @@ impl LmdbStore {
         let in_use = lock(dir)?;
         loss::check(dir, dir, false)?;
         compact::remove_leftover(dir).map_err(|source| OpenError::io(dir, source))?;
-        let left_as = witness::testimony(dir).ok();
+        let left_as = witness::file_identity(dir).ok();
         let reserve = DiskReserve::find(dir).map_err(|source| OpenError::io(dir, source))?;
         let set_up = || {
             let env = open_environment(dir, options.map_size)?;
@@ -47,7 +47,7 @@ impl LmdbStore {
             set_up(dir, &env, options, left_as).map(|(tables, epoch)| (env, tables, epoch))
         };
         let done = match set_up() {
-            Err(Refusal::Lmdb(error)) if reserve.was_missing(&error) => {
+            Err(OpenAbort::Lmdb(error)) if reserve.is_disk_full(&error) => {
                 reserve.release();
                 set_up()
             }
@@ -60,7 +60,7 @@ impl LmdbStore {
         if !reserve.take() {
             log::warn!("{}: the disk is almost full: writes that grow may be refused", dir.display());
         }
-        let growth = Growth::open(dir).map_err(|source| OpenError::io(dir, source))?;
+        let growth = DataFile::open(dir).map_err(|source| OpenError::io(dir, source))?;
         let nonce = options.fresh_epoch.0;
         let store = LmdbStore {
             env,
@@ -73,7 +73,7 @@ impl LmdbStore {
             growth,
             compaction: Mutex::new(None),
             digests: SegmentDigests::default(),
-            damage: Damage::default(),
+            damage: DamagedRows::default(),
             _in_use: in_use,
         };
         store.cover();
@@ -86,8 +86,8 @@ fn set_up(
     dir: &Path,
     env: &Env<WithoutTls>,
     options: &LmdbOptions,
-    left_as: Option<Testimony>,
-) -> Result<(Tables, Epoch), Refusal> {
+    left_as: Option<FileIdentity>,
+) -> Result<(Databases, Epoch), OpenAbort> {
     let mut epoch = options.fresh_epoch;
     let tables = make_tables(env, |txn, environment| {
         check_format(dir, txn, environment)?;
@@ -100,7 +100,7 @@ fn set_up(
 
 /// Refuses what a newer version wrote. What an older one wrote is migrated once its journal is empty
 /// ([`migration`](crate::store::migration)); until then it stays what it is.
-fn check_format(dir: &Path, txn: &mut RwTxn<'_>, environment: RowTable<'_>) -> Result<(), Refusal> {
+fn check_format(dir: &Path, txn: &mut RwTxn<'_>, environment: RowTable<'_>) -> Result<(), OpenAbort> {
     let found = match environment.get(txn, environment::FORMAT_KEY)? {
         Some(row) => environment::decode_format(row).ok_or_else(|| corrupt(dir, "format"))?,
         None => environment::FORMAT,
@@ -110,20 +110,25 @@ fn check_format(dir: &Path, txn: &mut RwTxn<'_>, environment: RowTable<'_>) -> R
     }
     if found > environment::FORMAT {
         let (dir, supported) = (dir.to_path_buf(), environment::FORMAT);
-        return Err(Refusal::Known(OpenError::NewerFormat { dir, found, supported }));
+        return Err(OpenAbort::Known(OpenError::NewerFormat { dir, found, supported }));
     }
     environment.put(txn, environment::FORMAT_KEY, &environment::encode_format(found))?;
     Ok(())
 }
 
 /// Refuses an environment that was created for another lane.
-fn check_lane(dir: &Path, txn: &mut RwTxn<'_>, table: RowTable<'_>, expected: LaneId) -> Result<(), Refusal> {
+fn check_lane(
+    dir: &Path,
+    txn: &mut RwTxn<'_>,
+    table: RowTable<'_>,
+    expected: LaneId,
+) -> Result<(), OpenAbort> {
     let found = match table.get(txn, environment::LANE_KEY)? {
         Some(row) => environment::decode_lane(row).ok_or_else(|| corrupt(dir, "lane"))?,
         None => expected,
     };
     if found != expected {
-        return Err(Refusal::Known(OpenError::OtherLane { dir: dir.to_path_buf(), found, expected }));
+        return Err(OpenAbort::Known(OpenError::OtherLane { dir: dir.to_path_buf(), found, expected }));
     }
     table.put(txn, environment::LANE_KEY, &environment::encode_lane(expected))?;
     Ok(())
@@ -136,20 +141,20 @@ fn begin_epoch(
     txn: &mut RwTxn<'_>,
     table: RowTable<'_>,
     fresh: Epoch,
-    left_as: Option<Testimony>,
-) -> Result<Epoch, Refusal> {
+    left_as: Option<FileIdentity>,
+) -> Result<Epoch, OpenAbort> {
     let stored = table.get(txn, environment::EPOCH_KEY)?.and_then(environment::decode_u64);
     let mark = table.get(txn, environment::CLEAN_KEY)?.and_then(environment::decode_u64);
-    let left = Left { epoch: stored.map(Epoch), mark, witness: witness::read(dir), file: left_as };
+    let left = CloseEvidence { epoch: stored.map(Epoch), mark, witness: witness::read(dir), file: left_as };
     let epoch = left.epoch(fresh);
-    witness::remove(dir).map_err(|source| Refusal::Known(OpenError::io(dir, source)))?;
+    witness::remove(dir).map_err(|source| OpenAbort::Known(OpenError::io(dir, source)))?;
     table.delete(txn, environment::CLEAN_KEY)?;
     table.put(txn, environment::EPOCH_KEY, &environment::encode_u64(epoch.0))?;
     Ok(epoch)
 }
 
-fn corrupt(dir: &Path, row: &'static str) -> Refusal {
-    Refusal::Known(OpenError::Corrupt { dir: dir.to_path_buf(), row })
+fn corrupt(dir: &Path, row: &'static str) -> OpenAbort {
+    OpenAbort::Known(OpenError::Corrupt { dir: dir.to_path_buf(), row })
 }
 
 #[cfg(test)]

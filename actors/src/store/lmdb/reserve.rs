@@ -81,7 +81,7 @@ impl DiskReserve {
     }
 
     /// Whether a transaction failed because the disk is full.
-    pub(super) fn was_missing(&self, error: &heed::Error) -> bool {
+    pub(super) fn is_disk_full(&self, error: &heed::Error) -> bool {
         let heed::Error::Io(cause) = error else { return false };
         let is_full = || self.disk().is_some_and(|disk| available(&disk) < FULL_BYTES_MAX);
         match cause.kind() {

@@ -1,9 +1,9 @@
 //! Reading: a view of the tree as of one commit. Rows are borrowed from the map's pages.
 
-use super::Tables;
+use super::Databases;
 use crate::ids::{ItemKey, SortKey};
 use crate::store::StoreError;
-use crate::store::damage::Damage;
+use crate::store::integrity::damage::DamagedRows;
 use crate::store::keys::items;
 use crate::store::rows::{Keyspace, RowBounds, RowIter, RowView};
 use heed::{RoTxn, WithoutTls};
@@ -11,12 +11,16 @@ use heed::{RoTxn, WithoutTls};
 /// A view of an LMDB environment.
 pub struct LmdbSnapshot<'s> {
     txn: RoTxn<'s, WithoutTls>,
-    tables: Tables,
-    damage: &'s Damage,
+    tables: Databases,
+    damage: &'s DamagedRows,
 }
 
 impl<'s> LmdbSnapshot<'s> {
-    pub(super) fn new(txn: RoTxn<'s, WithoutTls>, tables: Tables, damage: &'s Damage) -> LmdbSnapshot<'s> {
+    pub(super) fn new(
+        txn: RoTxn<'s, WithoutTls>,
+        tables: Databases,
+        damage: &'s DamagedRows,
+    ) -> LmdbSnapshot<'s> {
         LmdbSnapshot { txn, tables, damage }
     }
 
@@ -32,7 +36,7 @@ impl<'s> LmdbSnapshot<'s> {
 /// A view of what a transaction sees.
 pub(super) struct TxnView<'t> {
     pub(super) txn: &'t RoTxn<'t>,
-    pub(super) tables: &'t Tables,
+    pub(super) tables: &'t Databases,
 }
 
 impl RowView for TxnView<'_> {
@@ -64,7 +68,7 @@ impl RowView for LmdbSnapshot<'_> {
         self.tables.range(&self.txn, keyspace, bounds, descending)
     }
 
-    fn note_damage(&self, key: &[u8]) {
+    fn report_damage(&self, key: &[u8]) {
         let sort_key = items::sort_key(key).and_then(|sort_key| SortKey::new(sort_key).ok());
         if let Some((partition, sort_key)) = items::hash_of(key).zip(sort_key) {
             self.damage.note(ItemKey { partition, sort_key });
@@ -72,7 +76,7 @@ impl RowView for LmdbSnapshot<'_> {
     }
 }
 
-impl Tables {
+impl Databases {
     fn range<'v>(
         &self,
         txn: &'v RoTxn<'_>,

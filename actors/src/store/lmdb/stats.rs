@@ -1,6 +1,6 @@
 //! Page usage of an environment.
 
-use super::{LmdbStore, Table, Tables};
+use super::{Databases, LmdbStore, Table};
 use crate::store::StoreError;
 use heed::{DatabaseStat, Env, RoTxn, WithoutTls};
 
@@ -59,8 +59,8 @@ impl PageUse {
     }
 
     /// Bytes of pages in use in `txn`. The size of the free list is estimated, because LMDB does not report it.
-    pub(super) fn used_bytes(&self, tables: &Tables, txn: &RoTxn<'_>) -> heed::Result<u64> {
-        let Tables { items, partitions, shards, control, environment, names, values } = tables;
+    pub(super) fn used_bytes(&self, tables: &Databases, txn: &RoTxn<'_>) -> heed::Result<u64> {
+        let Databases { items, partitions, shards, control, environment, names, values } = tables;
         let mut used = self.root_pages;
         for table in [items, partitions, shards, control, environment, names, values] {
             let table: &Table = table;

@@ -6,10 +6,10 @@ use super::readers;
 use super::reserve::map_reserve_bytes;
 use super::snapshot::LmdbSnapshot;
 use super::stats::PageUse;
-use super::{LmdbStore, Tables};
+use super::{Databases, LmdbStore};
 use crate::limits::STORE_HEADROOM_BYTES;
 use crate::store::rows::{Keyspace, RowChange};
-use crate::store::tree::{Tree, TreeNeed};
+use crate::store::tree::{SpaceNeed, Tree};
 use crate::store::{CommitError, Epoch, Store, StoreError};
 use heed::RwTxn;
 
@@ -44,7 +44,7 @@ impl Tree for LmdbStore {
     }
 
     /// Counts what the rows take at worst, looks for it in the map, and reserves it on the disk.
-    fn promise_room(&self, need: TreeNeed) -> Result<(), CommitError> {
+    fn reserve_space(&self, need: SpaceNeed) -> Result<(), CommitError> {
         let txn = self.env.read_txn()?;
         let owned = PageUse::of(&self.env);
         let used = owned.used_bytes(&self.tables, &txn)?.saturating_add(need.pages_bytes());
@@ -62,8 +62,8 @@ impl Tree for LmdbStore {
             Reservation::Made => Ok(()),
             // What deletions gave back lies within the file. A row with pages of its own may not find them in one piece
             // there; then it stays in the journal, where it is durable, and what grows is refused until there is room.
-            Reservation::NoRoom if fits(owned.file_bytes) => Ok(()),
-            Reservation::NoRoom => Err(CommitError::DiskFull),
+            Reservation::NoSpace if fits(owned.file_bytes) => Ok(()),
+            Reservation::NoSpace => Err(CommitError::DiskFull),
             Reservation::Unsupported => {
                 let missing = used.saturating_sub(owned.file_bytes);
                 if self.reserve.has_left(missing) { Ok(()) } else { Err(CommitError::DiskFull) }
@@ -71,7 +71,7 @@ impl Tree for LmdbStore {
         }
     }
 
-    fn is_short_of_room(&self) -> bool {
+    fn is_low_on_space(&self) -> bool {
         let Ok(txn) = self.env.read_txn() else { return true };
         let owned = PageUse::of(&self.env);
         let Ok(used) = owned.used_bytes(&self.tables, &txn) else { return true };
@@ -79,7 +79,7 @@ impl Tree for LmdbStore {
         used.saturating_add(margin) > owned.map_bytes || !self.reserve.is_ample()
     }
 
-    fn give_back_room(&self) {
+    fn release_space(&self) {
         // Only the holder of a transaction may say how long the file is.
         let given_back = self.env.write_txn().map(|txn| {
             let outcome = self.growth.give_back();
@@ -100,7 +100,7 @@ impl Tree for LmdbStore {
     }
 }
 
-impl Tables {
+impl Databases {
     /// Brings one row to its final state.
     pub(super) fn apply(&self, txn: &mut RwTxn<'_>, row: &RowChange<'_>) -> heed::Result<()> {
         let table = self.of(row.keyspace);

@@ -4,7 +4,7 @@
 //! closed-cleanly:  nonce u64 BE ‖ inode u64 BE ‖ change time in ns i128 BE
 //! ```
 
-use crate::store::epoch::{Testimony, Witness};
+use crate::store::epoch::{CloseWitness, FileIdentity};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
@@ -15,13 +15,13 @@ pub(super) const NAME: &str = "closed-cleanly";
 /// Records that `dir/data.mdb`, in its current state, was closed with `nonce`.
 pub(super) fn write(dir: &Path, nonce: u64) -> io::Result<()> {
     let mut file = File::create(dir.join(NAME))?;
-    file.write_all(&encode(Witness { nonce, file: testimony(dir)? }))?;
+    file.write_all(&encode(CloseWitness { nonce, file: file_identity(dir)? }))?;
     file.sync_all()?;
     sync_dir(dir)
 }
 
 /// Reads the witness; `None` if it is missing, unreadable or malformed.
-pub(super) fn read(dir: &Path) -> Option<Witness> {
+pub(super) fn read(dir: &Path) -> Option<CloseWitness> {
     decode(&fs::read(dir.join(NAME)).ok()?)
 }
 
@@ -40,25 +40,25 @@ pub(in crate::store) fn sync_dir(dir: &Path) -> io::Result<()> {
 }
 
 /// The current identity of `dir/data.mdb`.
-pub(super) fn testimony(dir: &Path) -> io::Result<Testimony> {
+pub(super) fn file_identity(dir: &Path) -> io::Result<FileIdentity> {
     let metadata = fs::metadata(dir.join("data.mdb"))?;
     let changed_ns = i128::from(metadata.ctime()) * 1_000_000_000 + i128::from(metadata.ctime_nsec());
-    Ok(Testimony { inode: metadata.ino(), changed_ns })
+    Ok(FileIdentity { inode: metadata.ino(), changed_ns })
 }
 
-fn encode(witness: Witness) -> Vec<u8> {
-    let Testimony { inode, changed_ns } = witness.file;
+fn encode(witness: CloseWitness) -> Vec<u8> {
+    let FileIdentity { inode, changed_ns } = witness.file;
     [&witness.nonce.to_be_bytes()[..], &inode.to_be_bytes(), &changed_ns.to_be_bytes()].concat()
 }
 
-fn decode(bytes: &[u8]) -> Option<Witness> {
+fn decode(bytes: &[u8]) -> Option<CloseWitness> {
     let (nonce, rest) = bytes.split_first_chunk()?;
     let (inode, rest) = rest.split_first_chunk()?;
-    let file = Testimony {
+    let file = FileIdentity {
         inode: u64::from_be_bytes(*inode),
         changed_ns: i128::from_be_bytes(rest.try_into().ok()?),
     };
-    Some(Witness { nonce: u64::from_be_bytes(*nonce), file })
+    Some(CloseWitness { nonce: u64::from_be_bytes(*nonce), file })
 }
 
 #[cfg(test)]
@@ -67,7 +67,7 @@ mod tests {
 
     #[test]
     fn the_bytes_of_a_witness_never_change() {
-        let witness = Witness { nonce: 1, file: Testimony { inode: 2, changed_ns: 3 } };
+        let witness = CloseWitness { nonce: 1, file: FileIdentity { inode: 2, changed_ns: 3 } };
         let bytes = hex::decode("0000000000000001000000000000000200000000000000000000000000000003");
         assert_eq!(encode(witness), bytes.unwrap_or_default());
         assert_eq!(decode(&encode(witness)), Some(witness));

@@ -22,56 +22,56 @@ const KEYS_PER_WORD: usize = 3;
 
 /// A set of keys that only grows.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Filter {
-    newest: Option<Arc<Layer>>,
+pub(super) struct BloomFilter {
+    newest: Option<Arc<FilterLayer>>,
     /// The remaining capacity of the newest layer, in keys.
-    room: usize,
+    keys_left: usize,
 }
 
 #[derive(Debug)]
-struct Layer {
+struct FilterLayer {
     /// The length is a power of two.
     words: Box<[AtomicU64]>,
-    older: Option<Arc<Layer>>,
+    older: Option<Arc<FilterLayer>>,
 }
 
-impl Layer {
+impl FilterLayer {
     fn word(&self, hash: u64) -> &AtomicU64 {
         &self.words[(hash >> 20) as usize & (self.words.len() - 1)]
     }
 }
 
-impl Filter {
+impl BloomFilter {
     pub(super) fn add(&mut self, key: &[u8]) {
         let words = match &self.newest {
-            Some(newest) if self.room > 0 => return self.add_to(&Arc::clone(newest), key),
+            Some(newest) if self.keys_left > 0 => return self.add_to(&Arc::clone(newest), key),
             Some(full) => (full.words.len() * GROWTH).min(WORDS_MAX),
             None => WORDS_MIN,
         };
         let words_of_layer = (0..words).map(|_| AtomicU64::new(0)).collect();
-        let layer = Arc::new(Layer { words: words_of_layer, older: self.newest.take() });
-        self.room = words * KEYS_PER_WORD;
+        let layer = Arc::new(FilterLayer { words: words_of_layer, older: self.newest.take() });
+        self.keys_left = words * KEYS_PER_WORD;
         self.add_to(&layer, key);
         self.newest = Some(layer);
     }
 
-    fn add_to(&mut self, layer: &Layer, key: &[u8]) {
-        self.room -= 1;
-        let (hash, bits) = place(key);
+    fn add_to(&mut self, layer: &FilterLayer, key: &[u8]) {
+        self.keys_left -= 1;
+        let (hash, bits) = locate(key);
         // Relaxed ordering suffices: readers get the filter with its memtable, which is published afterwards.
         layer.word(hash).fetch_or(bits, Ordering::Relaxed);
     }
 
     /// `false` means that the key is certainly absent.
-    pub(super) fn may_hold(&self, key: &[u8]) -> bool {
-        let (hash, bits) = place(key);
+    pub(super) fn may_contain(&self, key: &[u8]) -> bool {
+        let (hash, bits) = locate(key);
         let mut layers = std::iter::successors(self.newest.as_deref(), |layer| layer.older.as_deref());
         layers.any(|layer| layer.word(hash).load(Ordering::Relaxed) & bits == bits)
     }
 }
 
 /// The hash that selects a key's word, and the key's bits in that word.
-fn place(key: &[u8]) -> (u64, u64) {
+fn locate(key: &[u8]) -> (u64, u64) {
     // A multiplication spreads the sum over the high bits (Knuth's multiplicative hashing).
     let hash = u64::from(crc32c::crc32c(key)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     (hash, 1 << (hash >> 58) | 1 << (hash >> 52 & 63))
@@ -82,18 +82,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_added_is_held_and_little_else() {
+    fn the_filter_has_no_false_negatives_and_few_false_positives() {
         let key = |number: u32| [&[7; 16][..], format!("item-{number:08}").as_bytes()].concat();
-        let mut filter = Filter::default();
-        assert!(!filter.may_hold(&key(0)));
+        let mut filter = BloomFilter::default();
+        assert!(!filter.may_contain(&key(0)));
         let earlier = filter.clone();
         for number in 0..100_000 {
             filter.add(&key(number));
-            assert!(filter.may_hold(&key(number)));
+            assert!(filter.may_contain(&key(number)));
         }
-        assert!((0..100_000).all(|number| filter.may_hold(&key(number))));
-        assert!(!earlier.may_hold(&key(0)), "it had no layer to share");
-        let wrong = (100_000..200_000).filter(|number| filter.may_hold(&key(*number))).count();
+        assert!((0..100_000).all(|number| filter.may_contain(&key(number))));
+        assert!(!earlier.may_contain(&key(0)), "it had no layer to share");
+        let wrong = (100_000..200_000).filter(|number| filter.may_contain(&key(*number))).count();
         assert!(wrong < 4_000, "{wrong} of 100,000 others seem to be there");
     }
 }

@@ -117,7 +117,7 @@ fn a_store_of_format_4_gets_its_sizes_and_its_sums_still_match() {
     let items: Items = [((1, 1), vec![Some(3), None]), ((1, 2), vec![Some(100_000)])].into();
     let store = of_today(&items);
     let state = || store.snapshot().unwrap().partition(partition(1).hash).unwrap().unwrap().state;
-    let sums = || store.digests().take_stock(&store.view().unwrap()).unwrap().sums;
+    let sums = || store.digests().rebuild_from(&store.view().unwrap()).unwrap().sums;
     let put = |keyspace, key: &[u8], row: &[u8]| {
         store.apply(&mut std::iter::once(RowChange { keyspace, key, value: Some(row) })).unwrap();
     };
@@ -130,5 +130,5 @@ fn a_store_of_format_4_gets_its_sizes_and_its_sums_still_match() {
     assert_ne!(state(), expected);
     run(&store).unwrap();
     assert_eq!(state(), expected);
-    assert_eq!(RowSums::read(&store.view().unwrap()), Ok(sums()));
+    assert_eq!(MetadataSums::read(&store.view().unwrap()), Ok(sums()));
 }

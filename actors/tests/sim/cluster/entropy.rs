@@ -202,7 +202,7 @@ impl Cluster {
         let machine = &self.machines[node];
         let Some(process) = &machine.process else { return Vec::new() };
         let is_amnesiac = |shard| match process.entropy.wanted.get(&number_of(shard)) {
-            Some(state) => *state == ShardState::Amnesiac,
+            Some(state) => *state == ShardState::Recovering,
             None => process.shards[number_of(shard)].is_amnesiac(),
         };
         let is_held = |shard| SHARDS.contains(&shard) && is_amnesiac(shard);

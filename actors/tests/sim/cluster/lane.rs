@@ -11,7 +11,7 @@ use crate::node::stored_item;
 use crate::oracle::{Held, History, Oracle, WriteId};
 use crate::shape::Part;
 use std::collections::BTreeSet;
-use troupe_actors::store::journalled::Step;
+use troupe_actors::store::journalled::CheckpointStep;
 use troupe_actors::store::lane::Batch;
 use troupe_actors::store::lane::BatchId;
 use troupe_actors::store::lane::core::{Effect, Event};
@@ -271,9 +271,9 @@ impl Cluster {
         let machine = &mut self.machines[node];
         machine.checkpoint_is_planned = false;
         match machine.disk.checkpoint_step(rows_max) {
-            Ok(Step::Partial | Step::Finished) => self.plan_checkpoint(node),
+            Ok(CheckpointStep::Partial | CheckpointStep::Finished) => self.plan_checkpoint(node),
             // Whatever is stored next has it tried again.
-            Ok(Step::Idle) | Err(CommitError::MapFull | CommitError::DiskFull) => {}
+            Ok(CheckpointStep::Idle) | Err(CommitError::MapFull | CommitError::DiskFull) => {}
             Err(CommitError::Broken(_)) => {
                 let delay_us = self.hop_us();
                 self.inside(node, delay_us, Inside::Exit);

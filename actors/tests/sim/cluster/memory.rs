@@ -208,7 +208,7 @@ impl Cluster {
             Later::Lost => {
                 for shard in 0..SHARDS.len() {
                     if self.is_holder(node, shard) && !self.is_sole_replica(node, shard) {
-                        let amnesiac = shard::Event::Standing(ShardState::Amnesiac);
+                        let amnesiac = shard::Event::Standing(ShardState::Recovering);
                         self.shard_steps(node, shard, amnesiac, Vec::new())?;
                         self.stores_row(node, shard)?;
                     }

@@ -5,7 +5,7 @@ use crate::fuse::Fuse;
 use std::sync::Arc;
 use troupe_actors::incarnation::IncarnationRecord;
 use troupe_actors::store::Epoch;
-use troupe_actors::store::epoch::{Testimony, Witness};
+use troupe_actors::store::epoch::{CloseWitness, FileIdentity};
 use troupe_actors::transport;
 
 /// What a copy of the folder holds.
@@ -14,8 +14,8 @@ pub(crate) struct Copy {
     pub(super) environment: Environment,
     pub(super) epoch: Option<Epoch>,
     pub(super) mark: Option<u64>,
-    pub(super) witness: Option<Witness>,
-    pub(super) file: Testimony,
+    pub(super) witness: Option<CloseWitness>,
+    pub(super) file: FileIdentity,
     pub(super) memory: Option<IncarnationRecord>,
     /// The newest group of its store.
     pub(super) sequence: u64,

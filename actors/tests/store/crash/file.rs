@@ -4,7 +4,7 @@ use super::moment::Moments;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
-use troupe_actors::store::journal::{HEADER_BYTES, Header, JournalFile, SECTOR_BYTES};
+use troupe_actors::store::journal::{HEADER_BYTES, JournalFile, JournalHeader, SECTOR_BYTES};
 
 /// A file in memory. Clones are the same file.
 #[derive(Clone)]
@@ -25,7 +25,7 @@ pub(crate) struct FileState {
 
 impl FileState {
     /// An empty journal.
-    pub(crate) fn new(header: Header) -> FileState {
+    pub(crate) fn new(header: JournalHeader) -> FileState {
         let mut bytes = vec![0; (HEADER_BYTES + header.capacity) as usize];
         let first = header.encode();
         bytes[..first.len()].copy_from_slice(&first);

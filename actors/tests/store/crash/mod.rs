@@ -21,7 +21,7 @@ use std::path::Path;
 use std::sync::Arc;
 use tree::{CrashTree, TreeState};
 use troupe_actors::mutation::{Mutation, turn_on};
-use troupe_actors::store::journal::Header;
+use troupe_actors::store::journal::JournalHeader;
 use troupe_actors::store::journalled::{Durability, JournalledStore};
 use troupe_actors::store::lmdb::{LmdbStore, OpenError};
 use troupe_actors::store::{Store, Write};
@@ -33,7 +33,7 @@ const IMAGES_DEFAULT: [usize; 2] = [10_000, 2_000];
 const MUTATION_IMAGES_MAX: usize = 3_000;
 
 /// Small enough to wrap around every few groups.
-const HEADER: Header = Header { environment: 0xC4A5, capacity: 12 << 10 };
+const HEADER: JournalHeader = JournalHeader { environment: 0xC4A5, capacity: 12 << 10 };
 
 /// The most operations between two crashes.
 const STEPS_MAX: usize = 14;
@@ -41,7 +41,7 @@ const STEPS_MAX: usize = 14;
 type CrashStore = JournalledStore<CrashTree, CrashFile>;
 
 /// A sequence of crashes of one store, and the states that it may hold.
-struct Story {
+struct CrashScenario {
     random: StdRng,
     durability: Durability,
     /// The model after each group, from the empty one on.
@@ -49,22 +49,22 @@ struct Story {
     images: usize,
 }
 
-impl Story {
+impl CrashScenario {
     /// Runs the store repeatedly, each time from a crash image of the previous run. Returns the number of images
     /// checked.
-    fn tell(seed: u64, dir: &Path, new_tree: &[u8], images_max: usize) -> usize {
+    fn run(seed: u64, dir: &Path, new_tree: &[u8], images_max: usize) -> usize {
         let mut random = StdRng::seed_from_u64(seed);
         let durability = if random.random_bool(0.5) { Durability::Commit } else { Durability::Relaxed };
-        let mut story = Story { random, durability, models: vec![Model::default()], images: 0 };
+        let mut scenario = CrashScenario { random, durability, models: vec![Model::default()], images: 0 };
         let mut disk = (new_tree.to_vec(), FileState::new(HEADER));
-        while story.images < images_max && story.models.len() < 80 {
-            disk = story.live(dir, &disk);
+        while scenario.images < images_max && scenario.models.len() < 80 {
+            disk = scenario.run_once(dir, &disk);
         }
-        story.images
+        scenario.images
     }
 
     /// Opens the store, runs some operations, checks a crash image for each crash point, and returns one of the images.
-    fn live(&mut self, dir: &Path, disk: &(Vec<u8>, FileState)) -> (Vec<u8>, FileState) {
+    fn run_once(&mut self, dir: &Path, disk: &(Vec<u8>, FileState)) -> (Vec<u8>, FileState) {
         let (store, moments) = self.open(dir, disk, self.models.len() - 1).unwrap();
         for _ in 0..self.random.random_range(1..=STEPS_MAX) {
             self.step(&store, &moments);
@@ -182,15 +182,16 @@ fn folder() -> tempfile::TempDir {
 }
 
 /// Runs scenarios until `images_max` images are checked.
-fn tell(first_seed: u64, images_max: usize) {
+fn run_scenarios(first_seed: u64, images_max: usize) {
     let dir = folder();
     drop(LmdbStore::open(dir.path(), &options(1)).unwrap());
     let new_tree = TreeState::of(dir.path()).after_crash(|| true);
     let (mut images, mut seed) = (0, first_seed);
     while images < images_max {
-        let told = std::panic::catch_unwind(|| Story::tell(seed, dir.path(), &new_tree, images_max - images));
-        images += told.unwrap_or_else(|panic| {
-            println!("the story of seed {seed} ends badly");
+        let checked =
+            std::panic::catch_unwind(|| CrashScenario::run(seed, dir.path(), &new_tree, images_max - images));
+        images += checked.unwrap_or_else(|panic| {
+            println!("the scenario of seed {seed} failed");
             std::panic::resume_unwind(panic)
         });
         seed += 1;
@@ -204,13 +205,13 @@ fn whatever_a_crash_leaves_every_acknowledged_group_is_there() {
         .map_or_else(|_| tried(whole, part), |text| text.parse().unwrap());
     std::thread::scope(|scope| {
         for thread in 0..2 {
-            scope.spawn(move || tell(thread << 32, images / 2));
+            scope.spawn(move || run_scenarios(thread << 32, images / 2));
         }
     });
 }
 
 #[test]
-fn mistakes_of_the_journal_are_found() {
+fn mutations_of_the_journal_are_detected() {
     for mutation in [
         Mutation::AcknowledgedBeforeTheSync,
         Mutation::RoomGivenBackBeforeTheTree,
@@ -218,7 +219,7 @@ fn mistakes_of_the_journal_are_found() {
     ] {
         let found = std::thread::spawn(move || {
             turn_on(Some(mutation));
-            tell(7 << 32, MUTATION_IMAGES_MAX);
+            run_scenarios(7 << 32, MUTATION_IMAGES_MAX);
         });
         assert!(found.join().is_err(), "{mutation:?} is not found");
     }

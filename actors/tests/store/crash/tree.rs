@@ -9,7 +9,7 @@ use std::sync::Arc;
 use troupe_actors::store::journal::SECTOR_BYTES;
 use troupe_actors::store::lmdb::{LmdbSnapshot, LmdbStore};
 use troupe_actors::store::rows::RowChange;
-use troupe_actors::store::tree::{Tree, TreeNeed};
+use troupe_actors::store::tree::{SpaceNeed, Tree};
 use troupe_actors::store::{CommitError, Epoch, StoreError};
 
 const PAGE_BYTES: usize = 4096;
@@ -83,8 +83,8 @@ impl Tree for CrashTree {
         Ok(())
     }
 
-    fn promise_room(&self, need: TreeNeed) -> Result<(), CommitError> {
-        self.tree.promise_room(need)
+    fn reserve_space(&self, need: SpaceNeed) -> Result<(), CommitError> {
+        self.tree.reserve_space(need)
     }
 
     fn epoch(&self) -> Epoch {

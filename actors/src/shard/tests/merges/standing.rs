@@ -6,11 +6,11 @@ use super::*;
 fn a_replica_that_lost_its_memory_votes_once_it_is_told_that_it_is_complete() {
     let mut replica = Replica::new();
     assert!(replica.core.may_vote());
-    replica.step(Event::Standing(ShardState::Amnesiac));
+    replica.step(Event::Standing(ShardState::Recovering));
     assert!(!replica.core.may_vote());
     replica.step(Event::StoreRow);
     replica.commit();
-    assert_eq!(replica.meta.as_ref().unwrap().state, ShardState::Amnesiac);
+    assert_eq!(replica.meta.as_ref().unwrap().state, ShardState::Recovering);
     // Who has to be compared with it is not the shard's to know.
     let began = replica.core.clock().moment();
     replica.step(round(side(B, THEIRS, 9), began));
@@ -28,11 +28,11 @@ fn a_replica_that_lost_its_memory_votes_once_it_is_told_that_it_is_complete() {
 #[test]
 fn a_replica_without_its_clock_is_so_until_it_is_complete() {
     let mut replica = Replica::new();
-    replica.step(Event::Standing(ShardState::Amnesiac));
+    replica.step(Event::Standing(ShardState::Recovering));
     assert!(!replica.core.is_clockless());
     replica.step(Event::Distrusted);
     // Anti-entropy answers that it lost its memory.
-    replica.step(Event::Standing(ShardState::Amnesiac));
+    replica.step(Event::Standing(ShardState::Recovering));
     assert!(replica.core.is_clockless() && replica.core.is_amnesiac() && !replica.core.may_vote());
     replica.step(Event::StoreRow);
     replica.commit();
@@ -56,7 +56,7 @@ fn a_replica_that_received_its_shard_mints_under_a_new_actor() {
     };
     assert!(actor_after(&[ShardState::Receiving, ShardState::Live]));
     assert!(!actor_after(&[ShardState::Receiving]), "it has not been compared with everybody yet");
-    assert!(!actor_after(&[ShardState::Amnesiac, ShardState::Live]), "it was a replica all the time");
+    assert!(!actor_after(&[ShardState::Recovering, ShardState::Live]), "it was a replica all the time");
     turn_on(Some(Mutation::ReceivedUnderTheSameActor));
     assert!(!actor_after(&[ShardState::Receiving, ShardState::Live]), "the mistake is found");
     turn_on(None);

@@ -1,7 +1,7 @@
 //! Recovery after crashes, and the refusal of corrupt journals.
 
-use super::super::Header;
-use super::super::log::{Journal, Known, ReplayError};
+use super::super::JournalHeader;
+use super::super::log::{Journal, ReplayError, ReplayStart};
 use super::super::record::RecordBuilder;
 use super::*;
 use crate::store::rows::{Keyspace, RowChange};
@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 const CAPACITY: u64 = 16 * SECTOR_BYTES as u64;
-const HEADER: Header = Header { environment: 0x7e57, capacity: CAPACITY };
+const HEADER: JournalHeader = JournalHeader { environment: 0x7e57, capacity: CAPACITY };
 
 /// A disk that separates synced content from the sectors written since.
 #[derive(Clone, Debug)]
@@ -64,21 +64,21 @@ impl JournalFile for Disk {
 }
 
 /// Opens the journal, and returns the value of the only row of each replayed record.
-fn replay(disk: &Disk, known: Known) -> Result<(Journal<Disk>, Vec<u64>), ReplayError> {
-    let mut shown = Vec::new();
+fn replay(disk: &Disk, known: ReplayStart) -> Result<(Journal<Disk>, Vec<u64>), ReplayError> {
+    let mut replayed = Vec::new();
     let journal = Journal::replay(disk.clone(), HEADER, known, |bytes, _| {
         let (row, _) = record::row_at(&bytes, record::HEAD_BYTES).unwrap();
-        shown.push(u64::from_be_bytes(row.value.unwrap()[..8].try_into().unwrap()));
+        replayed.push(u64::from_be_bytes(row.value.unwrap()[..8].try_into().unwrap()));
     })?;
-    Ok((journal, shown))
+    Ok((journal, replayed))
 }
 
-fn known(applied: Stamp, openings: u64) -> Known {
-    Known { applied, written: applied.sequence, openings }
+fn known(applied: RecordStamp, openings: u64) -> ReplayStart {
+    ReplayStart { applied, written: applied.sequence, openings }
 }
 
 /// Appends a record whose row holds `content`, over so many sectors.
-fn append(journal: &mut Journal<Disk>, content: u64, sectors: usize) -> Option<Stamp> {
+fn append(journal: &mut Journal<Disk>, content: u64, sectors: usize) -> Option<RecordStamp> {
     let mut value = content.to_be_bytes().to_vec();
     value.resize(8 + (sectors - 1) * SECTOR_BYTES, content as u8);
     let mut builder = RecordBuilder::with_capacity(value.len());
@@ -91,14 +91,14 @@ fn sync(journal: &mut Journal<Disk>) {
     journal.synced(journal.last().sequence);
 }
 
-fn stamp(opening: u64, sequence: u64) -> Stamp {
-    Stamp { opening, sequence }
+fn stamp(opening: u64, sequence: u64) -> RecordStamp {
+    RecordStamp { opening, sequence }
 }
 
 /// A journal with records 1 to `count`, each two sectors long and synced.
 fn filled(count: u64) -> Disk {
     let disk = Disk::new();
-    let (mut journal, _) = replay(&disk, known(Stamp::default(), 0)).unwrap();
+    let (mut journal, _) = replay(&disk, known(RecordStamp::default(), 0)).unwrap();
     for content in 1..=count {
         append(&mut journal, content, 2).unwrap();
         sync(&mut journal);
@@ -112,11 +112,11 @@ fn offset_of(record: u64) -> u64 {
 
 #[test]
 fn a_journal_that_was_never_written_to_is_empty() {
-    assert_eq!(replay(&Disk::new(), known(Stamp::default(), 0)).unwrap().1, []);
+    assert_eq!(replay(&Disk::new(), known(RecordStamp::default(), 0)).unwrap().1, []);
 }
 
 #[test]
-fn what_the_tree_has_is_not_shown_again() {
+fn applied_records_are_not_replayed() {
     let disk = filled(5);
     assert_eq!(replay(&disk, known(stamp(1, 2), 1)).unwrap().1, [3, 4, 5]);
     assert_eq!(replay(&disk, known(stamp(1, 5), 1)).unwrap().1, []);
@@ -127,21 +127,21 @@ fn a_damaged_last_record_is_the_end() {
     for byte in [0, 30, 60, SECTOR_BYTES as u64 + 3] {
         let disk = filled(5);
         disk.damage(offset_of(5) + byte);
-        let (journal, shown) = replay(&disk, known(Stamp::default(), 1)).unwrap();
-        assert_eq!((shown, journal.next()), (vec![1, 2, 3, 4], stamp(2, 5)));
+        let (journal, replayed) = replay(&disk, known(RecordStamp::default(), 1)).unwrap();
+        assert_eq!((replayed, journal.next()), (vec![1, 2, 3, 4], stamp(2, 5)));
     }
 }
 
 #[test]
-fn a_damaged_record_with_others_behind_it_is_refused_with_its_place() {
+fn a_damaged_record_followed_by_others_is_refused_with_its_offset() {
     for damaged in [1, 3, 4] {
         let disk = filled(5);
         disk.damage(offset_of(damaged) + 60);
-        let error = replay(&disk, known(Stamp::default(), 1)).unwrap_err();
-        let ReplayError::Gap(Gap::Damaged { missing, expected_at, behind, behind_at }) = error else {
+        let error = replay(&disk, known(RecordStamp::default(), 1)).unwrap_err();
+        let ReplayError::Gap(Gap::Damaged { missing, expected_at, later, later_at }) = error else {
             panic!("{error}")
         };
-        assert_eq!((missing, behind, behind_at), (damaged, damaged + 1, offset_of(damaged + 1)));
+        assert_eq!((missing, later, later_at), (damaged, damaged + 1, offset_of(damaged + 1)));
         assert_eq!(expected_at, if damaged == 1 { 0 } else { offset_of(damaged) });
     }
 }
@@ -149,7 +149,7 @@ fn a_damaged_record_with_others_behind_it_is_refused_with_its_place() {
 #[test]
 fn records_that_were_not_durable_may_follow_a_missing_one() {
     let disk = filled(2);
-    let (mut journal, _) = replay(&disk, known(Stamp::default(), 1)).unwrap();
+    let (mut journal, _) = replay(&disk, known(RecordStamp::default(), 1)).unwrap();
     (3..=5).for_each(|content| _ = append(&mut journal, content, 2).unwrap());
     // The sectors of record 3 are lost, those of 4 and 5 are not.
     let mut sector = 0;
@@ -157,15 +157,15 @@ fn records_that_were_not_durable_may_follow_a_missing_one() {
         sector += 1;
         sector > 2
     });
-    let (mut journal, shown) = replay(&disk, known(Stamp::default(), 2)).unwrap();
-    assert_eq!(shown, [1, 2]);
+    let (mut journal, replayed) = replay(&disk, known(RecordStamp::default(), 2)).unwrap();
+    assert_eq!(replayed, [1, 2]);
     // The next one takes the place of record 3. What is left of 4 and 5 does not follow it.
     append(&mut journal, 33, 2).unwrap();
     sync(&mut journal);
-    let (_, shown) = replay(&disk, known(Stamp::default(), 3)).unwrap();
-    assert_eq!(shown, [1, 2, 33]);
-    let (_, shown) = replay(&disk, known(stamp(3, 3), 4)).unwrap();
-    assert_eq!(shown, []);
+    let (_, replayed) = replay(&disk, known(RecordStamp::default(), 3)).unwrap();
+    assert_eq!(replayed, [1, 2, 33]);
+    let (_, replayed) = replay(&disk, known(stamp(3, 3), 4)).unwrap();
+    assert_eq!(replayed, []);
 }
 
 #[test]
@@ -184,7 +184,7 @@ fn a_tree_that_is_older_than_its_journal_is_refused() {
 #[test]
 fn a_journal_that_is_older_than_its_tree_is_refused() {
     let disk = filled(3);
-    let known = Known { applied: stamp(1, 2), written: 5, openings: 1 };
+    let known = ReplayStart { applied: stamp(1, 2), written: 5, openings: 1 };
     let error = replay(&disk, known).unwrap_err();
     let expected = Gap::Older { missing: 4, expected_at: offset_of(4), written: 5 };
     assert!(matches!(error, ReplayError::Gap(gap) if gap == expected), "{error}");
@@ -228,13 +228,13 @@ proptest! {
 
     /// Every synced record is replayed in order, followed by a prefix of the others.
     #[test]
-    fn whatever_a_crash_leaves_all_that_was_synced_is_found(steps in prop::collection::vec(step(), 1..60)) {
+    fn every_synced_record_survives_any_crash(steps in prop::collection::vec(step(), 1..60)) {
         let mut disk = Disk::new();
-        let (mut journal, _) = replay(&disk, known(Stamp::default(), 0)).unwrap();
+        let (mut journal, _) = replay(&disk, known(RecordStamp::default(), 0)).unwrap();
         let (mut openings, mut contents) = (1, 0);
         // For each record that the tree lacks: its stamp, its content, and the head after it.
-        let mut live: Vec<(Stamp, u64, u64)> = Vec::new();
-        let (mut applied, mut synced) = (Stamp::default(), 0);
+        let mut live: Vec<(RecordStamp, u64, u64)> = Vec::new();
+        let (mut applied, mut synced) = (RecordStamp::default(), 0);
         for step in steps {
             match step {
                 Step::Append { sectors } => {
@@ -260,11 +260,11 @@ proptest! {
                         kept = kept.rotate_left(1);
                         kept & 1 == 1
                     });
-                    let (again, shown) = replay(&disk, known(applied, openings)).unwrap();
+                    let (again, replayed) = replay(&disk, known(applied, openings)).unwrap();
                     openings += 1;
                     let contents: Vec<u64> = live.iter().map(|(_, content, _)| *content).collect();
-                    prop_assert!(shown.len() >= synced && contents.starts_with(&shown), "{shown:?} of {contents:?}");
-                    live.truncate(shown.len());
+                    prop_assert!(replayed.len() >= synced && contents.starts_with(&replayed), "{replayed:?} of {contents:?}");
+                    live.truncate(replayed.len());
                     synced = live.len();
                     journal = again;
                     // Positions restart with the new ring.

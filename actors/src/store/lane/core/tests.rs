@@ -89,7 +89,7 @@ fn a_group_is_only_made_of_a_mailbox_that_was_drained() {
 }
 
 #[test]
-fn on_a_full_disk_deletions_are_tried_again_without_what_grows() {
+fn on_a_full_disk_deletions_are_retried_without_the_growing_batches() {
     let (grow, shrink) = (put(2, "grow", 1, 0), delete(3, "shrink", 2, 0));
     let mut core = queued(&[grow.clone(), shrink.clone()]);
     let group = vec![grow.clone(), shrink.clone()];
@@ -99,7 +99,7 @@ fn on_a_full_disk_deletions_are_tried_again_without_what_grows() {
 }
 
 #[test]
-fn what_builds_on_a_refused_batch_is_refused_until_the_shard_raises_its_fence() {
+fn batches_after_a_refused_one_are_refused_until_the_shard_raises_its_fence() {
     let (before, grow, after) = (delete(1, "before", 1, 4), put(2, "grow", 1, 4), delete(3, "after", 1, 4));
     let mut core = queued(&[before.clone(), grow.clone(), after.clone()]);
     let group = vec![before.clone(), grow.clone(), after.clone()];
@@ -127,7 +127,7 @@ fn what_builds_on_a_refused_batch_is_refused_until_the_shard_raises_its_fence() 
 }
 
 #[test]
-fn a_full_lane_refuses_what_grows_at_once_and_lets_one_group_a_second_try() {
+fn a_full_lane_refuses_growing_batches_and_probes_once_a_second() {
     let (first, second, third) = (put(1, "first", 1, 0), put(2, "second", 2, 0), put(3, "third", 3, 0));
     let mut core = queued(std::slice::from_ref(&first));
     check(&mut core, 10, Event::Flush, &[Effect::Commit(vec![first.clone()])]);
@@ -160,7 +160,7 @@ fn a_deletion_that_succeeds_does_not_end_the_shortage() {
 }
 
 #[test]
-fn deletions_that_find_no_room_together_are_tried_in_smaller_groups() {
+fn deletions_that_do_not_fit_together_are_retried_in_smaller_groups() {
     let [a, b, c] = [delete(1, "a", 1, 0), delete(2, "b", 2, 0), delete(3, "c", 1, 0)];
     let mut core = queued(&[a.clone(), b.clone(), c.clone()]);
     let group = vec![a.clone(), b.clone(), c.clone()];
@@ -174,7 +174,7 @@ fn deletions_that_find_no_room_together_are_tried_in_smaller_groups() {
 }
 
 #[test]
-fn after_a_failure_that_says_nothing_of_what_is_stored_no_write_is_taken() {
+fn after_a_fatal_failure_no_write_is_accepted() {
     let (a, b) = (put(1, "a", 1, 0), delete(2, "b", 2, 7));
     let mut core = queued(std::slice::from_ref(&a));
     check(&mut core, 0, Event::Flush, &[Effect::Commit(vec![a.clone()])]);
@@ -195,7 +195,7 @@ fn after_a_failure_that_says_nothing_of_what_is_stored_no_write_is_taken() {
 
 /// A stopped shard's batch may still be in flight when its successor starts.
 #[test]
-fn a_shard_that_was_made_anew_is_not_refused_for_what_its_predecessor_sent() {
+fn a_recreated_shard_is_not_fenced_by_its_predecessors_batches() {
     let under = |fence, order, name| Batch { fence, ..delete(order, name, 1, 0) };
     let mut old = Fence::first(1);
     let mut core = LaneCore::default();

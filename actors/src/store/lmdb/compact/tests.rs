@@ -1,6 +1,6 @@
 //! A process that is killed at any step of a compaction. Whatever is on the disk by then, the store opens with all that it held.
 
-use super::Placing;
+use super::InstallStep;
 use crate::causality::{Context, Dot, Item, Value};
 use crate::ids::{ActorId, BucketId, Partition, PartitionKey, SortKey};
 use crate::store::journalled::{Durability, JournalOptions, NodeStore};
@@ -40,12 +40,12 @@ fn names(store: &NodeStore) -> Vec<String> {
 }
 
 /// Has a store compacted and stopped, up to a step of putting the new file in its place, and opens what is left.
-fn check(last: Option<Placing>) {
+fn check(last: Option<InstallStep>) {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path(), 1);
     ["a", "b"].iter().for_each(|name| put(&store, name));
     store.checkpoint().unwrap();
-    while !store.tree().compact_step().unwrap().is_whole {}
+    while !store.tree().compact_step().unwrap().is_complete {}
     put(&store, "c");
     if let Some(last) = last {
         store.checkpoint().unwrap();
@@ -68,7 +68,7 @@ fn check(last: Option<Placing>) {
 #[test]
 fn a_store_that_is_killed_at_any_step_of_a_compaction_opens_with_all_that_it_held() {
     check(None);
-    for last in [Placing::Marked, Placing::Closed, Placing::Renamed, Placing::TidiedUp] {
+    for last in [InstallStep::Marked, InstallStep::Closed, InstallStep::Renamed, InstallStep::CleanedUp] {
         check(Some(last));
     }
 }

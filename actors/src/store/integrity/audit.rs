@@ -1,9 +1,9 @@
 //! Partition audit: recounts a partition's rows and compares the result with its stored state.
 
-use super::partition::{PartitionState, StoredPartition};
-use super::range::KeyRange;
-use super::{Snapshot, StoreError, Write};
 use crate::ids::{PartitionHash, SortKey};
+use crate::store::partition::{PartitionState, StoredPartition};
+use crate::store::range::KeyRange;
+use crate::store::{Snapshot, StoreError, Write};
 use std::ops::ControlFlow;
 
 /// The minimum number of bytes charged for an item, which bounds the number of small items in a step.
@@ -11,7 +11,7 @@ const ITEM_BYTES_MIN: usize = 256;
 
 /// The result of an audit.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Audit {
+pub struct AuditReport {
     /// The partition and its stored state.
     pub stored: StoredPartition,
     /// The state computed from the intact rows.
@@ -22,53 +22,53 @@ pub struct Audit {
 
 /// An audit in progress. Each step reads from a new snapshot, so that a slow audit does not pin old pages.
 #[derive(Debug)]
-pub struct Auditing {
+pub struct PartitionAudit {
     partition: PartitionHash,
     /// The keys that remain to be read.
     range: KeyRange,
     /// `None` if the partition has no rows.
-    audit: Option<Audit>,
+    audit: Option<AuditReport>,
     /// Whether the partition changed between two steps.
     has_changed: bool,
 }
 
 /// The result of one step of an audit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Audited {
+pub struct AuditStep {
     /// Bytes that were read.
     pub bytes: usize,
     /// Whether it was the last step.
-    pub is_over: bool,
+    pub is_done: bool,
 }
 
-impl Auditing {
+impl PartitionAudit {
     /// Starts an audit.
-    pub fn new(partition: PartitionHash) -> Auditing {
-        Auditing { partition, range: KeyRange::all(), audit: None, has_changed: false }
+    pub fn new(partition: PartitionHash) -> PartitionAudit {
+        PartitionAudit { partition, range: KeyRange::all(), audit: None, has_changed: false }
     }
 
     /// Continues the audit for about `bytes_max` bytes.
     ///
     /// # Errors
     /// [`StoreError`] for any failure other than a damaged item row.
-    pub fn step(&mut self, snapshot: &impl Snapshot, bytes_max: usize) -> Result<Audited, StoreError> {
+    pub fn step(&mut self, snapshot: &impl Snapshot, bytes_max: usize) -> Result<AuditStep, StoreError> {
         let Some(stored) = snapshot.partition(self.partition)? else {
             self.audit = None;
-            return Ok(Audited { bytes: 0, is_over: true });
+            return Ok(AuditStep { bytes: 0, is_done: true });
         };
         let state = stored.state;
-        let audit = self.audit.get_or_insert_with(|| Audit {
+        let audit = self.audit.get_or_insert_with(|| AuditReport {
             stored,
             counted: PartitionState::default(),
             damaged: Vec::new(),
         });
         self.has_changed |= audit.stored.state != state;
         let (mut bytes, mut last, mut unreadable) = (0, None, None);
-        snapshot.scan_items(self.partition, &self.range, &mut |sort_key, shown| {
+        snapshot.scan_items(self.partition, &self.range, &mut |sort_key, scanned| {
             if bytes >= bytes_max {
                 return ControlFlow::Break(());
             }
-            let read = match shown {
+            let read = match scanned {
                 Ok(stored) => {
                     let state = PartitionState::of(self.partition, sort_key, &stored.item);
                     audit.counted = audit.counted.and(state);
@@ -93,21 +93,21 @@ impl Auditing {
         if let Some(last) = last {
             self.range.pass(&last);
         }
-        Ok(Audited { bytes, is_over: bytes < bytes_max })
+        Ok(AuditStep { bytes, is_done: bytes < bytes_max })
     }
 
     /// Whether the partition stayed unchanged during the audit. Only then is the result meaningful.
-    pub fn is_of_one_moment(&self) -> bool {
+    pub fn is_consistent(&self) -> bool {
         !self.has_changed
     }
 
     /// The result; `None` if the partition has no rows.
-    pub fn finish(self) -> Option<Audit> {
+    pub fn finish(self) -> Option<AuditReport> {
         self.audit
     }
 }
 
-impl Audit {
+impl AuditReport {
     /// Whether the disk silently lost rows of the partition.
     pub fn lacks_rows(&self) -> bool {
         self.counted.rows < self.stored.state.rows

@@ -91,7 +91,7 @@ impl StoreSet<NodeStore> {
     pub fn copy_to(
         &self,
         home: &Path,
-        go_on: &mut dyn FnMut(usize) -> ControlFlow<()>,
+        on_progress: &mut dyn FnMut(usize) -> ControlFlow<()>,
     ) -> Result<(), CopyError> {
         let (dir, lanes) = (home.join(FOLDER), self.lanes() as u16);
         let failed = |source| CopyError::from(OpenError::io(home, source));
@@ -104,7 +104,7 @@ impl StoreSet<NodeStore> {
         let views = lanes_and_stores.into_iter().rev().map(|(lane, store)| Ok((lane, store.snapshot()?)));
         for (lane, view) in views.collect::<Result<Vec<_>, CopyError>>()? {
             let folder = dir.join(format!("lane-{lane}-of-{lanes}"));
-            LmdbStore::copy(&view, &folder, LaneId { lane, lanes }, go_on)?;
+            LmdbStore::copy(&view, &folder, LaneId { lane, lanes }, on_progress)?;
         }
         witness::sync_dir(&dir).map_err(failed)
     }

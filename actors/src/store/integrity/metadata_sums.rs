@@ -12,27 +12,27 @@
 //!
 //! The rows are short enough to fit into a tree that has only single free pages left.
 
-use super::StoreError;
-use super::keys::environment::SUMS_KEY;
-use super::keys::{names, partitions, shards};
-use super::rows::{Keyspace, RowChange, RowView};
 use crate::ids::{PartitionHash, ShardIndex};
 use crate::limits::SHARD_COUNT;
+use crate::store::StoreError;
+use crate::store::keys::environment::SUMS_KEY;
+use crate::store::keys::{names, partitions, shards};
+use crate::store::rows::{Keyspace, RowChange, RowView};
 use std::collections::BTreeSet;
 
 const GROUP_SHARDS: usize = 64;
 
 /// One sum for each shard.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct RowSums(Vec<u64>);
+pub(crate) struct MetadataSums(Vec<u64>);
 
-impl Default for RowSums {
-    fn default() -> RowSums {
-        RowSums(vec![0; SHARD_COUNT])
+impl Default for MetadataSums {
+    fn default() -> MetadataSums {
+        MetadataSums(vec![0; SHARD_COUNT])
     }
 }
 
-impl RowSums {
+impl MetadataSums {
     /// Adds a row to its shard's sum, or removes it again. Item rows have their own checksums, and control rows exist
     /// on every node, so both are ignored.
     pub(crate) fn toggle(&mut self, keyspace: Keyspace, key: &[u8], row: &[u8]) {
@@ -67,12 +67,12 @@ impl RowSums {
     }
 
     /// The shards whose sums differ.
-    pub(crate) fn differing(&self, other: &RowSums) -> BTreeSet<ShardIndex> {
+    pub(crate) fn differing(&self, other: &MetadataSums) -> BTreeSet<ShardIndex> {
         ShardIndex::all().filter(|shard| self.0[shard.index()] != other.0[shard.index()]).collect()
     }
 
     /// Encodes the rows that differ from `before`, or all rows without it.
-    pub(crate) fn rows_since(&self, before: Option<&RowSums>) -> Vec<(Vec<u8>, Vec<u8>)> {
+    pub(crate) fn rows_since(&self, before: Option<&MetadataSums>) -> Vec<(Vec<u8>, Vec<u8>)> {
         let before = |first: usize| before.map(|before| &before.0[first..first + GROUP_SHARDS]);
         let groups = self.0.chunks_exact(GROUP_SHARDS).zip((0..).step_by(GROUP_SHARDS));
         let changed = groups.filter(|(sums, first)| before(*first) != Some(*sums));
@@ -83,13 +83,13 @@ impl RowSums {
     ///
     /// # Errors
     /// [`StoreError::Unreadable`].
-    pub(crate) fn read(view: &impl RowView) -> Result<RowSums, StoreError> {
+    pub(crate) fn read(view: &impl RowView) -> Result<MetadataSums, StoreError> {
         let mut sums = Vec::with_capacity(SHARD_COUNT);
         for group in 0..(SHARD_COUNT / GROUP_SHARDS) as u8 {
             let row = view.row(Keyspace::Environment, &key(group))?;
             sums.extend(row.and_then(decode).unwrap_or([u64::MAX; GROUP_SHARDS]));
         }
-        Ok(RowSums(sums))
+        Ok(MetadataSums(sums))
     }
 }
 
@@ -118,8 +118,8 @@ mod tests {
     use crate::store::tree::Tree;
     use proptest::prelude::*;
 
-    fn sums(rows: &[(u16, u8)]) -> RowSums {
-        let mut sums = RowSums::default();
+    fn sums(rows: &[(u16, u8)]) -> MetadataSums {
+        let mut sums = MetadataSums::default();
         rows.iter()
             .for_each(|(shard, row)| sums.toggle(Keyspace::Shards, &(shard % 1024).to_be_bytes(), &[*row]));
         sums
@@ -132,10 +132,10 @@ mod tests {
 
     #[test]
     fn the_bytes_of_a_row_never_change() {
-        let rows = sums(&[(1, 7), (0x0302, 8)]).rows_since(Some(&RowSums::default()));
+        let rows = sums(&[(1, 7), (0x0302, 8)]).rows_since(Some(&MetadataSums::default()));
         // A sum that is 0 as a point.
-        let shown = |row: &[u8]| hex::encode(row).replace(&"0".repeat(16), ".");
-        let rows: Vec<_> = rows.iter().map(|(key, row)| (hex::encode(key), shown(row))).collect();
+        let scanned = |row: &[u8]| hex::encode(row).replace(&"0".repeat(16), ".");
+        let rows: Vec<_> = rows.iter().map(|(key, row)| (hex::encode(key), scanned(row))).collect();
         let first = format!(".37ed5c484d229f95{}8afdfcae", ".".repeat(62));
         let second = format!("..105a0725cdf8cb5b{}fa1d5061", ".".repeat(61));
         assert_eq!(rows, [("73756d7300".to_owned(), first), ("73756d730c".to_owned(), second)]);
@@ -150,18 +150,18 @@ mod tests {
 
     proptest! {
         #[test]
-        fn sums_are_read_as_they_were_written_and_followed(rows: Vec<(u16, u8)>, more: Vec<(u16, u8)>) {
+        fn checksums_are_read_as_they_were_written_and_updated(rows: Vec<(u16, u8)>, more: Vec<(u16, u8)>) {
             let tree = MemoryStore::new(Epoch(1));
             let first = sums(&rows);
             write(&tree, &first.rows_since(None));
-            prop_assert_eq!(&RowSums::read(&tree.view().unwrap()), &Ok(first.clone()));
+            prop_assert_eq!(&MetadataSums::read(&tree.view().unwrap()), &Ok(first.clone()));
             let second = sums(&[rows, more].concat());
             write(&tree, &second.rows_since(Some(&first)));
-            prop_assert_eq!(RowSums::read(&tree.view().unwrap()), Ok(second));
+            prop_assert_eq!(MetadataSums::read(&tree.view().unwrap()), Ok(second));
         }
 
         #[test]
-        fn a_row_that_is_missing_shows_in_the_sum_of_its_shard(
+        fn a_missing_row_changes_the_checksum_of_its_shard(
             rows in prop::collection::btree_set((0..1024_u16, any::<u8>()), 1..20), missing: prop::sample::Index,
         ) {
             let mut rows: Vec<_> = rows.into_iter().collect();

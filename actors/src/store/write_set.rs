@@ -1,23 +1,23 @@
 //! The write set of a group: the encoded rows that the journal records and the tree receives.
 
-use super::apart;
 use super::group::Group;
 use super::keys::{items, names, partitions, shards};
+use super::out_of_line;
+use super::partition;
 use super::partition::PartitionState;
-use super::partition_rows;
 use super::rows::{Keyspace, RowChange, RowView};
-use super::totals::Listing;
+use super::totals::IndexChange;
 use super::{CommitError, FailureCause};
 use crate::ids::Partition;
 use std::ops::Range;
 
 /// Rows, ascending by keyspace and key.
-pub(crate) struct FinalRows<'w> {
+pub(crate) struct WriteSet<'w> {
     rows: Vec<FinalRow<'w>>,
     /// The buffer for all keys, and for values that are encoded here.
     made: Vec<u8>,
     /// One for each partition of the group, in the group's order.
-    listings: Vec<Listing>,
+    listings: Vec<IndexChange>,
 }
 
 struct FinalRow<'w> {
@@ -32,21 +32,21 @@ enum Value<'w> {
     Removed,
 }
 
-impl<'w> FinalRows<'w> {
+impl<'w> WriteSet<'w> {
     /// Encodes a group and applies its partition deltas to the states in `view`, which is the store before the group.
     ///
     /// # Errors
     /// [`CommitError::Broken`] if a row cannot be read or a partition's counter would become negative.
-    pub(crate) fn of(group: &Group<'w>, view: &impl RowView) -> Result<FinalRows<'w>, CommitError> {
+    pub(crate) fn of(group: &Group<'w>, view: &impl RowView) -> Result<WriteSet<'w>, CommitError> {
         let count = group.items.len() + group.partitions.len() + group.shards.len() + group.control.len();
         let listings = Vec::with_capacity(group.partitions.len());
         let (rows, made) = (Vec::with_capacity(count), Vec::with_capacity(count * 64));
-        let mut rows = FinalRows { rows, made, listings };
+        let mut rows = WriteSet { rows, made, listings };
         let mut key = Vec::with_capacity(64);
         let mut values = Vec::new();
         for change in &group.items {
             items::write_key(&mut key, change.partition, change.sort_key);
-            let split = apart::split(view, &key, change.row, change.replaces_apart)?;
+            let split = out_of_line::split(view, &key, change.row, change.replaces_out_of_line)?;
             let value = match (split.row, change.row) {
                 (Some(row), _) => rows.make(|made| made.extend_from_slice(&row)),
                 (None, Some(row)) => Value::Given(row),
@@ -57,10 +57,10 @@ impl<'w> FinalRows<'w> {
         }
         let mut named = Vec::new();
         for (partition, delta) in &group.partitions {
-            let before = partition_rows::read(view, partition)?;
+            let before = partition::read_state(view, partition)?;
             let after = before.unwrap_or_default().checked_add(*delta).ok_or(FailureCause::Miscounted)?;
             let was_listed = before.is_some_and(|state| state.is_listed());
-            rows.listings.push(Listing::between(was_listed, after.is_listed()));
+            rows.listings.push(IndexChange::between(was_listed, after.is_listed()));
             rows.push_partition(&mut key, partition, before, after);
             if let Some(change) = NamesChange::between(before, after) {
                 named.push((*partition, change));
@@ -121,7 +121,7 @@ impl<'w> FinalRows<'w> {
     }
 
     /// Whether each partition of the group enters or leaves the index, in the group's order.
-    pub(crate) fn listings(&self) -> &[Listing] {
+    pub(crate) fn listings(&self) -> &[IndexChange] {
         &self.listings
     }
 

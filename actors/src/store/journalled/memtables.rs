@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 /// An immutable pair of memtables.
 #[derive(Clone, Debug)]
-pub(super) struct Tables {
+pub(super) struct Memtables {
     /// Rows written since the last freeze.
     pub(super) active: Memtable,
     /// Rows that a checkpoint is writing to the tree.
@@ -15,20 +15,20 @@ pub(super) struct Tables {
     pub(super) generation: u64,
 }
 
-impl Tables {
+impl Memtables {
     /// Replaces the active memtable.
-    pub(super) fn with_active(&self, active: Memtable) -> Tables {
-        Tables { active, frozen: self.frozen.clone(), generation: self.generation }
+    pub(super) fn with_active(&self, active: Memtable) -> Memtables {
+        Memtables { active, frozen: self.frozen.clone(), generation: self.generation }
     }
 
     /// Freezes the active memtable.
-    pub(super) fn with_frozen(&self, frozen: Arc<Memtable>) -> Tables {
-        Tables { active: Memtable::default(), frozen: Some(frozen), generation: self.generation + 1 }
+    pub(super) fn with_frozen(&self, frozen: Arc<Memtable>) -> Memtables {
+        Memtables { active: Memtable::default(), frozen: Some(frozen), generation: self.generation + 1 }
     }
 
     /// Drops the frozen memtable after its checkpoint.
-    pub(super) fn without_frozen(&self) -> Tables {
-        Tables { active: self.active.clone(), frozen: None, generation: self.generation + 1 }
+    pub(super) fn without_frozen(&self) -> Memtables {
+        Memtables { active: self.active.clone(), frozen: None, generation: self.generation + 1 }
     }
 
     /// The newest entry for a row: `None` if there is none, `Some(None)` if the row was removed.

@@ -1,11 +1,11 @@
 use super::*;
 use crate::causality::Context;
 use crate::ids::{ActorId, BucketId, ItemKey, Partition, PartitionKey, SortKey};
-use crate::store::final_rows::FinalRows;
 use crate::store::group::Group;
 use crate::store::memory::MemoryStore;
 use crate::store::rows::RowChange;
 use crate::store::tree::Tree;
+use crate::store::write_set::WriteSet;
 use crate::store::{Epoch, Position, Snapshot, Store, Write};
 use proptest::prelude::*;
 use std::ops::Bound;
@@ -45,7 +45,7 @@ fn value_rows(store: &MemoryStore) -> Vec<Vec<u8>> {
 
 proptest! {
     #[test]
-    fn each_long_value_that_lives_has_one_row_and_the_item_is_whole(
+    fn each_live_large_value_has_one_row_and_the_item_is_reassembled(
         groups in prop::collection::vec(
             prop::collection::vec((prop::sample::select(vec![0, 9, 4096, 4097, 9000]), any::<bool>(), 0..5u8), 1..4), 1..12,
         ),
@@ -72,13 +72,13 @@ proptest! {
 }
 
 #[test]
-fn a_byte_more_beside_sixteen_long_values_writes_no_long_value_again() {
+fn adding_a_small_sibling_rewrites_no_large_value() {
     let store = MemoryStore::new(Epoch(1));
     let full = (1..=16).fold(Item::empty(), |item, time| with(&item, time, 100_000, false));
     store.commit(&mut [put(&Item::empty(), &full)].iter()).unwrap();
     let write = put(&full, &with(&full, 17, 1, false));
     let group = Group::of(&mut std::iter::once(&write)).unwrap();
-    let rows = FinalRows::of(&group, &store.view().unwrap()).unwrap();
+    let rows = WriteSet::of(&group, &store.view().unwrap()).unwrap();
     let bytes: usize = rows.iter().map(|row| row.key.len() + row.value.map_or(0, <[u8]>::len)).sum();
     assert!(bytes < 1000, "{bytes} bytes are written");
 }

@@ -4,23 +4,23 @@
 //! clock would then declare the missing values overwritten. The check detects this by comparing the rows with each
 //! partition's row count and digest, which are stored in other B-trees.
 
-use super::audit::Auditing;
-use super::digest::item_digest;
-use super::keys::{items, names};
-use super::partition::{PartitionDelta, PartitionState};
-use super::partition_rows;
-use super::rows::{Keyspace, RowView};
-use super::segments::Segment;
-use super::{StoreError, Write};
+use super::audit::PartitionAudit;
 use crate::ids::{BucketId, Partition, PartitionHash, PartitionKey, ShardIndex, SortKey};
 use crate::mutation::{Mutation, is_on};
+use crate::store::digest::item_digest;
+use crate::store::keys::{items, names};
+use crate::store::partition;
+use crate::store::partition::{PartitionDelta, PartitionState};
+use crate::store::rows::{Keyspace, RowView};
+use crate::store::segments::Segment;
+use crate::store::{StoreError, Write};
 use std::ops::Bound;
 
 /// The result of checking some partitions of a shard.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Looked {
+pub struct VerifiedRows {
     /// Writes that correct the partitions whose rows differ from their stored state.
-    pub lacking: Vec<Write>,
+    pub corrections: Vec<Write>,
     /// The partition after which the check continues; `None` at the end of the shard.
     pub next: Option<PartitionHash>,
 }
@@ -29,54 +29,54 @@ pub struct Looked {
 ///
 /// # Errors
 /// [`StoreError`] for any failure other than a damaged item row.
-pub(super) fn look(
+pub(in crate::store) fn verify(
     view: &impl RowView,
     shard: ShardIndex,
     after: Option<PartitionHash>,
     rows_max: usize,
-) -> Result<Looked, StoreError> {
-    let mut looked = Looked::default();
+) -> Result<VerifiedRows, StoreError> {
+    let mut verified = VerifiedRows::default();
     if is_on(Mutation::MissingRowsVouchedFor) {
-        return Ok(looked);
+        return Ok(verified);
     }
     let high = Segment { shard, index: u8::MAX }.high();
     let first = Bound::Included(Segment { shard, index: 0 }.first().0.to_vec());
     // No sort key begins with this byte, because it is not valid UTF-8.
-    let behind_items = after.map(|after| Bound::Excluded([&after.0[..], &[u8::MAX]].concat()));
-    let behind = after.map(|after| Bound::Excluded(after.0.to_vec()));
-    let low = behind_items.unwrap_or_else(|| first.clone());
+    let after_items = after.map(|after| Bound::Excluded([&after.0[..], &[u8::MAX]].concat()));
+    let after_names = after.map(|after| Bound::Excluded(after.0.to_vec()));
+    let low = after_items.unwrap_or_else(|| first.clone());
     let mut rows = view.range(Keyspace::Items, (low, high.clone()), false)?.peekable();
     let mut read = 0;
-    for row in view.range(Keyspace::Names, (behind.unwrap_or(first), high), false)? {
+    for row in view.range(Keyspace::Names, (after_names.unwrap_or(first), high), false)? {
         let (key, row) = row?;
         let hash = names::hash_of(key).ok_or_else(|| StoreError::corrupt(names::NAME, key))?;
-        let stored = partition_rows::of_names(view, hash, row)?;
-        let mut found = Found::default();
+        let stored = partition::from_names_row(view, hash, row)?;
+        let mut found = RowTally::default();
         let is_up_to_it = |key: &[u8]| items::hash_of(key).is_none_or(|at| at <= hash);
         while let Some(row) = rows.next_if(|row| row.as_ref().map_or(true, |(key, _)| is_up_to_it(key))) {
             let (key, row) = row?;
             read += 1;
             match items::hash_of(key) == Some(hash) {
                 true => found.add(hash, key, row),
-                false => looked.lacking.extend(without_names(key, row)),
+                false => verified.corrections.extend(without_names(key, row)),
             }
         }
         if found.differs_from(stored.state) {
-            let mut audit = Auditing::new(hash);
+            let mut audit = PartitionAudit::new(hash);
             audit.step(view, usize::MAX)?;
-            looked.lacking.extend(audit.finish().map(|audit| audit.recount()));
+            verified.corrections.extend(audit.finish().map(|audit| audit.recount()));
         }
         read += 1;
         if read >= rows_max {
-            looked.next = Some(hash);
-            return Ok(looked);
+            verified.next = Some(hash);
+            return Ok(verified);
         }
     }
     for row in rows {
         let (key, row) = row?;
-        looked.lacking.extend(without_names(key, row));
+        verified.corrections.extend(without_names(key, row));
     }
-    Ok(looked)
+    Ok(verified)
 }
 
 /// Removes an item whose partition has no row in `names`: it cannot be sent to other replicas, and its partition looks
@@ -86,26 +86,31 @@ fn without_names(key: &[u8], row: &[u8]) -> Option<Write> {
     let hash = items::hash_of(key).filter(|_| items::decode(key, row).is_ok())?;
     let partition = Partition { bucket: BucketId([0; 32]), key: PartitionKey::new("?").ok()?, hash };
     // The item is not counted in any partition.
-    Some(Write::RemoveItem { partition, sort_key, delta: PartitionDelta::default(), replaces_apart: true })
+    Some(Write::RemoveItem {
+        partition,
+        sort_key,
+        delta: PartitionDelta::default(),
+        replaces_out_of_line: true,
+    })
 }
 
 /// The rows found for one partition.
 #[derive(Default)]
-struct Found {
+struct RowTally {
     rows: u64,
     digest: u64,
     /// Damaged rows with an intact key. Readers of these items get an error, so they are not missing.
     damaged: u64,
 }
 
-impl Found {
+impl RowTally {
     fn add(&mut self, partition: PartitionHash, key: &[u8], row: &[u8]) {
         match (items::decode(key, row), items::sort_key(key)) {
             (Ok((stored, _)), Some(sort_key)) => {
                 self.rows += 1;
                 self.digest ^= item_digest(partition, sort_key, &stored.item);
             }
-            _ => self.damaged += u64::from(items::is_damaged_behind_its_key(key, row)),
+            _ => self.damaged += u64::from(items::has_intact_key(key, row)),
         }
     }
 

@@ -5,13 +5,13 @@ use crate::limits::DAMAGED_ITEMS_MAX;
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 
-/// The keys reported since the last [`Damage::take`].
+/// The keys reported since the last [`DamagedRows::take`].
 #[derive(Debug, Default)]
-pub struct Damage(Mutex<BTreeSet<ItemKey>>);
+pub struct DamagedRows(Mutex<BTreeSet<ItemKey>>);
 
-impl Damage {
+impl DamagedRows {
     /// Queues a key. Beyond [`DAMAGED_ITEMS_MAX`] keys it is dropped, and its next reader reports it again.
-    pub(super) fn note(&self, key: ItemKey) {
+    pub(in crate::store) fn note(&self, key: ItemKey) {
         let mut found = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if found.len() < DAMAGED_ITEMS_MAX {
             found.insert(key);

@@ -1,14 +1,14 @@
 //! Implements [`Snapshot`] for every [`RowView`] by decoding the rows of each keyspace.
 
-use super::apart;
+use super::integrity::row_check::{self, VerifiedRows};
 use super::keys::{items, names, partitions, shards};
+use super::out_of_line;
+use super::partition;
 use super::partition::{PartitionState, StoredPartition};
-use super::partition_rows;
-use super::presence::{self, Looked};
 use super::range::KeyRange;
 use super::rows::{Keyspace, RowBounds, RowView};
 use super::segments::Segment;
-use super::{ControlRows, ShardMeta, Shown, Snapshot, StoreError, StoredItem};
+use super::{ControlRows, ScannedItem, ShardMeta, Snapshot, StoreError, StoredItem};
 use crate::ids::{BucketId, ItemKey, PartitionHash, ShardIndex};
 use std::ops::{Bound, ControlFlow};
 
@@ -24,15 +24,15 @@ impl<V: RowView> Snapshot for V {
         &'s self,
         partition: PartitionHash,
         range: &KeyRange,
-        visit: &mut dyn FnMut(&'s str, Shown<'s>) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(&'s str, ScannedItem<'s>) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
         if range.is_void() {
             return Ok(());
         }
         let bounds = items::bounds(partition, range);
-        scan_rows(self, bounds, range.descending, &mut |hash, sort_key, shown| {
+        scan_rows(self, bounds, range.descending, &mut |hash, sort_key, scanned| {
             // A damaged key may sort among the keys of another partition.
-            if hash == partition { visit(sort_key, shown) } else { ControlFlow::Continue(()) }
+            if hash == partition { visit(sort_key, scanned) } else { ControlFlow::Continue(()) }
         })
     }
 
@@ -40,7 +40,7 @@ impl<V: RowView> Snapshot for V {
         &'s self,
         segment: Segment,
         after: Option<&ItemKey>,
-        visit: &mut dyn FnMut(PartitionHash, &'s str, Shown<'s>) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(PartitionHash, &'s str, ScannedItem<'s>) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
         let low = after.map_or_else(
             || Bound::Included(segment.first().0.to_vec()),
@@ -56,7 +56,7 @@ impl<V: RowView> Snapshot for V {
     fn scan_shard<'s>(
         &'s self,
         shard: ShardIndex,
-        visit: &mut dyn FnMut(PartitionHash, &'s str, Shown<'s>) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(PartitionHash, &'s str, ScannedItem<'s>) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
         let (first, last) = (Segment { shard, index: 0 }, Segment { shard, index: u8::MAX });
         scan_rows(self, (Bound::Included(first.first().0.to_vec()), last.high()), false, visit)
@@ -64,7 +64,7 @@ impl<V: RowView> Snapshot for V {
 
     fn partition(&self, hash: PartitionHash) -> Result<Option<StoredPartition>, StoreError> {
         let Some(row) = self.row(Keyspace::Names, &hash.0)? else { return Ok(None) };
-        partition_rows::of_names(self, hash, row).map(Some)
+        partition::from_names_row(self, hash, row).map(Some)
     }
 
     fn scan_segment_partitions(
@@ -86,13 +86,13 @@ impl<V: RowView> Snapshot for V {
         scan_names(self, after.unwrap_or(first.first()), after.is_some(), last.high(), visit)
     }
 
-    fn look_for_missing(
+    fn verify_rows(
         &self,
         shard: ShardIndex,
         after: Option<PartitionHash>,
         rows_max: usize,
-    ) -> Result<Looked, StoreError> {
-        presence::look(self, shard, after, rows_max)
+    ) -> Result<VerifiedRows, StoreError> {
+        row_check::verify(self, shard, after, rows_max)
     }
 
     fn scan_partitions(
@@ -129,36 +129,36 @@ impl<V: RowView> Snapshot for V {
 }
 
 /// Decodes an item with its out-of-line values, and reports it if it is damaged.
-fn decode<'v>(view: &'v impl RowView, key: &[u8], row: &'v [u8]) -> Shown<'v> {
+fn decode<'v>(view: &'v impl RowView, key: &[u8], row: &'v [u8]) -> ScannedItem<'v> {
     whole(view, key, row).inspect_err(|error| {
         if let StoreError::Corrupt { .. } = error {
-            view.note_damage(key);
+            view.report_damage(key);
         }
     })
 }
 
-fn whole<'v>(view: &'v impl RowView, key: &[u8], row: &'v [u8]) -> Shown<'v> {
-    let (mut stored, apart) = items::decode(key, row)?;
-    if !apart.is_empty() {
-        apart::put_together(view, key, &mut stored.item, &apart)?;
+fn whole<'v>(view: &'v impl RowView, key: &[u8], row: &'v [u8]) -> ScannedItem<'v> {
+    let (mut stored, references) = items::decode(key, row)?;
+    if !references.is_empty() {
+        out_of_line::load_values(view, key, &mut stored.item, &references)?;
     }
     Ok(stored)
 }
 
-/// Visits partitions from `low` (exclusive if `is_behind`) until `visit` breaks.
+/// Visits partitions from `low` (exclusive if `is_exclusive`) until `visit` breaks.
 fn scan_names(
     view: &impl RowView,
     low: PartitionHash,
-    is_behind: bool,
+    is_exclusive: bool,
     high: Bound<Vec<u8>>,
     visit: &mut dyn FnMut(StoredPartition) -> ControlFlow<()>,
 ) -> Result<(), StoreError> {
     let low = low.0.to_vec();
-    let low = if is_behind { Bound::Excluded(low) } else { Bound::Included(low) };
+    let low = if is_exclusive { Bound::Excluded(low) } else { Bound::Included(low) };
     for row in view.range(Keyspace::Names, (low, high), false)? {
         let (key, row) = row?;
         let hash = names::hash_of(key).ok_or_else(|| StoreError::corrupt(names::NAME, key))?;
-        if visit(partition_rows::of_names(view, hash, row)?).is_break() {
+        if visit(partition::from_names_row(view, hash, row)?).is_break() {
             break;
         }
     }
@@ -170,7 +170,7 @@ fn scan_rows<'v>(
     view: &'v impl RowView,
     bounds: RowBounds,
     descending: bool,
-    visit: &mut dyn FnMut(PartitionHash, &'v str, Shown<'v>) -> ControlFlow<()>,
+    visit: &mut dyn FnMut(PartitionHash, &'v str, ScannedItem<'v>) -> ControlFlow<()>,
 ) -> Result<(), StoreError> {
     for row in view.range(Keyspace::Items, bounds, descending)? {
         let (key, row) = row?;

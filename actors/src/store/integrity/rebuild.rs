@@ -7,17 +7,17 @@
 //!
 //! Items, names and the index are separate B-trees, so one damaged page rarely affects two of them. Without the
 //! rebuild, a write to a partition with a missing row would find wrong counters and end the process. If a shard's
-//! checksum ([`super::row_sums`]) matches afterwards, nothing is lost. Otherwise unknown items are missing: the shard's
+//! checksum ([`super::metadata_sums`]) matches afterwards, nothing is lost. Otherwise unknown items are missing: the shard's
 //! metadata row is made unreadable, so that the shard recovers from all other replicas.
 
-use super::keys::{names, partitions, shards};
-use super::partition::PartitionState;
-use super::rows::{Keyspace, RowChange, RowView};
-use super::segments::Segment;
-use super::tree::Tree;
-use super::{CommitError, Snapshot, StoreError};
 use crate::ids::{Partition, PartitionHash, ShardIndex};
 use crate::limits::{RESTORE_SHARDS_MAX, RESTORE_STEP_ROWS};
+use crate::store::keys::{names, partitions, shards};
+use crate::store::partition::PartitionState;
+use crate::store::rows::{Keyspace, RowChange, RowView};
+use crate::store::segments::Segment;
+use crate::store::tree::Tree;
+use crate::store::{CommitError, Snapshot, StoreError};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, ControlFlow};
 
@@ -29,7 +29,7 @@ type Rows = BTreeMap<(Keyspace, Vec<u8>), Option<Vec<u8>>>;
 ///
 /// # Errors
 /// [`CommitError`].
-pub(super) fn restore(tree: &impl Tree, lost: &BTreeSet<ShardIndex>) -> Result<(), CommitError> {
+pub(in crate::store) fn restore(tree: &impl Tree, lost: &BTreeSet<ShardIndex>) -> Result<(), CommitError> {
     let mut lost = lost.iter().copied();
     loop {
         let some: BTreeSet<ShardIndex> = lost.by_ref().take(RESTORE_SHARDS_MAX).collect();
@@ -53,7 +53,7 @@ fn restore_some(tree: &impl Tree, lost: &BTreeSet<ShardIndex>) -> Result<(), Com
 ///
 /// # Errors
 /// [`CommitError`].
-pub(super) fn give_up(tree: &impl Tree, lost: &BTreeSet<ShardIndex>) -> Result<(), CommitError> {
+pub(in crate::store) fn mark_lost(tree: &impl Tree, lost: &BTreeSet<ShardIndex>) -> Result<(), CommitError> {
     let keys: Vec<_> = lost.iter().map(|shard| shards::key(*shard)).collect();
     let row = |key| RowChange { keyspace: Keyspace::Shards, key, value: Some(shards::UNKNOWN) };
     tree.apply(&mut keys.iter().map(|key| row(&key[..])))
@@ -104,8 +104,8 @@ fn held(
     segment: Segment,
 ) -> Result<BTreeMap<PartitionHash, PartitionState>, StoreError> {
     let mut held: BTreeMap<PartitionHash, PartitionState> = BTreeMap::new();
-    view.scan_segment(segment, None, &mut |hash, sort_key, shown| {
-        if let Ok(stored) = shown {
+    view.scan_segment(segment, None, &mut |hash, sort_key, scanned| {
+        if let Ok(stored) = scanned {
             let state = held.entry(hash).or_default();
             *state = state.and(PartitionState::of(hash, sort_key, &stored.item));
         }

@@ -1,0 +1,14 @@
+//! Detecting and repairing what a disk damaged or lost.
+//!
+//! | fault | detected by | when |
+//! |---|---|---|
+//! | a damaged item row | its checksum, then queued in [`damage`] | on every read |
+//! | a missing item row | [`row_check`] | before a shard is first used after a start |
+//! | wrong counters of a partition | [`audit`] | during a repair |
+//! | a damaged or missing metadata row | `metadata_sums`, then repaired by `rebuild` | when the store is opened |
+
+pub mod audit;
+pub mod damage;
+pub(super) mod metadata_sums;
+pub(super) mod rebuild;
+pub mod row_check;
