@@ -19,7 +19,7 @@ use troupe_actors::control::{
 use troupe_actors::ids::{BucketId, NodeId, PartitionHash};
 use troupe_actors::layout::{LayoutParameters, NodeRole, StagedRole};
 use troupe_actors::shard::message::MergeRequest;
-use troupe_actors::transport::{admits_first_bytes, take_bytes_of_a_peer};
+use troupe_actors::transport::{admits_first_bytes, feed_peer_bytes};
 use troupe_actors::{antientropy, membership, replication};
 
 #[cfg(test)]
@@ -138,7 +138,7 @@ pub fn config(input: &[u8]) {
 /// If a peer is admitted: that takes the secret.
 pub fn frames(input: &[u8]) {
     assert!(!admits_first_bytes(input), "a forged proof was accepted");
-    take_bytes_of_a_peer(input);
+    feed_peer_bytes(input);
 }
 
 /// The body of a peer's message to any subsystem: a merge, a repair, a read, gossip, a change of the control plane.

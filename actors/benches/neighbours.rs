@@ -23,7 +23,7 @@ use troupe_actors::store::lane::LaneHandle;
 use troupe_actors::store::lane::actor::LaneActor;
 use troupe_actors::store::lmdb::{LmdbOptions, LmdbStore};
 use troupe_actors::store::{CommitError, Epoch, LaneId};
-use troupe_actors::transport::Alone;
+use troupe_actors::transport::NoPeers;
 
 const NODE: NodeId = NodeId([1; 32]);
 
@@ -87,7 +87,7 @@ fn start(dir: &Path, lane: &Arbiter, shards: &Arbiter) -> Shards {
     let lanes = [(store as _, LaneHandle::new(actor.recipient()))];
     let mut rng = rand::rngs::StdRng::seed_from_u64(1);
     let limits = ShardLimits::default();
-    Shards::start(NODE, &Alone::peers(), limits, &mut rng, &lanes, &[shards.handle()]).unwrap()
+    Shards::start(NODE, &NoPeers::peers(), limits, &mut rng, &lanes, &[shards.handle()]).unwrap()
 }
 
 fn main() {

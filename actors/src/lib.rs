@@ -13,11 +13,11 @@
 //! membership  which nodes are up
 //! incarnation   whether this node still has what it stored
 //!   transport   requests between nodes
-//!       ids, limits, clock, mutation, waits, whole_file, aside
+//!       ids, limits, clock, mutation, request_timing, whole_file, blocking
 //! ```
 
 pub mod antientropy;
-pub mod aside;
+pub mod blocking;
 pub mod causality;
 pub mod clock;
 pub mod control;
@@ -28,8 +28,8 @@ pub mod limits;
 pub mod membership;
 pub mod mutation;
 pub mod replication;
+pub mod request_timing;
 pub mod shard;
 pub mod store;
 pub mod transport;
-pub mod waits;
 pub mod whole_file;

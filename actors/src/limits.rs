@@ -74,11 +74,11 @@ pub const SHARD_REQUESTS_MAX: usize = 4096;
 
 /// Messages that a shard handles before it yields to the other shards of its thread. The actor runtime allows at most
 /// 16 anyway.
-pub const SHARD_TURN_MESSAGES_MAX: usize = 16;
+pub const SHARD_YIELD_MESSAGES: usize = 16;
 
 /// Bytes of new states that a shard builds before it yields to the other shards of its thread: about 0.1 ms of copying.
 /// The write that crosses the limit is finished first.
-pub const SHARD_TURN_BYTES_MAX: usize = 256 << 10;
+pub const SHARD_YIELD_BYTES: usize = 256 << 10;
 
 /// Writes of one shard that may wait for the disk. Beyond it: 503, nothing applied.
 pub const SHARD_WRITES_IN_FLIGHT_MAX: usize = 4096;
@@ -181,7 +181,7 @@ pub const COUNT_REPAIRS_MAX: usize = 64;
 
 /// How long a read waits for lagging replicas to store its read repair, in milliseconds. Beyond it: 503, because the
 /// result may not be on a quorum.
-pub const MEND_TIMEOUT_MS: u64 = 2_000;
+pub const READ_REPAIR_TIMEOUT_MS: u64 = 2_000;
 
 // ---- Control plane ----
 
@@ -251,7 +251,7 @@ pub const CONTROL_MESSAGES_PER_EXCHANGE: usize = 64;
 pub const CONTROL_INBOX_MAX: usize = 4096;
 
 /// Peer messages that are persisted in one transaction: 16 MiB if each has the largest size.
-pub const CONTROL_TAKEN_TOGETHER_MAX: usize = 64;
+pub const CONTROL_MERGE_BATCH_MAX: usize = 64;
 
 /// Recent decrees that a node keeps for lagging peers. A peer that missed more compares rows.
 pub const DECREES_KEPT_MAX: usize = 64;
@@ -263,7 +263,7 @@ pub const DECREES_KEPT_BYTES_MAX: usize = 1 << 20;
 pub const DECREE_FINISHED_AFTER_MS: u64 = 2000;
 
 /// Milliseconds that each further voter waits longer, so that two voters do not preempt each other.
-pub const DECREE_TURN_MS: u64 = 1000;
+pub const DECREE_STAGGER_MS: u64 = 1000;
 
 /// The latest wall clock time, in milliseconds since 1970: the year 6429. A later reading is clamped, so that stamps,
 /// dots and boot numbers can always be incremented.
@@ -304,7 +304,7 @@ pub const MEMBERS_MAX: usize = 16_384;
 pub const MEMBERSHIP_INBOX_MAX: usize = 4096;
 
 /// Stores that a node may report: one per lane. A report with more is ignored.
-pub const MEMORY_STORES_MAX: usize = 1024;
+pub const REPORTED_STORES_MAX: usize = 1024;
 
 /// Its own past starts that a node records, to detect that another process ran under its id. A peer's report that is
 /// more starts old proves nothing.
@@ -316,7 +316,7 @@ pub const ANSWERS_AWAITED_TICKS: u32 = 3;
 
 /// Seconds between two saves of the newest commits that peers reported. A crash loses at most this interval, which
 /// could hide only a restored image that is younger than the interval.
-pub const HEARD_SAVE_TICKS: u32 = 2;
+pub const PEER_COMMITS_SAVE_TICKS: u32 = 2;
 
 // ---- Store and journal ----
 
@@ -340,7 +340,7 @@ pub const STORE_GROWTH_BYTES: u64 = 1 << 20;
 pub const STORE_RESERVATION_BYTES: u64 = 4 << 20;
 
 /// A store is reported as full when it has no space for a value of this many bytes: an ordinary write.
-pub const ROOM_LOOKED_FOR_BYTES: u64 = 64 << 10;
+pub const FREE_SPACE_PROBE_BYTES: u64 = 64 << 10;
 
 /// Bytes preallocated in addition to what rows need. LMDB copies pages on write, and one of the smallest checkpoint
 /// transactions writes this much before the replaced pages are free.
@@ -407,14 +407,14 @@ pub const REPAIR_BYTES_PER_S: u64 = 32 << 20;
 
 /// Rows that the row check of a shard reads from one snapshot: about 50 ms. A larger partition is still read from a
 /// single snapshot.
-pub const LOOK_ROWS_MAX: usize = 50_000;
+pub const ROW_CHECK_ROWS_MAX: usize = 50_000;
 
 /// Row checks that run at once, each on a thread of its own. Other shards wait, and so do their requests.
-pub const LOOKS_MAX: usize = 2;
+pub const ROW_CHECKS_MAX: usize = 2;
 
 /// How long a read, or a write that this node coordinates, waits for its shard's row check, in milliseconds. Then
 /// another replica is asked. If no replica is ready, the client gets a 503.
-pub const LOOK_PATIENCE_MS: u64 = 500;
+pub const ROW_CHECK_WAIT_MS: u64 = 500;
 
 /// Rows per transaction when a store that is being opened rebuilds partition rows that the disk lost.
 pub const RESTORE_STEP_ROWS: usize = 10_000;
@@ -467,7 +467,7 @@ pub const ENTROPY_SPANS_MAX: usize = 64;
 pub const ENTROPY_KEYS_MAX: usize = 2_048;
 
 /// Keys in one answer about spans: 2 MiB with the longest keys. The remaining spans are requested again.
-pub const ENTROPY_LOOK_ROWS_MAX: usize = 2_048;
+pub const ENTROPY_LISTED_KEYS_MAX: usize = 2_048;
 
 /// Bytes of states in one message, unless a single one is larger.
 pub const ENTROPY_STATES_BYTES_MAX: usize = 1 << 20;
@@ -504,17 +504,17 @@ pub const TOMBSTONE_DELAY_MS_DEFAULT: u64 = 24 * 60 * 60 * 1000;
 
 /// Passes of tombstone collection over all shards per tombstone delay. A tombstone is collected one or two passes after
 /// its delay.
-pub const FORGETTING_PASSES_IN_DELAY: u32 = 24;
+pub const TOMBSTONE_PASSES_PER_DELAY: u32 = 24;
 
 /// The shortest and the longest time between two passes, in milliseconds. A pass reads a row for each partition.
-pub const FORGETTING_INTERVAL_MS: [u64; 2] = [1_000, 3_600_000];
+pub const TOMBSTONE_PASS_INTERVAL_MS: [u64; 2] = [1_000, 3_600_000];
 
 /// Rows that one step of tombstone collection reads: a few milliseconds of work.
-pub const FORGETTING_LOOK_ROWS: usize = 4_096;
+pub const TOMBSTONE_STEP_ROWS: usize = 4_096;
 
 /// After each step, tombstone collection pauses this many times as long as the step took. It thus uses a tenth of a
 /// core.
-pub const FORGETTING_REST_FACTOR: u32 = 9;
+pub const TOMBSTONE_PAUSE_FACTOR: u32 = 9;
 
 // ---- Transport ----
 
@@ -534,7 +534,7 @@ pub const FRAME_BYTES_MAX: usize = PIECE_BYTES_MAX + (1 << 10);
 pub const LINK_WRITE_BYTES: usize = 4 * PIECE_BYTES_MAX;
 
 /// Bytes that one link reads before it yields to the other links of its thread.
-pub const LINK_READ_TURN_BYTES: usize = 256 << 10;
+pub const LINK_READ_YIELD_BYTES: usize = 256 << 10;
 
 /// Longest deadline of a request between nodes, in milliseconds. A longer one is clamped.
 pub const REQUEST_DEADLINE_MS_MAX: u64 = 86_400_000;
@@ -589,13 +589,13 @@ pub const RIVAL_ANSWER_MS_MAX: u64 = 1500;
 
 /// How long a duplicate node stays reported, in milliseconds. A service manager that restarts the copy renews the
 /// report.
-pub const DUPLICATE_SHOWN_MS: u64 = 600_000;
+pub const DUPLICATE_REPORTED_MS: u64 = 600_000;
 
 /// Duplicate nodes that are reported at once. Further ones are only logged.
-pub const DUPLICATES_SHOWN_MAX: usize = 16;
+pub const DUPLICATES_REPORTED_MAX: usize = 16;
 
 /// Longest description of a process's location: its advertised address and the address that it connects from.
-pub const PLACE_BYTES_MAX: usize = PEER_ADDR_BYTES_MAX + 64;
+pub const LOCATION_BYTES_MAX: usize = PEER_ADDR_BYTES_MAX + 64;
 
 /// How long `node connect` waits, in milliseconds: one attempt, after one that was already in progress.
 pub const CONNECT_MS_MAX: u64 = HANDSHAKE_MS_MAX + 1000;
@@ -611,7 +611,7 @@ pub const RETIRED_LINK_MS: u64 = 2000;
 
 /// Milliseconds that the node with the larger id waits before it redials, so that a pair seldom opens two connections
 /// at once.
-pub const DIAL_COURTESY_MS: u64 = 500;
+pub const DIAL_STAGGER_MS: u64 = 500;
 
 /// Peer addresses that a node keeps: more than a cluster has nodes. Further addresses are ignored.
 pub const PEER_ADDRS_MAX: usize = 8192;

@@ -20,7 +20,7 @@ macro_rules! mutations {
 
 mutations! {
     /// A shard that lost data keeps the actor id of its previous epoch.
-    ActorIdReusedAfterAmnesia,
+    ActorIdReusedAfterDataLoss,
     /// A shard resumes above its stored dots instead of above the watermark.
     WatermarkIgnored,
     /// The stored watermark is the newest dot time instead of a time ahead of it.
@@ -38,9 +38,9 @@ mutations! {
     /// Pollers are woken when a write is handed to the lane.
     NotifyBeforeCommit,
     /// A poll reads first and subscribes afterwards.
-    SubscribeAfterLook,
+    SubscribeAfterRead,
     /// A poll ignores a signal that arrives while it reads.
-    SignalDuringLookForgotten,
+    SignalDuringReadIgnored,
     /// The list of recent changes drops its oldest entry without raising its floor.
     RingFloorNotRaised,
     /// A seen marker covers minted dots instead of only committed ones.
@@ -75,9 +75,9 @@ mutations! {
     AnsweredWithoutTheRepair,
     /// During a layout change, a read returns a state that a quorum of the read version holds and the next version
     /// lacks.
-    ShownBeforeTheNextVersionHoldsIt,
+    ReturnedBeforeTheNextVersionHoldsIt,
     /// A read returns a state that only a read quorum holds, which later reads may miss.
-    ShownOnAReadQuorum,
+    RepairedOnAReadQuorum,
     /// The index returns the first replica's counts and ignores the other replicas.
     IndexFromOneReplica,
     /// The pages of replicas are merged beyond the end of the shortest.
@@ -85,19 +85,19 @@ mutations! {
     /// A replica's deleted items are filtered out before its page is merged.
     FilterBeforeMerge,
     /// A poll that lost a replica subscribes again without reading again.
-    LostReplicaNotLookedAt,
+    LostReplicaNotReadAgain,
     /// A replica's pair of a seen marker is used at another replica.
     MarkerOfAnotherReplica,
     /// A range poll reads a quorum of replicas, and its marker also covers other replicas that reported changes.
     MarkerOfReplicasNotRead,
     /// A range poll returns changes that too few replicas hold, without completing the read repair.
-    ChangesShownBeforeTheRepair,
+    ChangesReturnedBeforeTheRepair,
     /// A token is accepted for any item.
     TokenOfAnotherItemAccepted,
     /// A group is acknowledged once its record is written, before it is synced.
     AcknowledgedBeforeTheSync,
     /// Journal space is reused before the tree holds the rows that were stored there.
-    RoomGivenBackBeforeTheTree,
+    JournalReusedBeforeTheCheckpoint,
     /// A snapshot takes the tables and then the tree, and does not check for a checkpoint in between.
     OldTableHidesNewerTree,
     /// A node counts in a read quorum before it knows whether it lost data.
@@ -113,9 +113,9 @@ mutations! {
     /// A node that restarts while it queries its peers compares their replies with its state at the restart.
     AskingSinceTheLastStart,
     /// A node reports its commits to peers before the end of its data loss check is durable.
-    ToldBeforeItIsDurable,
+    CommitsReportedBeforeDurable,
     /// A peer in a new incarnation is answered before the shards are notified of it.
-    RebornPeerNotAnnounced,
+    NewIncarnationNotAnnounced,
     /// A shard's clock is raised when a round begins, before the round's states are stored.
     ClockRaisedBeforeTheRound,
     /// A shard's clock is raised to what the other replica had committed when the round ended.
@@ -133,7 +133,7 @@ mutations! {
     /// A tombstone is dropped although the shard clock does not cover its whole context.
     UnknownTombstoneDropped,
     /// A replica that lost data reports itself complete.
-    AmnesiacReplicaCounted,
+    RecoveringReplicaCounted,
     /// A shard is removed once the newest layout version does not name this node, while an older one still does.
     ShardDroppedBeforeRetirement,
     /// Recovery skips the newest journal record.
@@ -153,7 +153,7 @@ mutations! {
     /// An acknowledgement counts although the replica lost data since.
     AckOfAnEarlierIncarnationCounted,
     /// A replica that lost data votes.
-    AmnesiacVotes,
+    RecoveringReplicaVotes,
     /// An incomplete replica closes the actors that others compare with it.
     IncompleteReplicaClosesActors,
     /// An actor is closed by comparisons that missed its in-flight writes.
@@ -173,7 +173,7 @@ mutations! {
     /// A tombstone is dropped without storing the clock that replaces it in the same transaction.
     DroppedWithoutTheClock,
     /// A follower that missed a deletion whose tombstone was collected receives only the other changes.
-    ForgottenDeletionNotTold,
+    CollectedDeletionNotReported,
     /// A merge is acknowledged before it is durable.
     MergeAcknowledgedBeforeTheCommit,
     /// A decree counts as chosen once the first node has accepted it.
@@ -189,9 +189,9 @@ mutations! {
     /// A node that was declared down keeps its old identity.
     IdentityNotRenewed,
     /// An acceptor that lost its promises keeps promising and accepting.
-    AmnesiacAcceptorPromises,
+    RecoveringAcceptorPromises,
     /// An acceptor that lost its promises adopts the ballot of the others instead of starting a new era.
-    RecallWithoutANewBallot,
+    RecoveryWithoutANewBallot,
     /// A replica reports rows that its disk lost as deleted.
     MissingRowsVouchedFor,
     /// The control plane accepts changes from a node without a role.
@@ -201,7 +201,7 @@ mutations! {
     /// The control plane accepts a stamp that no later one can exceed.
     EveryStampTaken,
     /// A node counts as up to date because it agrees with a node that lost data.
-    ForgetfulNodeConfirms,
+    RecoveringNodeConfirms,
 }
 
 impl Mutation {
@@ -212,7 +212,7 @@ impl Mutation {
         Mutation::ContextTakenForState,
         Mutation::UnknownTombstoneDropped,
         Mutation::StateSentStripped,
-        Mutation::AmnesiacReplicaCounted,
+        Mutation::RecoveringReplicaCounted,
         Mutation::ShardDroppedBeforeRetirement,
     ];
 
@@ -228,12 +228,12 @@ impl Mutation {
         Mutation::AcceptorAnswersBeforePersist,
         Mutation::ChangeAcknowledgedWithoutMajority,
         Mutation::BallotUsedAgain,
-        Mutation::AmnesiacAcceptorPromises,
-        Mutation::RecallWithoutANewBallot,
+        Mutation::RecoveringAcceptorPromises,
+        Mutation::RecoveryWithoutANewBallot,
         Mutation::NodeWithoutRoleObeyed,
         Mutation::SecretsSentToNodeWithoutRole,
         Mutation::EveryStampTaken,
-        Mutation::ForgetfulNodeConfirms,
+        Mutation::RecoveringNodeConfirms,
     ];
 
     /// The mutations that the data loss simulator detects.
@@ -244,15 +244,15 @@ impl Mutation {
         Mutation::RunOfACopyIgnored,
         Mutation::LossForgottenByRestart,
         Mutation::AskingSinceTheLastStart,
-        Mutation::ToldBeforeItIsDurable,
-        Mutation::RebornPeerNotAnnounced,
+        Mutation::CommitsReportedBeforeDurable,
+        Mutation::NewIncarnationNotAnnounced,
     ];
 
     /// The mutations that the tests of replicated shards detect.
     pub const OF_THE_STATES: &[Mutation] = &[
         Mutation::QuorumCountedOverVersionsTogether,
         Mutation::AckOfAnEarlierIncarnationCounted,
-        Mutation::AmnesiacVotes,
+        Mutation::RecoveringReplicaVotes,
         Mutation::IncompleteReplicaClosesActors,
         Mutation::ClockOfWhatWasMinted,
         Mutation::StrippedByAClockNotStored,
@@ -268,15 +268,15 @@ impl Mutation {
         Mutation::SecondCoordinatorAfterSilence,
         Mutation::MergeWithoutTheClock,
         Mutation::ItemFromOneReplica,
-        Mutation::ShownBeforeTheNextVersionHoldsIt,
-        Mutation::ShownOnAReadQuorum,
+        Mutation::ReturnedBeforeTheNextVersionHoldsIt,
+        Mutation::RepairedOnAReadQuorum,
         Mutation::IndexFromOneReplica,
         Mutation::PageMergedBeyondItsEnd,
         Mutation::FilterBeforeMerge,
-        Mutation::LostReplicaNotLookedAt,
+        Mutation::LostReplicaNotReadAgain,
         Mutation::MarkerOfAnotherReplica,
         Mutation::MarkerOfReplicasNotRead,
-        Mutation::ChangesShownBeforeTheRepair,
+        Mutation::ChangesReturnedBeforeTheRepair,
     ];
 }
 

@@ -22,7 +22,7 @@ use troupe_actors::store::lane::{Fence, LaneHandle};
 use troupe_actors::store::lmdb::{LmdbOptions, LmdbStore};
 use troupe_actors::store::segments::SegmentDigests;
 use troupe_actors::store::{CommitError, Epoch, LaneId, Snapshot, Store, StoreError, StoreSnapshot, Write};
-use troupe_actors::transport::Alone;
+use troupe_actors::transport::NoPeers;
 
 const NODE: NodeId = NodeId([1; 32]);
 
@@ -101,7 +101,7 @@ fn run_until_killed(dir: &Path) {
         let mut rng = rand::rngs::StdRng::seed_from_u64(1);
         let lanes = [(store as _, LaneHandle::new(lane.recipient()))];
         let (limits, arbiters) = (ShardLimits::default(), [shard_arbiter.handle()]);
-        let shards = Shards::start(NODE, &Alone::peers(), limits, &mut rng, &lanes, &arbiters).unwrap();
+        let shards = Shards::start(NODE, &NoPeers::peers(), limits, &mut rng, &lanes, &arbiters).unwrap();
         let shard = partition().shard();
         let one = |value| Arc::new(vec![write(value)]);
         shards.write(shard, one(b"acknowledged"), WritePlan::sole_replica(NODE)).await.unwrap();

@@ -2,7 +2,7 @@ use super::UsageError;
 use super::model::ErrorBody;
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
-use troupe_actors::aside::AsideError;
+use troupe_actors::blocking::BlockingError;
 use troupe_actors::control::{ControlError, NameError};
 use troupe_actors::ids::BucketId;
 use troupe_actors::replication::replicas::ReadError;
@@ -74,7 +74,7 @@ pub(super) enum AdminError {
     #[error(transparent)]
     Replicas(ReadError),
     #[error(transparent)]
-    Aside(AsideError),
+    Aside(BlockingError),
 }
 
 impl From<UsageError> for AdminError {

@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::sleep;
 use troupe_actors::clock::wall_now;
-use troupe_actors::control::{ControlSnapshot, Standing};
+use troupe_actors::control::{ControlSnapshot, Readiness};
 use troupe_actors::ids::NodeId;
 use troupe_actors::limits::SHARD_COUNT;
 use troupe_actors::transport::{DiskState, Duplicate, Goodbye};
@@ -365,7 +365,7 @@ fn of_standing(admin: &Admin, served: usize) -> Option<Finding> {
         return Some(Finding::NoRole(admin.identity.node));
     }
     if !admin.control.serves() {
-        let has_agreed = matches!(admin.control.status().standing, Standing::AgreedAt(_));
+        let has_agreed = matches!(admin.control.status().readiness, Readiness::AgreedAt(_));
         return Some(if has_agreed { Finding::CutOff } else { Finding::Joining });
     }
     if !snapshot.layout.is_assigned() {

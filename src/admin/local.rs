@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
-use troupe_actors::aside;
+use troupe_actors::blocking;
 use troupe_actors::ids::NodeId;
 use troupe_actors::layout::ShardSet;
 
@@ -101,7 +101,7 @@ pub(crate) async fn answer(admin: &Admin, call: LocalCall) -> LocalAnswer {
         }
         call => {
             let (node, view) = (admin.identity.node, admin.view.clone());
-            let answered = aside::run(move || answer_blocking(node, &*view, call)).await;
+            let answered = blocking::run(move || answer_blocking(node, &*view, call)).await;
             answered.unwrap_or_else(|error| Err(error.to_string()))
         }
     };

@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io::Read;
-use troupe_actors::aside::AsideError;
+use troupe_actors::blocking::BlockingError;
 use troupe_actors::clock::WallMs;
 use troupe_actors::ids::{BucketId, NodeId};
 use troupe_actors::layout::LayoutParameters;
@@ -143,7 +143,7 @@ pub enum UsageError {
     Replicas(#[from] ReadError),
     /// This node cannot look.
     #[error(transparent)]
-    Aside(#[from] AsideError),
+    Aside(#[from] BlockingError),
 }
 
 /// Why a variable is not changed or shown.

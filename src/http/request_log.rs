@@ -6,7 +6,7 @@ use std::fmt;
 use std::time::Duration;
 use troupe_actors::control::KeyId;
 use troupe_actors::ids::{BucketId, Partition};
-use troupe_actors::waits::Waits;
+use troupe_actors::request_timing::RequestTiming;
 
 /// Who asked for what, as far as it is known.
 #[derive(Clone, Copy, Debug)]
@@ -47,7 +47,7 @@ impl SlowLog {
         partition: Option<&Partition>,
         status: u16,
         took: Duration,
-        waits: &Waits,
+        timing: &RequestTiming,
     ) {
         let partition = partition.map(|partition| match self.shows_partition_keys {
             // Quoted, so that a key cannot forge a field or a line.
@@ -57,8 +57,8 @@ impl SlowLog {
         log::warn!(
             target: "troupe::http",
             call = asked.call.name(), bucket:% = OrDash(asked.bucket), key:% = OrDash(asked.key),
-            partition:% = OrDash(partition), status, ms = ms(took), queue_ms = ms(waits.queue()),
-            journal_ms = ms(waits.journal()), peers_ms = ms(waits.peers()), peer:% = OrDash(waits.slowest_peer());
+            partition:% = OrDash(partition), status, ms = ms(took), queue_ms = ms(timing.queue()),
+            journal_ms = ms(timing.journal()), peers_ms = ms(timing.peers()), peer:% = OrDash(timing.slowest_peer());
             "slow request"
         );
     }

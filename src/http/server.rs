@@ -22,8 +22,8 @@ use std::sync::Arc;
 use troupe_actors::clock::monotonic_now;
 use troupe_actors::control::Control;
 use troupe_actors::replication::replicas::Replicas;
+use troupe_actors::request_timing::RequestTiming;
 use troupe_actors::shard::Shards;
-use troupe_actors::waits::Waits;
 
 /// What the K2V server stands on.
 pub(crate) struct K2vParts {
@@ -157,9 +157,9 @@ async fn serve(
     metrics: &CallMetrics,
 ) -> ServiceResponse {
     let started = monotonic_now();
-    let (in_flight, waits) = (metrics.begin(), Waits::default());
+    let (in_flight, timing) = (metrics.begin(), RequestTiming::default());
     let Served { mut response, asked, refusal, is_poll, partition } =
-        waits.follow(gateway.serve(&mut request)).await;
+        timing.scope(gateway.serve(&mut request)).await;
     drop(in_flight);
     if gateway.service.stopping.has_begun() {
         response.head_mut().set_connection_type(ConnectionType::Close);
@@ -168,7 +168,7 @@ async fn serve(
     let status = response.status().as_u16();
     metrics.answered(asked.call, status, took);
     if took > slow.after && !is_poll {
-        slow.write(asked, partition.as_ref(), status, took, &waits);
+        slow.write(asked, partition.as_ref(), status, took, &timing);
     }
     if let Some(code) = refusal {
         request_log::refused(asked, status, code);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use troupe_actors::clock::monotonic_now;
 use troupe_actors::ids::NodeId;
 use troupe_actors::transport::{
-    Carry, Link, LinkState, NotSent, OnOutcome, Peers, RequestError, Subsystem, UnknownOutcome,
+    Link, LinkState, NotSent, OnOutcome, Peers, RequestError, Subsystem, Transport, UnknownOutcome,
 };
 
 /// The way to the other nodes, with every request counted.
@@ -78,7 +78,7 @@ fn of(counts: &[Counts; Subsystem::ALL.len()], subsystem: Subsystem) -> &Counts 
     &counts[at.expect("all subsystems are in the list of all")]
 }
 
-impl Carry for CountedPeers {
+impl Transport for CountedPeers {
     fn ask(
         &self,
         to: NodeId,

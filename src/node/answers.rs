@@ -23,7 +23,7 @@ use troupe_actors::ids::{BucketId, NodeId};
 use troupe_actors::limits::SHARD_COUNT;
 use troupe_actors::replication::replicas::ReadError;
 use troupe_actors::store::journalled::NodeStats;
-use troupe_actors::transport::{Carry, DiskState, Duplicate, Goodbye, PeerAddr};
+use troupe_actors::transport::{DiskState, Duplicate, Goodbye, PeerAddr, Transport};
 
 /// Between two tries to count what a bucket holds.
 const USAGE_RETRY: Duration = Duration::from_millis(200);
@@ -173,7 +173,7 @@ impl NodeView for StoreView {
 
     fn memory_warning(&self) -> Option<String> {
         let recalls = || {
-            self.control.status().is_recalling.then(|| {
+            self.control.status().is_recovering_promises.then(|| {
                 "this node lost its disk, and votes on no change of buckets, keys or the layout until the other nodes that hold shards have told it \
                  what it had promised: start those that are down. Should they not come back: `troupe repair lost-data`"
                     .to_owned()

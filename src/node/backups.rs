@@ -25,7 +25,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::Semaphore;
-use troupe_actors::aside;
+use troupe_actors::blocking;
 use troupe_actors::limits::COPY_FREE_BYTES_MIN as FREE_BYTES_MIN;
 use troupe_actors::store::StoreError;
 use troupe_actors::store::journalled::NodeStore;
@@ -157,7 +157,7 @@ impl Backups {
                     continue;
                 }
                 let taker = Arc::clone(&parts);
-                let taken = aside::run(move || taker.take_automatic()).await;
+                let taken = blocking::run(move || taker.take_automatic()).await;
                 match taken {
                     Ok(Ok(path)) => log::info!("took the snapshot {}", path.display()),
                     Ok(Err(SnapshotError::Stopping)) => return,

@@ -4,7 +4,7 @@ use super::repair::Repairs;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
-use troupe_actors::aside;
+use troupe_actors::blocking;
 use troupe_actors::clock::monotonic_now;
 use troupe_actors::ids::PartitionHash;
 use troupe_actors::limits::DAMAGED_ITEMS_MAX;
@@ -32,7 +32,7 @@ pub(super) fn keep_replacing(stores: StoreSet<NodeStore>, repairs: Repairs) {
                 }
                 let repairs = repairs.clone();
                 // The outcome for each item is logged there.
-                if let Ok(Err(error)) = aside::run(move || repairs.mend(partition)).await {
+                if let Ok(Err(error)) = blocking::run(move || repairs.mend(partition)).await {
                     log::error!("a partition with damaged items cannot be read: {error}");
                 }
                 tried.insert(partition, monotonic_now());

@@ -70,7 +70,7 @@ impl DataLossWatch {
         shards: ShardsOfNode,
     ) -> DataLossWatch {
         let (port, inbox) = incarnation::inbox();
-        service.hand_on(port);
+        service.forward_to(port);
         let parts = IncarnationParts {
             peers: rpc.peers(),
             wrap: |message| Message::Incarnation(message).encode(),
@@ -86,7 +86,7 @@ impl DataLossWatch {
         shards.shards.look_through_first(Arc::new(move |shard| !of.holds_alone(shard)));
         // The control plane must know this before it contacts any peer.
         let forwarded = Forwarded::of(&shards, &incarnation, None);
-        shards.control.remembers(forwarded.remembers).await;
+        shards.control.set_data_intact(forwarded.remembers).await;
         let forwarder = actix_rt::spawn(forward_changes(shards.clone(), incarnation.clone(), forwarded));
         DataLossWatch { status: DataLossStatus { incarnation, shards }, forwarder }
     }
@@ -106,7 +106,7 @@ async fn forward_changes(shards: ShardsOfNode, incarnation: Incarnation, mut for
             incarnation.set_replicas(shards.other_replicas()).await;
         }
         if now.remembers != forwarded.remembers {
-            shards.control.remembers(now.remembers).await;
+            shards.control.set_data_intact(now.remembers).await;
         }
         forwarded = now;
     }
@@ -206,7 +206,7 @@ impl LocalShards for ShardsOfNode {
     }
 
     fn is_complete(&self) -> bool {
-        let knows_the_cluster = self.control.status().standing != control::Standing::Joining;
+        let knows_the_cluster = self.control.status().readiness != control::Readiness::Joining;
         knows_the_cluster && !ShardIndex::all().any(|shard| self.shards.is_amnesiac(shard))
     }
 }

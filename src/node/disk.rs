@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
-use troupe_actors::aside;
+use troupe_actors::blocking;
 use troupe_actors::clock::monotonic_now;
 use troupe_actors::store::CommitError;
 use troupe_actors::store::lane::actor::{CheckFreeSpace, LaneActor};
@@ -77,7 +77,7 @@ async fn keep_watching<Looking: Future<Output = DiskState>>(
         if touched.is_none_or(|at| at.elapsed() >= TOUCH_INTERVAL) {
             touched = Some(monotonic_now());
             // Without a thread there is no news of the disk.
-            let _ = disk.waits_for(aside::run(touch.clone())).await;
+            let _ = disk.waits_for(blocking::run(touch.clone())).await;
         }
         let state = disk.waits_for(look()).await;
         disk.is(state);

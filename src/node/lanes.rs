@@ -9,7 +9,7 @@ use rustix::process::{Resource, getrlimit};
 use std::path::Path;
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use troupe_actors::aside;
+use troupe_actors::blocking;
 use troupe_actors::limits::{ADDRESS_SPACE_PARTS, JOURNAL_BYTES_MAX};
 use troupe_actors::store::journalled::{Durability, LanesOptions, NodeStore};
 use troupe_actors::store::lane::LaneHandle;
@@ -108,7 +108,7 @@ impl Lanes {
         self.drain().await;
         stop_and_join(self.arbiters).await;
         self.stores.iter().for_each(|store| store.stop_background());
-        let joined = aside::run_in_any_case(|| {
+        let joined = blocking::run_or_inline(|| {
             // A thread that panicked has ended the process.
             self.background.into_iter().for_each(|thread| _ = thread.join());
         });
@@ -155,7 +155,7 @@ fn in_background(
 
 /// Ends the arbiters' threads and waits for them.
 pub(super) async fn stop_and_join(arbiters: Vec<Arbiter>) {
-    let joined = aside::run_in_any_case(move || {
+    let joined = blocking::run_or_inline(move || {
         for arbiter in arbiters {
             arbiter.stop();
             // A thread that panicked has ended too.

@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use troupe_actors::ids::NodeId;
 use troupe_actors::limits::REQUEST_DEADLINE_MS_MAX;
-use troupe_actors::transport::{Carry, Link, Refusal, Serve, Subsystem};
+use troupe_actors::transport::{Link, PeerService, Refusal, Subsystem, Transport};
 
 /// How long another node may take: an operator waits.
 const DEADLINE: Duration = Duration::from_secs(5);
@@ -26,7 +26,7 @@ impl OperatorService {
     }
 }
 
-impl Serve for OperatorService {
+impl PeerService for OperatorService {
     fn serve(&self, _: NodeId, body: Bytes) -> BoxFuture<'static, Result<Bytes, Refusal>> {
         let shown = Arc::clone(&self.0);
         async move {
@@ -39,7 +39,7 @@ impl Serve for OperatorService {
         .boxed()
     }
 
-    fn told(&self, _: NodeId, _: Bytes) {
+    fn on_tell(&self, _: NodeId, _: Bytes) {
         // Nothing is told one way.
     }
 
@@ -52,7 +52,7 @@ impl Serve for OperatorService {
 const SNAPSHOT_DEADLINE: Duration = Duration::from_millis(REQUEST_DEADLINE_MS_MAX);
 
 /// Asks another node.
-pub(super) fn ask(carry: &dyn Carry, node: NodeId, call: &LocalCall) -> BoxFuture<'static, LocalAnswer> {
+pub(super) fn ask(carry: &dyn Transport, node: NodeId, call: &LocalCall) -> BoxFuture<'static, LocalAnswer> {
     let Ok(body) = serde_json::to_vec(call) else {
         return std::future::ready(LocalAnswer::Error("the call cannot be sent".to_owned())).boxed();
     };

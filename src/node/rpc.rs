@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::task::JoinHandle;
-use troupe_actors::aside;
+use troupe_actors::blocking;
 use troupe_actors::clock::wall_now;
 use troupe_actors::control::{Control, OnCluster};
 use troupe_actors::ids::{ClusterId, NodeId};
@@ -26,7 +26,7 @@ use troupe_actors::membership::{self, About, MemberId, Membership, MembershipInb
 use troupe_actors::store::journalled::NodeStore;
 use troupe_actors::store::set::StoreSet;
 use troupe_actors::transport::tcp::{KnownPeers, Tcp, TcpOptions};
-use troupe_actors::transport::{Carry, ClusterSecret, Duplicate, Environment, PeerAddr, Peers, Services};
+use troupe_actors::transport::{Duplicate, Environment, PeerAddr, Peers, RpcSecret, Services, Transport};
 
 /// How often it is looked at what the stores have committed, and whether there is something new to remember.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
@@ -115,7 +115,7 @@ impl Rpc {
 
     /// Watches which nodes are up, and connects to those that others tell of.
     pub(super) fn start_membership(&mut self, node: NodeId, inbox: MembershipInbox) -> Membership {
-        let addr = self.public_addr.as_deref().and_then(|addr| membership::PeerAddr::new(addr).ok());
+        let addr = self.public_addr.as_deref().and_then(|addr| membership::AdvertisedAddr::new(addr).ok());
         let own = MemberId::new(node, self.memory.boot, addr);
         let hostname = rustix::system::uname().nodename().to_string_lossy().into_owned();
         let about = About { version: concat!("troupe ", env!("CARGO_PKG_VERSION")).to_owned(), hostname };
@@ -220,9 +220,9 @@ fn public_addr(config: &RpcConfig, bound: SocketAddr) -> Option<String> {
 }
 
 /// Without an `rpc_secret` the node draws one that no other node knows.
-fn cluster_secret(config: &RpcConfig) -> ClusterSecret {
+fn cluster_secret(config: &RpcConfig) -> RpcSecret {
     let current = config.secret.as_ref().map_or_else(rand::random, secret_bytes);
-    ClusterSecret::new(current).with_previous(config.previous_secret.as_ref().map(secret_bytes))
+    RpcSecret::new(current).with_previous(config.previous_secret.as_ref().map(secret_bytes))
 }
 
 /// 64 hex digits are 32 bytes; any other text is hashed.
@@ -245,7 +245,7 @@ async fn keep_looking(stores: StoreSet<NodeStore>, environments: Arc<ArcSwap<Vec
     loop {
         interval.tick().await;
         let stores = stores.clone();
-        match aside::run(move || look_at(&stores)).await {
+        match blocking::run(move || look_at(&stores)).await {
             Ok(seen) => environments.store(Arc::new(seen)),
             Err(error) => log::warn!("peers are not told of this node's latest commits: {error}"),
         }
@@ -295,7 +295,7 @@ impl Memory {
 
     async fn keep(&self, tcp: &Tcp) {
         let (this, peers) = (self.clone(), tcp.known());
-        let kept = aside::run(move || this.write(&Remembered { boot: this.boot, peers })).await;
+        let kept = blocking::run(move || this.write(&Remembered { boot: this.boot, peers })).await;
         if let Err(error) = kept.unwrap_or_else(|error| Err(std::io::Error::other(error))) {
             log::warn!("the addresses of other nodes cannot be written down, for the next start: {error}");
         }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::task::JoinHandle;
 use tokio::time::{interval, timeout};
-use troupe_actors::control::Standing;
+use troupe_actors::control::Readiness;
 use troupe_actors::limits::SHARD_COUNT;
 
 /// How long clients are refused while they cannot be served. From then on they are told why.
@@ -50,7 +50,7 @@ impl Door {
 
     /// Opens it as soon as the node can serve: at once if it needs nobody else for that.
     pub(super) fn open(&mut self, prober: Prober) {
-        if prober.control.status().standing == Standing::Alone {
+        if prober.control.status().readiness == Readiness::Alone {
             return Closed::open(&self.closed);
         }
         let closed = Rc::clone(&self.closed);

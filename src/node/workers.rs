@@ -108,15 +108,15 @@ fn control(view: &StoreView) -> WorkerInfoResp {
     let status = view.control.status();
     let serves = view.control.serves();
     let mut worker = worker("Control exchange", !serves);
-    worker.freeform = vec![match status.standing {
-        control::Standing::Joining => "waits to hear from a cluster".to_owned(),
-        control::Standing::AgreedAt(_) if serves => {
+    worker.freeform = vec![match status.readiness {
+        control::Readiness::Joining => "waits to hear from a cluster".to_owned(),
+        control::Readiness::AgreedAt(_) if serves => {
             "agreed with a majority of the nodes with a role".to_owned()
         }
-        control::Standing::AgreedAt(_) => {
+        control::Readiness::AgreedAt(_) => {
             "heard of no majority of the nodes with a role for too long".to_owned()
         }
-        control::Standing::Alone => "nothing can be decided without this node".to_owned(),
+        control::Readiness::Alone => "nothing can be decided without this node".to_owned(),
     }];
     let foreign = status.foreign.iter().map(|node| format!("node {} is of another cluster", short(*node)));
     worker.freeform.extend(foreign);

@@ -24,7 +24,7 @@ use std::time::Instant;
 use troupe_actors::clock::WallMs;
 use troupe_actors::ids::NodeId;
 use troupe_actors::membership::{
-    About, Effect, Event, MemberId, MemberState, MembershipCore, Message, Now, PeerAddr,
+    About, AdvertisedAddr, Effect, Event, MemberId, MemberState, MembershipCore, Message, Now,
 };
 
 const NODES: &[usize] = &[10, 100, 300, 1000];

@@ -3,17 +3,17 @@ use super::core::ControlCore;
 use super::event::{Effect, Event, RequestId};
 use super::message::Envelope;
 use super::options::{ControlOptions, StartError};
+use super::published_layouts::PublishedLayouts;
 use super::rows::Row;
-use super::shown::ShownLayouts;
 use super::snapshot::ControlSnapshot;
-use super::status::{ControlStatus, Standing};
+use super::status::{ControlStatus, Readiness};
 use crate::clock::{monotonic_now, wall_now};
 use crate::ids::{ClusterId, NodeId};
 use crate::layout::ShardSet;
 use crate::limits::{CONTROL_INBOX_MAX, CONTROL_TICK_MS};
 use crate::store::Write;
 use crate::store::lane::{BatchId, LaneHandle, Owner, Persist, PersistError};
-use crate::transport::{Peers, Refusal, Serve, Subsystem};
+use crate::transport::{PeerService, Peers, Refusal, Subsystem};
 use actix::prelude::*;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
@@ -58,7 +58,7 @@ struct ControlActor {
     peers: Option<Peers>,
     on_cluster: Option<OnCluster>,
     linked: BTreeSet<NodeId>,
-    layouts: ShownLayouts,
+    layouts: PublishedLayouts,
 }
 
 /// The state that handles read without a message to the actor.
@@ -93,10 +93,10 @@ impl Control {
         let ControlOptions { node, node_key, first_parameters, token_key, incarnation, has_peers } = options;
         let core = ControlCore::load(node, first_parameters, rows)?.signing_with(&node_key);
         let status = ControlStatus {
-            standing: Standing::Joining,
+            readiness: Readiness::Joining,
             clocks_off: BTreeMap::new(),
             foreign: BTreeSet::new(),
-            is_recalling: false,
+            is_recovering_promises: false,
         };
         let shared = Arc::new(Shared {
             snapshot: ArcSwap::from_pointee(ControlSnapshot::empty(&token_key)),
@@ -117,7 +117,7 @@ impl Control {
             peers: None,
             on_cluster: None,
             linked: BTreeSet::new(),
-            layouts: ShownLayouts::default(),
+            layouts: PublishedLayouts::default(),
         };
         let actor = actor.start();
         receiver.await.map_err(|_| StartError::Stopped)??;
@@ -147,7 +147,7 @@ impl Control {
 
     /// Whether requests may be served: this node has joined the cluster and recently agreed with enough voters.
     pub fn serves(&self) -> bool {
-        self.shared.status.load().standing.serves(self.shared.uptime_ms())
+        self.shared.status.load().readiness.serves(self.shared.uptime_ms())
     }
 
     /// Applies a command. On `Ok` the change is durable, every later [`Control::snapshot`] contains it, and a majority
@@ -167,9 +167,9 @@ impl Control {
     }
 
     /// Reports whether this node still has everything that it ever stored. The default is `true`.
-    pub async fn remembers(&self, remembers: bool) {
+    pub async fn set_data_intact(&self, is_intact: bool) {
         // A node that stops checks again after its next start.
-        let _ = self.actor.send(Happened(Event::Remembers(remembers))).await;
+        let _ = self.actor.send(Happened(Event::DataIntact(is_intact))).await;
     }
 
     /// Lets this node vote again although too few voters answered the recovery of its lost promises.
@@ -179,7 +179,7 @@ impl Control {
     }
 
     /// The service for peers' messages, to be registered as [`Subsystem::Control`].
-    pub fn service(&self) -> Arc<dyn Serve> {
+    pub fn service(&self) -> Arc<dyn PeerService> {
         Arc::new(Service { actor: self.actor.clone() })
     }
 
@@ -209,20 +209,20 @@ struct Service {
     actor: Addr<ControlActor>,
 }
 
-impl Serve for Service {
+impl PeerService for Service {
     fn serve(&self, _: NodeId, _: Bytes) -> BoxFuture<'static, Result<Bytes, Refusal>> {
         ready(Err(Refusal::NotServed)).boxed()
     }
 
-    fn told(&self, from: NodeId, body: Bytes) {
+    fn on_tell(&self, from: NodeId, body: Bytes) {
         if let Some(envelope) = Envelope::decode(&body) {
             let _ = self.actor.try_send(Happened(Event::Received { from, envelope }));
         }
     }
 
-    fn told_by_untrusted(&self, from: NodeId, body: Bytes) {
+    fn on_untrusted_tell(&self, from: NodeId, body: Bytes) {
         // The core filters messages from untrusted peers.
-        self.told(from, body);
+        self.on_tell(from, body);
     }
 
     fn link(&self, _: NodeId, _: bool) {
@@ -326,13 +326,13 @@ impl ControlActor {
                 Effect::Report(status) => self.report(status),
             }
         }
-        if let Some(held) = self.layouts.held() {
-            self.run(Event::Held(held), context);
+        if let Some(held) = self.layouts.in_use_update() {
+            self.run(Event::LayoutsInUse(held), context);
         }
     }
 
     fn publish(&mut self, snapshot: Arc<ControlSnapshot>) {
-        let is_new = self.layouts.show(&snapshot.layout);
+        let is_new = self.layouts.publish(&snapshot.layout);
         if let Some(cluster) = snapshot.cluster
             && let Some(on_cluster) = self.on_cluster.take()
         {
@@ -355,7 +355,7 @@ impl ControlActor {
         for peer in status.foreign.difference(&before.foreign) {
             log::warn!("control: node {peer} belongs to another cluster: nothing of it is taken in");
         }
-        let is_joining = |status: &ControlStatus| status.standing == Standing::Joining;
+        let is_joining = |status: &ControlStatus| status.readiness == Readiness::Joining;
         if is_joining(&before) && !is_joining(&status) {
             log::info!("control: this node knows the cluster and serves");
         }

@@ -9,7 +9,7 @@ mod stamps;
 mod trust;
 
 use super::command::{Command, ControlError};
-use super::decree::{Acceptor, Decree, DecreeMessage, Recall};
+use super::decree::{Acceptor, AcceptorRecovery, Decree, DecreeMessage};
 use super::digests::Digests;
 use super::event::{Effect, Event, RequestId};
 use super::merge::Merge;
@@ -21,8 +21,8 @@ use super::state::ControlState;
 use super::trusted::Trusted;
 use crate::clock::WallMs;
 use crate::ids::{ClusterId, NodeId};
-use crate::layout::{Held, Incarnation, Layout, LayoutParameters};
-use crate::limits::{CONTROL_INBOX_MAX, CONTROL_QUEUE_MAX, CONTROL_TAKEN_TOGETHER_MAX};
+use crate::layout::{Incarnation, Layout, LayoutParameters, LayoutsInUse};
+use crate::limits::{CONTROL_INBOX_MAX, CONTROL_MERGE_BATCH_MAX, CONTROL_QUEUE_MAX};
 use crate::mutation::{Mutation, is_on};
 use crate::store::lane::PersistError;
 use confirm::Confirming;
@@ -54,7 +54,7 @@ enum Job {
     /// Pass a proposer's request to this node's acceptor.
     Ask { from: NodeId, question: DecreeMessage },
     /// Restore the acceptor from a finished recovery.
-    Recalled,
+    RestoreAcceptor,
     /// Persist an update that the node makes on its own.
     Own(Own),
 }
@@ -119,7 +119,7 @@ pub struct ControlCore {
     has_joined: bool,
     /// Whether this node still has every row that it confirmed. Agreeing with a node that lost data proves nothing.
     remembers: bool,
-    held: Held,
+    held: LayoutsInUse,
     in_flight: Option<InFlight>,
     waiting: VecDeque<Job>,
     /// Commands that are not proposed yet.
@@ -128,7 +128,7 @@ pub struct ControlCore {
     recent: Recent,
     linked: BTreeSet<NodeId>,
     confirming: Confirming,
-    recall: Option<Recall>,
+    recall: Option<AcceptorRecovery>,
     heard: Heard,
     /// The peer that the last exchange was begun with, and when.
     exchanged: (NodeId, u64),
@@ -167,7 +167,7 @@ impl ControlCore {
             incarnation: Incarnation(0),
             has_joined: true,
             remembers: true,
-            held: Held::NOTHING,
+            held: LayoutsInUse::NONE,
             in_flight: None,
             waiting: VecDeque::new(),
             commands: VecDeque::new(),
@@ -203,11 +203,11 @@ impl ControlCore {
             Event::Received { from, envelope } => self.receive(now, from, envelope),
             Event::Link { peer, is_up } => self.link(now, peer, is_up),
             Event::Tick { uptime_ms } => self.tick(now, uptime_ms),
-            Event::Held(held) => {
+            Event::LayoutsInUse(held) => {
                 self.held = held;
                 self.wait_for_own(Own::Progress)
             }
-            Event::Remembers(remembers) => self.remember(now, remembers),
+            Event::DataIntact(remembers) => self.remember(now, remembers),
             Event::PromisesLost => self.accept_lost_promises(),
             Event::Synced { version, shards } => self.wait_for_own(Own::Synced { version, shards }),
         };
@@ -377,7 +377,7 @@ impl ControlCore {
             Job::Complete { .. } => Vec::new(),
             Job::Join { cluster, peer } => self.join_cluster(cluster, peer),
             Job::Ask { from, question } => self.ask_acceptor(now, from, question),
-            Job::Recalled => self.take_back(now).into_iter().collect(),
+            Job::RestoreAcceptor => self.restore(now).into_iter().collect(),
             Job::Own(own) => {
                 let delta = self.own_delta(now, own);
                 self.persist(now, &delta, Then::Spread)
@@ -393,7 +393,7 @@ impl ControlCore {
         first: Option<NodeId>,
     ) -> (ControlState, Vec<NodeId>) {
         let mut senders: Vec<NodeId> = first.into_iter().collect();
-        for _ in 1..CONTROL_TAKEN_TOGETHER_MAX {
+        for _ in 1..CONTROL_MERGE_BATCH_MAX {
             let Some(Job::Take { sender, state: next, .. }) =
                 self.waiting.pop_front_if(|job| matches!(job, Job::Take { .. }))
             else {

@@ -4,7 +4,7 @@ use super::rows::Row;
 use super::snapshot::ControlSnapshot;
 use super::status::ControlStatus;
 use crate::ids::NodeId;
-use crate::layout::{Held, Incarnation, ShardSet};
+use crate::layout::{Incarnation, LayoutsInUse, ShardSet};
 use crate::store::lane::PersistError;
 use std::sync::Arc;
 
@@ -55,9 +55,9 @@ pub enum Event {
         uptime_ms: u64,
     },
     /// The older layouts that this node's requests still use.
-    Held(Held),
+    LayoutsInUse(LayoutsInUse),
     /// Whether this node still has everything that it ever stored. The default is `true`.
-    Remembers(bool),
+    DataIntact(bool),
     /// An operator ends the recovery of promises that this node lost with its disk.
     PromisesLost,
     /// This node holds all data of these shards that the replicas of older layout versions hold.

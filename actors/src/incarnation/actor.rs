@@ -4,7 +4,7 @@ use super::core::{Effect, Event, IncarnationCore};
 use super::data_state::DataState;
 use super::handle::{Incarnation, IncarnationInbox, IncarnationStatus, LocalShards};
 use super::record::{IncarnationRecord, RecordError};
-use crate::aside;
+use crate::blocking;
 use crate::transport::{Environment, Peers};
 use crate::whole_file;
 use actix::prelude::*;
@@ -205,7 +205,7 @@ impl IncarnationActor {
     fn save(&mut self, state: IncarnationRecord, context: &mut Context<Self>) {
         let home = self.home.clone();
         let path = home.join(FILE);
-        let written = aside::run(move || write(&home, &state)).map(|written| {
+        let written = blocking::run(move || write(&home, &state)).map(|written| {
             let failed = |error| IncarnationError::Io { path, source: io::Error::other(error) };
             written.unwrap_or_else(|error| Err(failed(error)))
         });

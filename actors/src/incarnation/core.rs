@@ -3,7 +3,7 @@ use super::message::{Message, QueryReply};
 use super::record::{IncarnationRecord, SavedState};
 use super::report::{CommitReport, IncarnationId};
 use crate::ids::NodeId;
-use crate::limits::{ANSWERS_AWAITED_TICKS, HEARD_SAVE_TICKS, MEMBERS_MAX};
+use crate::limits::{ANSWERS_AWAITED_TICKS, MEMBERS_MAX, PEER_COMMITS_SAVE_TICKS};
 use crate::mutation::{Mutation, is_on};
 use crate::transport::Environment;
 use std::collections::btree_map::Entry;
@@ -223,7 +223,8 @@ impl IncarnationCore {
         if !self.reconnected.contains(&from) {
             self.boots.entry(from).or_insert(report.boot);
         }
-        let is_known = self.boots.get(&from) == Some(&report.boot) || is_on(Mutation::RebornPeerNotAnnounced);
+        let is_known =
+            self.boots.get(&from) == Some(&report.boot) || is_on(Mutation::NewIncarnationNotAnnounced);
         if is_known || !shares_shards {
             self.answer(from, effects);
         } else if self.voiding.insert(from, report.boot).is_none() {
@@ -300,7 +301,7 @@ impl IncarnationCore {
 
     fn become_intact(&mut self, effects: &mut Vec<Effect>) {
         self.state.saved = SavedState::Intact { stores: self.stores.clone() };
-        self.is_state_durable = is_on(Mutation::ToldBeforeItIsDurable);
+        self.is_state_durable = is_on(Mutation::CommitsReportedBeforeDurable);
         effects.push(Effect::Publish(DataState::Intact));
         self.save(effects);
     }
@@ -369,7 +370,7 @@ impl IncarnationCore {
         if self.is_recovery_pending && !self.is_saving {
             self.saved(effects);
         }
-        if self.has_unsaved_reports && !self.is_saving && self.ticks.is_multiple_of(HEARD_SAVE_TICKS) {
+        if self.has_unsaved_reports && !self.is_saving && self.ticks.is_multiple_of(PEER_COMMITS_SAVE_TICKS) {
             self.save(effects);
         }
         // Repeat the query until each peer's reply counts: recovery needs all of them.

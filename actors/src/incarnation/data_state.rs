@@ -52,7 +52,7 @@ impl DataState {
         match self {
             DataState::Intact => true,
             DataState::Verifying => is_on(Mutation::UndecidedNodeVotes),
-            DataState::Lost(_) => is_on(Mutation::LostNodeVotes) || is_on(Mutation::AmnesiacVotes),
+            DataState::Lost(_) => is_on(Mutation::LostNodeVotes) || is_on(Mutation::RecoveringReplicaVotes),
         }
     }
 }

@@ -12,7 +12,7 @@
 //! The order of the variants is the wire format: only append.
 
 use super::report::CommitReport;
-use crate::limits::MEMORY_STORES_MAX;
+use crate::limits::REPORTED_STORES_MAX;
 use serde::{Deserialize, Serialize};
 
 /// A message between incarnation actors.
@@ -46,6 +46,6 @@ impl Message {
             }
             Message::Reply(answer) => answer.heard.as_ref(),
         };
-        report.is_none_or(|report| report.stores.len() <= MEMORY_STORES_MAX)
+        report.is_none_or(|report| report.stores.len() <= REPORTED_STORES_MAX)
     }
 }

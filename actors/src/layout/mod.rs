@@ -41,7 +41,7 @@ mod version;
 
 pub use assignment::{Assignment, AssignmentError};
 pub use parameters::{Consistency, LayoutParameters, ParameterChanges, ZoneRedundancy};
-pub use progress::{Held, Incarnation, NodeProgress, Skipped, Tracker};
+pub use progress::{Incarnation, LayoutsInUse, NodeProgress, Skipped, Tracker};
 pub use role::{NodeRole, RoleError, StagedRole};
 pub use routes::{Layout, LayoutUse, ReplicaSet};
 pub use shard_set::ShardSet;

@@ -65,9 +65,9 @@ impl Consistency {
 
     /// How many of `replicas` should hold the result of a read, if they are reachable. This is a write quorum, so that
     /// every later read returns it too. It is one in modes where reads may miss acknowledged writes.
-    pub fn shown_quorum(self, replicas: usize) -> usize {
+    pub fn repair_quorum(self, replicas: usize) -> usize {
         match self {
-            Consistency::Consistent if is_on(Mutation::ShownOnAReadQuorum) => self.read_quorum(replicas),
+            Consistency::Consistent if is_on(Mutation::RepairedOnAReadQuorum) => self.read_quorum(replicas),
             Consistency::Consistent => self.write_quorum(replicas),
             Consistency::Degraded | Consistency::Dangerous => 1,
         }
@@ -167,7 +167,7 @@ mod tests {
     fn reads_meet_writes_and_writes_meet_each_other_for_every_factor() {
         let quorums = |replicas| {
             let mode = Consistency::Consistent;
-            (mode.read_quorum(replicas), mode.write_quorum(replicas), mode.shown_quorum(replicas))
+            (mode.read_quorum(replicas), mode.write_quorum(replicas), mode.repair_quorum(replicas))
         };
         let expected = [(1, 1, 1), (1, 2, 2), (2, 2, 2), (2, 3, 3), (3, 3, 3), (3, 4, 4), (4, 4, 4)];
         for (replicas, expected) in (1..).zip(expected) {
@@ -180,7 +180,7 @@ mod tests {
 
     #[test]
     fn weaker_modes_need_fewer_replicas() {
-        let quorums = |mode: Consistency| (mode.read_quorum(3), mode.write_quorum(3), mode.shown_quorum(3));
+        let quorums = |mode: Consistency| (mode.read_quorum(3), mode.write_quorum(3), mode.repair_quorum(3));
         assert_eq!(quorums(Consistency::Degraded), (1, 2, 1));
         assert_eq!(quorums(Consistency::Dangerous), (1, 1, 1));
     }

@@ -84,20 +84,20 @@ impl NodeProgress {
 
 /// The older layouts that a node's requests still use, as the minimum of each version number.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Held {
+pub struct LayoutsInUse {
     /// The lowest newest version among those layouts.
     pub newest: u64,
     /// The lowest version that one of them reads by.
     pub reads_by: u64,
 }
 
-impl Held {
+impl LayoutsInUse {
     /// No request holds an older layout.
-    pub const NOTHING: Held = Held { newest: u64::MAX, reads_by: u64::MAX };
+    pub const NONE: LayoutsInUse = LayoutsInUse { newest: u64::MAX, reads_by: u64::MAX };
 
     /// Adds a layout.
-    pub fn with(self, newest: u64, reads_by: u64) -> Held {
-        Held { newest: self.newest.min(newest), reads_by: self.reads_by.min(reads_by) }
+    pub fn with(self, newest: u64, reads_by: u64) -> LayoutsInUse {
+        LayoutsInUse { newest: self.newest.min(newest), reads_by: self.reads_by.min(reads_by) }
     }
 }
 

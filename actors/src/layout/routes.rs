@@ -2,7 +2,7 @@
 
 use super::live::{Live, Unfolded, compares_all, nodes_with_roles};
 use super::parameters::Consistency;
-use super::progress::{Held, NodeProgress, Progress, Skipped, Tracker};
+use super::progress::{LayoutsInUse, NodeProgress, Progress, Skipped, Tracker};
 use super::version::LayoutVersion;
 use crate::ids::{NodeId, ShardIndex};
 use crate::limits::SHARD_COUNT;
@@ -22,7 +22,7 @@ pub struct ReplicaSet {
     pub write_quorum: usize,
     /// This many replicas should hold the result of a read, if they are reachable. Every later read then returns it
     /// too.
-    pub shown_quorum: usize,
+    pub repair_quorum: usize,
 }
 
 impl ReplicaSet {
@@ -33,7 +33,7 @@ impl ReplicaSet {
         ReplicaSet {
             read_quorum: consistency.read_quorum(nodes.len()),
             write_quorum: consistency.write_quorum(nodes.len()),
-            shown_quorum: consistency.shown_quorum(nodes.len()),
+            repair_quorum: consistency.repair_quorum(nodes.len()),
             nodes: nodes.into(),
         }
     }
@@ -313,7 +313,7 @@ impl Layout {
 
     /// The tracker that `node` may report while its requests use the older layouts in `held`. Empty before the second
     /// version, as no change waits for it.
-    pub fn to_say(&self, node: NodeId, held: Held) -> Tracker {
+    pub fn own_tracker(&self, node: NodeId, held: LayoutsInUse) -> Tracker {
         let newest = self.version().number;
         if newest <= 1 || !self.has_role(node) {
             return Tracker::default();

@@ -1,6 +1,6 @@
 use super::about::About;
 use super::draws::Draws;
-use super::identity::{MemberId, PeerAddr};
+use super::identity::{AdvertisedAddr, MemberId};
 use super::members::{Member, MemberState, Members};
 use super::message::Message;
 use super::pace;
@@ -59,7 +59,7 @@ pub enum Event {
     /// The time that the last [`Effect::WakeAt`] named has come.
     Tick,
     /// This node's advertised address changed.
-    Moved(Option<PeerAddr>),
+    Moved(Option<AdvertisedAddr>),
     /// This node stops, and notifies the others so that they need not detect it.
     Leave,
 }

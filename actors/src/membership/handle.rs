@@ -4,7 +4,7 @@ use super::message::Message;
 use crate::ids::NodeId;
 use crate::incarnation::{self, IncarnationPort};
 use crate::limits::MEMBERSHIP_INBOX_MAX;
-use crate::transport::{Refusal, Serve};
+use crate::transport::{PeerService, Refusal};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -75,18 +75,18 @@ pub fn inbox() -> (Arc<MembershipService>, MembershipInbox) {
 
 impl MembershipService {
     /// Forwards data loss detection messages to `port` from now on. Earlier ones are dropped, and peers resend them.
-    pub fn hand_on(&self, port: IncarnationPort) {
+    pub fn forward_to(&self, port: IncarnationPort) {
         // A node has only one such port.
         let _ = self.incarnation.set(port);
     }
 }
 
-impl Serve for MembershipService {
+impl PeerService for MembershipService {
     fn serve(&self, _: NodeId, _: Bytes) -> BoxFuture<'static, Result<Bytes, Refusal>> {
         Box::pin(std::future::ready(Err(Refusal::NotServed)))
     }
 
-    fn told(&self, from: NodeId, body: Bytes) {
+    fn on_tell(&self, from: NodeId, body: Bytes) {
         let event = match Message::decode(&body) {
             Ok(Message::Gossip { wall_ms, packet }) => Event::Gossip { from, wall_ms, packet },
             Ok(Message::About(about)) => Event::About { from, about },
@@ -105,7 +105,7 @@ impl Serve for MembershipService {
         let _ = self.events.try_send(event);
     }
 
-    fn told_by_untrusted(&self, from: NodeId, body: Bytes) {
+    fn on_untrusted_tell(&self, from: NodeId, body: Bytes) {
         // Other messages about incarnations could convince this node that it lost its disk.
         let is_allowed = matches!(
             Message::decode(&body),
@@ -114,7 +114,7 @@ impl Serve for MembershipService {
                 | Message::Incarnation(incarnation::Message::Query(_)))
         );
         if is_allowed {
-            self.told(from, body);
+            self.on_tell(from, body);
         }
     }
 

@@ -14,23 +14,23 @@ use std::sync::Arc;
 /// The address that a node advertises: a host name or an IP address, and a port.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct PeerAddr(Arc<str>);
+pub struct AdvertisedAddr(Arc<str>);
 
 /// An address has more than [`PEER_ADDR_BYTES_MAX`] bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("an address of a node may have at most {PEER_ADDR_BYTES_MAX} bytes")]
 pub struct AddrTooLong;
 
-impl PeerAddr {
+impl AdvertisedAddr {
     /// Checks the length.
     ///
     /// # Errors
     /// [`AddrTooLong`].
-    pub fn new(addr: &str) -> Result<PeerAddr, AddrTooLong> {
+    pub fn new(addr: &str) -> Result<AdvertisedAddr, AddrTooLong> {
         if addr.len() > PEER_ADDR_BYTES_MAX {
             return Err(AddrTooLong);
         }
-        Ok(PeerAddr(addr.into()))
+        Ok(AdvertisedAddr(addr.into()))
     }
 
     /// As `host:port`.
@@ -39,21 +39,21 @@ impl PeerAddr {
     }
 }
 
-impl TryFrom<String> for PeerAddr {
+impl TryFrom<String> for AdvertisedAddr {
     type Error = AddrTooLong;
 
-    fn try_from(addr: String) -> Result<PeerAddr, AddrTooLong> {
-        PeerAddr::new(&addr)
+    fn try_from(addr: String) -> Result<AdvertisedAddr, AddrTooLong> {
+        AdvertisedAddr::new(&addr)
     }
 }
 
-impl From<PeerAddr> for String {
-    fn from(addr: PeerAddr) -> String {
+impl From<AdvertisedAddr> for String {
+    fn from(addr: AdvertisedAddr) -> String {
         addr.0.as_ref().to_owned()
     }
 }
 
-impl fmt::Display for PeerAddr {
+impl fmt::Display for AdvertisedAddr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
@@ -69,12 +69,12 @@ pub struct MemberId {
     /// The amount added to the boot number since the start: see [`MemberId::renewed`].
     pub renewal: u64,
     /// Its advertised address, if one is configured.
-    pub addr: Option<PeerAddr>,
+    pub addr: Option<AdvertisedAddr>,
 }
 
 impl MemberId {
     /// A node that has just started.
-    pub fn new(node: NodeId, boot: u64, addr: Option<PeerAddr>) -> MemberId {
+    pub fn new(node: NodeId, boot: u64, addr: Option<AdvertisedAddr>) -> MemberId {
         MemberId { node, boot, renewal: 0, addr }
     }
 

@@ -1,5 +1,5 @@
 use super::about::About;
-use super::identity::PeerAddr;
+use super::identity::AdvertisedAddr;
 use crate::ids::NodeId;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -39,7 +39,7 @@ pub struct Member {
     /// Its current generation.
     pub generation: u64,
     /// Its advertised address.
-    pub addr: Option<PeerAddr>,
+    pub addr: Option<AdvertisedAddr>,
     /// How far its wall clock is ahead of this node's, in milliseconds, give or take the time of a message; `None` before the
     /// first message.
     pub clock_ahead_ms: Option<i64>,

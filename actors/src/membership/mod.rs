@@ -31,6 +31,6 @@ mod tests;
 pub use about::About;
 pub use core::{Dropped, Effect, Event, MembershipCore, Now};
 pub use handle::{Membership, MembershipInbox, MembershipService, inbox};
-pub use identity::{AddrTooLong, MemberId, PeerAddr};
+pub use identity::{AddrTooLong, AdvertisedAddr, MemberId};
 pub use members::{Member, MemberState, Members};
 pub use message::{Message, MessageError};

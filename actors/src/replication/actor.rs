@@ -14,7 +14,7 @@ use crate::replication::serve::{self, PageQuestion, ShowError};
 use crate::replication::write::plan::{can_be_acknowledged, write_plan};
 use crate::shard::{Changes, PollError, Shards, Since, Subscription, Watched};
 use crate::store::totals::Growth;
-use crate::transport::{NotSent, Peers, Refusal, Serve, Subsystem};
+use crate::transport::{NotSent, PeerService, Peers, Refusal, Subsystem};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use std::borrow::Cow;
@@ -57,13 +57,13 @@ impl ReplicaService {
     }
 }
 
-impl Serve for ReplicaService {
+impl PeerService for ReplicaService {
     fn serve(&self, from: NodeId, body: Bytes) -> BoxFuture<'static, Result<Bytes, Refusal>> {
         let inner = Arc::clone(&self.inner);
         Box::pin(async move { inner.answer(from, &body).await.map(Bytes::from) })
     }
 
-    fn told(&self, from: NodeId, body: Bytes) {
+    fn on_tell(&self, from: NodeId, body: Bytes) {
         match Message::decode(&body) {
             Ok(Message::Signal { poll }) => self.inner.watches.signalled(from, poll),
             Ok(Message::Unsubscribe { poll }) => self.inner.end(from, poll),

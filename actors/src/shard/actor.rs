@@ -14,10 +14,10 @@ use super::{
 use crate::clock::wall_now;
 use crate::ids::{NodeId, ShardIndex};
 use crate::limits::PEER_TICK_MS;
+use crate::request_timing::TimedWrite;
 use crate::store::lane::{LaneHandle, LanePermit, Owner, Persist, PersistError, Persisted};
 use crate::store::totals::Growth;
 use crate::store::{Snapshot, Store, Write};
-use crate::waits::FollowedWrite;
 use actix::prelude::*;
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -34,7 +34,7 @@ pub(super) struct ShardActor {
     parts: ShardParts,
     /// The way to the lane and the other replicas.
     courier: Rc<Courier>,
-    requests: BTreeMap<RequestId, (Answer, Option<FollowedWrite>)>,
+    requests: BTreeMap<RequestId, (Answer, Option<TimedWrite>)>,
     next_request: RequestId,
     polls: BTreeMap<PollId, Arc<Notify>>,
     /// In the lane, for the batch that is about to be made: a batch that was merged is never turned away.
@@ -247,13 +247,7 @@ impl ShardActor {
         }
     }
 
-    fn write(
-        &mut self,
-        writes: &[ItemWrite],
-        plan: WritePlan,
-        followed: Option<FollowedWrite>,
-        answer: Answer,
-    ) {
+    fn write(&mut self, writes: &[ItemWrite], plan: WritePlan, followed: Option<TimedWrite>, answer: Answer) {
         let staged = match self.stage(writes, plan) {
             Ok(staged) => staged,
             Err(error) => return answer.send(Err(error)),
@@ -305,7 +299,7 @@ impl ShardActor {
         }
     }
 
-    fn register(&mut self, answer: Answer, followed: Option<FollowedWrite>) -> RequestId {
+    fn register(&mut self, answer: Answer, followed: Option<TimedWrite>) -> RequestId {
         let request = self.next_request;
         self.next_request = RequestId(request.0 + 1);
         self.requests.insert(request, (answer, followed));

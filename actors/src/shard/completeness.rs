@@ -23,7 +23,7 @@ impl Completeness {
     pub(super) fn may_vote(&self) -> bool {
         match self.state {
             ShardState::Live => true,
-            ShardState::Recovering | ShardState::Clockless => is_on(Mutation::AmnesiacVotes),
+            ShardState::Recovering | ShardState::Clockless => is_on(Mutation::RecoveringReplicaVotes),
             ShardState::Receiving | ShardState::Dropping => false,
         }
     }

@@ -43,14 +43,14 @@ impl Dots {
         limits: ShardLimits,
         seed: [u8; 32],
     ) -> Dots {
-        let is_epoch = |stored| stored == epoch || is_on(Mutation::ActorIdReusedAfterAmnesia);
+        let is_epoch = |stored| stored == epoch || is_on(Mutation::ActorIdReusedAfterDataLoss);
         let is_resumed = meta.as_ref().is_some_and(|meta| is_epoch(meta.epoch) && !meta.actors.is_empty());
         let (actors, watermark) = meta.map_or((Vec::new(), 0), |meta| (meta.actors.clone(), meta.watermark));
         let newest = if is_on(Mutation::WatermarkIgnored) { 0 } else { watermark };
         let actors_max = limits.actor_history_max;
         let mut dots = Dots { epoch, actors, newest, watermark, actors_max, seed, drawn: 0, is_resumed };
         if !is_resumed {
-            let is_reused = is_on(Mutation::ActorIdReusedAfterAmnesia);
+            let is_reused = is_on(Mutation::ActorIdReusedAfterDataLoss);
             dots.begin_actor(first_actor(shard, if is_reused { Epoch(0) } else { epoch }));
         }
         dots

@@ -51,7 +51,7 @@ impl Forgotten {
     /// marker. If it can place no pair of it, other replicas saw the follower last: no longer ago than half the delay, or they may
     /// have forgotten something since. (Half, as the nodes' clocks differ. A marker from later than that tells nothing.)
     pub(super) fn hides_from(&self, now: WallMs, marker: &SeenMarker, changes: &Changes) -> bool {
-        if is_on(Mutation::ForgottenDeletionNotTold) {
+        if is_on(Mutation::CollectedDeletionNotReported) {
             return false;
         }
         let newest = |marker: &SeenMarker| marker.seen.iter().map(|pair| pair.1).max();

@@ -6,7 +6,7 @@
 //! bytes it lets the others of its thread have theirs.
 
 use super::mail::{Input, Mail};
-use crate::limits::{SHARD_TURN_BYTES_MAX, SHARD_TURN_MESSAGES_MAX};
+use crate::limits::{SHARD_YIELD_BYTES, SHARD_YIELD_MESSAGES};
 use futures_util::Stream;
 use std::cell::{Cell, RefCell};
 use std::pin::Pin;
@@ -33,7 +33,7 @@ impl Turn {
 
     fn is_over(&self) -> bool {
         let Spent { messages, bytes } = self.0.get();
-        messages >= SHARD_TURN_MESSAGES_MAX || bytes >= SHARD_TURN_BYTES_MAX
+        messages >= SHARD_YIELD_MESSAGES || bytes >= SHARD_YIELD_BYTES
     }
 
     fn count(&self) {

@@ -11,9 +11,9 @@
 //! not looked through, unless others hold it later. Where nothing was stored when the store was opened, nothing is missing.
 
 use super::shown::Shown;
-use crate::aside;
+use crate::blocking;
 use crate::ids::ShardIndex;
-use crate::limits::{LOOK_ROWS_MAX, LOOKS_MAX};
+use crate::limits::{ROW_CHECK_ROWS_MAX, ROW_CHECKS_MAX};
 use crate::store::{Snapshot, Store, StoreError, Write};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::Semaphore;
@@ -30,7 +30,7 @@ pub(super) struct Looks {
 
 impl Default for Looks {
     fn default() -> Looks {
-        Looks { has_others: OnceLock::new(), places: Semaphore::new(LOOKS_MAX) }
+        Looks { has_others: OnceLock::new(), places: Semaphore::new(ROW_CHECKS_MAX) }
     }
 }
 
@@ -50,7 +50,7 @@ impl Looks {
     pub(super) async fn look(&self, store: Arc<dyn Store>, shard: ShardIndex) -> Option<Vec<Write>> {
         // Nobody closes it.
         let _place = self.places.acquire().await;
-        let looked = aside::run_in_any_case(move || look_through(&*store, shard)).await;
+        let looked = blocking::run_or_inline(move || look_through(&*store, shard)).await;
         let looked = looked.map_err(|error| error.to_string());
         match looked.and_then(|lacking| lacking.map_err(|error| error.to_string())) {
             Ok(lacking) => (!lacking.is_empty()).then_some(lacking),
@@ -70,7 +70,7 @@ impl Looks {
 pub fn look_through(store: &dyn Store, shard: ShardIndex) -> Result<Vec<Write>, StoreError> {
     let (mut lacking, mut after) = (Vec::new(), None);
     loop {
-        let looked = store.snapshot()?.verify_rows(shard, after, LOOK_ROWS_MAX)?;
+        let looked = store.snapshot()?.verify_rows(shard, after, ROW_CHECK_ROWS_MAX)?;
         lacking.extend(looked.corrections);
         match looked.next {
             Some(next) => after = Some(next),

@@ -11,10 +11,10 @@ use super::{
 use crate::causality::SeenMarker;
 use crate::ids::{NodeId, Partition, PartitionHash, SortKey};
 use crate::limits::SHARD_REQUESTS_MAX;
+use crate::request_timing::TimedWrite;
 use crate::store::lane::{OnPersisted, Persisted};
 use crate::store::range::KeyRange;
 use crate::store::totals::Growth;
-use crate::waits::FollowedWrite;
 use std::collections::VecDeque;
 use std::fmt;
 use std::pin::pin;
@@ -25,7 +25,7 @@ use tokio::sync::{Notify, oneshot};
 /// A request to a shard. What asks for an answer has a place for it.
 pub(super) enum Request {
     /// Write items, all in one transaction.
-    Write { writes: Arc<Vec<ItemWrite>>, plan: WritePlan, followed: Option<FollowedWrite>, answer: Answer },
+    Write { writes: Arc<Vec<ItemWrite>>, plan: WritePlan, followed: Option<TimedWrite>, answer: Answer },
     /// Say whether they would be refused, without writing.
     Check {
         writes: Arc<Vec<ItemWrite>>,

@@ -3,7 +3,7 @@
 use super::message::{MergeAnswer, MergeRefusal, MergeRequest};
 use super::{Shards, States, short_clock};
 use crate::ids::{NodeId, ShardIndex};
-use crate::transport::{Refusal, Serve};
+use crate::transport::{PeerService, Refusal};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -25,7 +25,7 @@ impl MergeServer {
     }
 }
 
-impl Serve for MergeServer {
+impl PeerService for MergeServer {
     fn serve(&self, _: NodeId, body: Bytes) -> BoxFuture<'static, Result<Bytes, Refusal>> {
         let (shards, holds) = (self.shards.clone(), Arc::clone(&self.holds));
         async move {
@@ -49,7 +49,7 @@ impl Serve for MergeServer {
         .boxed()
     }
 
-    fn told(&self, _: NodeId, _: Bytes) {
+    fn on_tell(&self, _: NodeId, _: Bytes) {
         // Whoever sends states waits for their being durable: nothing is told one way.
     }
 

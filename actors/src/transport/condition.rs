@@ -1,7 +1,7 @@
 //! The health that a node reports to its peers with each ping.
 
 use crate::ids::NodeId;
-use crate::limits::{DUPLICATES_SHOWN_MAX, PLACE_BYTES_MAX};
+use crate::limits::{DUPLICATES_REPORTED_MAX, LOCATION_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 
 /// Whether a node's disk accepts writes.
@@ -32,19 +32,19 @@ pub struct Duplicate {
 
 /// The health that a node reports to its peers.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Condition {
+pub struct NodeCondition {
     /// Its disk.
     pub disk: DiskState,
     /// The duplicate nodes that tried to connect to it in the last minutes.
     pub duplicates: Vec<Duplicate>,
 }
 
-impl Condition {
+impl NodeCondition {
     /// Drops entries that exceed the limits, which a correct node never sends.
     pub(crate) fn truncate(&mut self) {
         self.duplicates.retain(|duplicate| {
-            duplicate.older.len() <= PLACE_BYTES_MAX && duplicate.newer.len() <= PLACE_BYTES_MAX
+            duplicate.older.len() <= LOCATION_BYTES_MAX && duplicate.newer.len() <= LOCATION_BYTES_MAX
         });
-        self.duplicates.truncate(DUPLICATES_SHOWN_MAX);
+        self.duplicates.truncate(DUPLICATES_REPORTED_MAX);
     }
 }

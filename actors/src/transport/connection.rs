@@ -9,7 +9,7 @@ use super::hello::Goodbye;
 use super::outbox::{Made, Outgoing};
 use super::pending::Pending;
 use super::round_trip::RoundTrip;
-use super::{Condition, Environment, NotSent, Refusal, RequestError, Subsystem, UnknownOutcome};
+use super::{Environment, NodeCondition, NotSent, Refusal, RequestError, Subsystem, UnknownOutcome};
 use crate::ids::ClusterId;
 use crate::limits::{
     LINK_ANSWER_BYTES_MAX, LINK_SERVED_BYTES_MAX, LINK_SERVED_MAX, LINK_SILENCE_MS_MAX, MESSAGE_BYTES_MAX,
@@ -33,7 +33,12 @@ pub(crate) enum Effect<A> {
     /// Send this back.
     Reply(Outgoing<A>),
     /// Answer the ping with the same number, compare cluster ids, and record the peer's stores.
-    Pinged { sent_us: u64, cluster: Option<ClusterId>, environments: Vec<Environment>, condition: Condition },
+    Pinged {
+        sent_us: u64,
+        cluster: Option<ClusterId>,
+        environments: Vec<Environment>,
+        condition: NodeCondition,
+    },
     /// The ping with this number was answered, and the round trip measured.
     Measured { sent_us: u64 },
     /// The peer skipped a frame of this kind, because it runs an older version.

@@ -9,7 +9,7 @@
 //! ```
 
 use super::hello::{Goodbye, Hello};
-use super::{Condition, Environment, Refusal};
+use super::{Environment, NodeCondition, Refusal};
 use crate::ids::ClusterId;
 use crate::limits::FRAME_BYTES_MAX;
 use serde::{Deserialize, Serialize};
@@ -33,7 +33,12 @@ pub(crate) enum Head {
     /// A one-way message, with a body.
     Tell { subsystem: u8 },
     /// Requests a pong with the same number, and reports the sender's cluster, stores and condition.
-    Ping { sent_us: u64, cluster: Option<ClusterId>, environments: Vec<Environment>, condition: Condition },
+    Ping {
+        sent_us: u64,
+        cluster: Option<ClusterId>,
+        environments: Vec<Environment>,
+        condition: NodeCondition,
+    },
     /// Answers a ping.
     Pong { sent_us: u64 },
     /// Bytes of a message that is longer than a frame, as the frame's body.

@@ -90,21 +90,21 @@ pub(crate) enum Side {
 
 /// The secret that all nodes of a cluster share: `rpc_secret`.
 #[derive(Clone)]
-pub struct ClusterSecret {
+pub struct RpcSecret {
     current: [u8; 32],
     previous: Option<[u8; 32]>,
 }
 
-impl ClusterSecret {
+impl RpcSecret {
     /// The secret with these bytes.
-    pub fn new(bytes: [u8; 32]) -> ClusterSecret {
-        ClusterSecret { current: bytes, previous: None }
+    pub fn new(bytes: [u8; 32]) -> RpcSecret {
+        RpcSecret { current: bytes, previous: None }
     }
 
     /// The same, with a second secret that is valid during a rotation.
     #[must_use]
-    pub fn with_previous(self, previous: Option<[u8; 32]>) -> ClusterSecret {
-        ClusterSecret { previous, ..self }
+    pub fn with_previous(self, previous: Option<[u8; 32]>) -> RpcSecret {
+        RpcSecret { previous, ..self }
     }
 
     /// The proof of `side` for the TLS session that exports `session`.
@@ -114,7 +114,7 @@ impl ClusterSecret {
 
     /// The same under the previous secret.
     pub(crate) fn prove_previous(&self, side: Side, session: &[u8; 32]) -> Option<[u8; 32]> {
-        self.previous.map(|previous| ClusterSecret::new(previous).prove(side, session))
+        self.previous.map(|previous| RpcSecret::new(previous).prove(side, session))
     }
 
     /// Whether the hello of `side` proves one of the secrets. Takes the same time for every wrong proof.
@@ -147,7 +147,7 @@ pub(crate) struct Gate<'a> {
     /// The id of its process.
     pub(crate) run: u64,
     /// `rpc_secret`.
-    pub(crate) secret: &'a ClusterSecret,
+    pub(crate) secret: &'a RpcSecret,
     /// This node's cluster, once it has one.
     pub(crate) cluster: Option<ClusterId>,
     /// The keying material that TLS exports for this session.

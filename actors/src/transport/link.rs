@@ -1,4 +1,4 @@
-use super::Condition;
+use super::NodeCondition;
 use serde::{Deserialize, Serialize};
 
 /// One of the two connections to a peer.
@@ -41,5 +41,5 @@ pub struct LinkState {
     /// The peer's stores as of its latest hello or ping: at most a few seconds old while the link is up.
     pub environments: Vec<Environment>,
     /// The health that the peer reported in its latest ping.
-    pub condition: Condition,
+    pub condition: NodeCondition,
 }

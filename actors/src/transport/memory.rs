@@ -6,8 +6,8 @@
 //! ```
 
 use super::{
-    Carry, Condition, Environment, Link, LinkState, NotSent, OnOutcome, Refusal, RequestError, Services,
-    Subsystem, UnknownOutcome,
+    Environment, Link, LinkState, NodeCondition, NotSent, OnOutcome, Refusal, RequestError, Services,
+    Subsystem, Transport, UnknownOutcome,
 };
 use crate::ids::NodeId;
 use crate::limits::MESSAGE_BYTES_MAX;
@@ -38,12 +38,12 @@ struct Inner {
     ways: BTreeMap<(NodeId, NodeId), Way>,
     /// Keyed with the smaller id first. A pair without an entry is up, in generation 0.
     pairs: BTreeMap<(NodeId, NodeId), Pair>,
-    traffic: Traffic,
+    traffic: MemoryTraffic,
 }
 
 /// The messages sent, whether or not they arrived.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Traffic {
+pub struct MemoryTraffic {
     /// Requests, answers and tells.
     pub messages: u64,
     /// Bytes of their bodies.
@@ -114,7 +114,7 @@ impl MemoryNetwork {
     }
 
     /// Sets the stores that node `id` reports to its peers.
-    pub fn show_environments(&self, id: NodeId, environments: Vec<Environment>) {
+    pub fn set_environments(&self, id: NodeId, environments: Vec<Environment>) {
         if let Some(node) = self.lock().nodes.get_mut(&id) {
             node.environments = environments;
         }
@@ -167,7 +167,7 @@ impl MemoryNetwork {
     }
 
     /// The total traffic so far.
-    pub fn traffic(&self) -> Traffic {
+    pub fn traffic(&self) -> MemoryTraffic {
         self.lock().traffic
     }
 
@@ -270,7 +270,7 @@ impl MemoryNode {
     }
 }
 
-impl Carry for MemoryNode {
+impl Transport for MemoryNode {
     fn ask(
         &self,
         to: NodeId,
@@ -311,7 +311,7 @@ impl Carry for MemoryNode {
         self.network.runtime.spawn(async move {
             network.travel(from, to, body.len()).await?;
             let services = network.services(to)?;
-            services.told(from, subsystem, body);
+            services.on_tell(from, subsystem, body);
             Some(())
         });
         Ok(())
@@ -328,7 +328,7 @@ impl Carry for MemoryNode {
                 answer_p95_us: Some(1),
                 boot: node.boot,
                 environments: node.environments.clone(),
-                condition: Condition::default(),
+                condition: NodeCondition::default(),
             };
             (*id, state)
         });

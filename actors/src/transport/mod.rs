@@ -1,8 +1,8 @@
 //! Requests between nodes.
 //!
 //! ```text
-//! caller ─ request ─▶ Carry ═ link ═▶ Serve of the same subsystem at the peer
-//!                        ◀─ answer ──
+//! caller ─ request ─▶ Transport ═ link ═▶ PeerService of the same subsystem at the peer
+//!                            ◀─ answer ──
 //! ```
 //!
 //! One test suite checks these guarantees for every implementation:
@@ -13,28 +13,28 @@
 //! - Nothing from an old link is processed once a newer one is up.
 //! - Every queue is bounded in messages and bytes, and refuses when it is full.
 
-mod alone;
-mod carry;
 mod condition;
 mod connection;
-mod door;
 mod frame;
+mod fuzzing;
 mod hello;
+mod interface;
 mod link;
 pub mod memory;
+mod no_peers;
 mod outbox;
 mod peer_addr;
 mod pending;
 mod roster;
 mod round_trip;
-mod serve;
+mod service;
 pub mod tcp;
 
-pub use alone::Alone;
-pub use carry::{Carry, NotSent, OnOutcome, Peers, RequestError, UnknownOutcome};
-pub use condition::{Condition, DiskState, Duplicate};
-pub use door::{admits_first_bytes, take_bytes_of_a_peer};
-pub use hello::{ClusterSecret, Goodbye};
+pub use condition::{DiskState, Duplicate, NodeCondition};
+pub use fuzzing::{admits_first_bytes, feed_peer_bytes};
+pub use hello::{Goodbye, RpcSecret};
+pub use interface::{NotSent, OnOutcome, Peers, RequestError, Transport, UnknownOutcome};
 pub use link::{Environment, Link, LinkState};
+pub use no_peers::NoPeers;
 pub use peer_addr::{NotAPeerAddr, PeerAddr};
-pub use serve::{Refusal, Serve, Services, Subsystem};
+pub use service::{PeerService, Refusal, Services, Subsystem};

@@ -12,7 +12,7 @@
 use super::hello::Goodbye;
 use super::{Duplicate, Link, LinkState};
 use crate::ids::NodeId;
-use crate::limits::{DIAL_COURTESY_MS, DIAL_PAUSE_MS, PEER_ADDR_BYTES_MAX, PEER_ADDRS_MAX};
+use crate::limits::{DIAL_PAUSE_MS, DIAL_STAGGER_MS, PEER_ADDR_BYTES_MAX, PEER_ADDRS_MAX};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
@@ -330,7 +330,7 @@ impl Roster {
             return false;
         }
         *present = None;
-        let courtesy_ms = if peer < self.own { DIAL_COURTESY_MS } else { 0 };
+        let courtesy_ms = if peer < self.own { DIAL_STAGGER_MS } else { 0 };
         let due = now + Duration::from_millis(courtesy_ms);
         for target in self.targets.values_mut().filter(|target| target.node() == Some(peer)) {
             let attempt = &mut target.attempts[link as usize];

@@ -26,8 +26,8 @@ pub use traffic::Traffic;
 
 use super::outbox::Outgoing;
 use super::{
-    Carry, ClusterSecret, DiskState, Duplicate, Environment, Goodbye, Link, LinkState, NotSent, OnOutcome,
-    PeerAddr, Services, Subsystem,
+    DiskState, Duplicate, Environment, Goodbye, Link, LinkState, NotSent, OnOutcome, PeerAddr, RpcSecret,
+    Services, Subsystem, Transport,
 };
 use crate::clock;
 use crate::ids::{ClusterId, NodeId};
@@ -50,7 +50,7 @@ pub struct TcpOptions {
     /// The secret key of that id.
     pub key: [u8; 32],
     /// The secret that all nodes of the cluster share.
-    pub secret: ClusterSecret,
+    pub secret: RpcSecret,
     /// The cluster, once there is one. Nodes of other clusters are rejected.
     pub cluster: Option<ClusterId>,
     /// The boot number: higher than that of every earlier start.
@@ -292,7 +292,7 @@ impl Drop for Stopped {
     }
 }
 
-impl Carry for Tcp {
+impl Transport for Tcp {
     fn ask(
         &self,
         to: NodeId,

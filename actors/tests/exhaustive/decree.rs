@@ -152,13 +152,13 @@ const STORIES: &[Story] = &[
         name: "a second one, when the first has come through and any node may lose its disk",
         before: first_has_passed,
         bounds: Bounds { applies: 2, crashes: 0, losses: 1, steps: 10 },
-        mistakes: &[Mutation::AmnesiacAcceptorPromises],
+        mistakes: &[Mutation::RecoveringAcceptorPromises],
     },
     Story {
         name: "two at once, when a node has lost its disk and a promise",
         before: third_has_recalled,
         bounds: Bounds { applies: 2, crashes: 0, losses: 1, steps: 11 },
-        mistakes: &[Mutation::RecallWithoutANewBallot],
+        mistakes: &[Mutation::RecoveryWithoutANewBallot],
     },
 ];
 

@@ -83,14 +83,14 @@ const STORIES: &[Story] = &[
         copies: 3,
         before: &[],
         bounds: Bounds { writes: 1, rounds: 2, wipes: 1, steps: 9, ..NONE },
-        mistakes: &[Mutation::AmnesiacVotes, Mutation::AckOfAnEarlierIncarnationCounted],
+        mistakes: &[Mutation::RecoveringReplicaVotes, Mutation::AckOfAnEarlierIncarnationCounted],
     },
     Story {
         name: "two writes and an older image",
         copies: 3,
         before: &[],
         bounds: Bounds { writes: 2, images: 1, steps: 9, ..NONE },
-        mistakes: &[Mutation::AmnesiacVotes, Mutation::ActorIdReusedAfterAmnesia],
+        mistakes: &[Mutation::RecoveringReplicaVotes, Mutation::ActorIdReusedAfterDataLoss],
     },
     Story {
         name: "a second write after a round, and a crash",
@@ -108,21 +108,21 @@ const STORIES: &[Story] = &[
         copies: 2,
         before: &[],
         bounds: Bounds { writes: 2, deletions: 1, rounds: 2, wipes: 1, steps: 11, ..NONE },
-        mistakes: &[Mutation::AmnesiacVotes, Mutation::MergeAcknowledgedBeforeTheCommit],
+        mistakes: &[Mutation::RecoveringReplicaVotes, Mutation::MergeAcknowledgedBeforeTheCommit],
     },
     Story {
         name: "two replicas, two writes and an older image",
         copies: 2,
         before: &[],
         bounds: Bounds { writes: 2, rounds: 1, images: 1, steps: 11, ..NONE },
-        mistakes: &[Mutation::AmnesiacVotes],
+        mistakes: &[Mutation::RecoveringReplicaVotes],
     },
     Story {
         name: "four replicas, of which any two are read: a write and a disk that is lost",
         copies: 4,
         before: &[],
         bounds: Bounds { writes: 1, rounds: 2, wipes: 1, steps: 9, ..NONE },
-        mistakes: &[Mutation::AmnesiacVotes, Mutation::MergeAcknowledgedBeforeTheCommit],
+        mistakes: &[Mutation::RecoveringReplicaVotes, Mutation::MergeAcknowledgedBeforeTheCommit],
     },
 ];
 

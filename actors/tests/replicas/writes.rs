@@ -6,7 +6,7 @@ use troupe_actors::replication::write::core::CoordinateError;
 use troupe_actors::shard::clock::{Moment, PeerSide};
 use troupe_actors::shard::message::{MergeAnswer, MergeRefusal, MergeRequest};
 use troupe_actors::shard::{BatchPart, ItemState, ItemWrite, MergeServer, RoundEnd, States};
-use troupe_actors::transport::Serve;
+use troupe_actors::transport::PeerService;
 
 #[test]
 fn what_one_node_acknowledged_is_read_by_every_other_at_once() {

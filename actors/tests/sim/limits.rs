@@ -13,7 +13,7 @@ pub(crate) const SHARD_LIMITS: ShardLimits = ShardLimits {
 };
 
 /// Milliseconds between two passes that forget deletions: more than a reader takes from its first page to its last.
-pub(crate) const FORGETTING_INTERVAL_MS: [u64; 2] = [200, 2_000];
+pub(crate) const TOMBSTONE_PASS_INTERVAL_MS: [u64; 2] = [200, 2_000];
 
 /// Journals that go round every few groups. Half of the shortest one is less than some groups take.
 pub(crate) const JOURNAL_BYTES: [u64; 3] = [2 << 10, 4 << 10, 12 << 10];

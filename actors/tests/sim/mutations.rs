@@ -12,7 +12,7 @@ use troupe_actors::mutation::Mutation;
 /// The invariants of one node of which one breaks; none if the mistake is looked for elsewhere.
 pub(crate) fn breaks(mutation: Mutation) -> &'static [&'static str] {
     match mutation {
-        Mutation::ActorIdReusedAfterAmnesia
+        Mutation::ActorIdReusedAfterDataLoss
         | Mutation::UnknownDotOfMineTaken
         | Mutation::WitnessAlwaysTrue
         | Mutation::EndEpochSkipped => {
@@ -25,11 +25,11 @@ pub(crate) fn breaks(mutation: Mutation) -> &'static [&'static str] {
         Mutation::OverlayKeptAfterRefusal => {
             &[readable::READABLE, refused::HONEST, counters::EXACT, digests::EXACT]
         }
-        Mutation::NotifyBeforeCommit | Mutation::SignalDuringLookForgotten => {
+        Mutation::NotifyBeforeCommit | Mutation::SignalDuringReadIgnored => {
             &[polls::AWAKE, polls::CURRENT, ranges::FINAL]
         }
-        Mutation::SubscribeAfterLook => &[polls::AWAKE, polls::CURRENT, ranges::FINAL, rest::FORGOTTEN],
-        Mutation::ForgottenDeletionNotTold => &[polls::CURRENT, ranges::FINAL],
+        Mutation::SubscribeAfterRead => &[polls::AWAKE, polls::CURRENT, ranges::FINAL, rest::FORGOTTEN],
+        Mutation::CollectedDeletionNotReported => &[polls::CURRENT, ranges::FINAL],
         Mutation::RingFloorNotRaised | Mutation::MarkerOfWhatWasMinted => &[polls::CURRENT, ranges::FINAL],
         Mutation::PageCursorOffByOne | Mutation::IndexCursorOffByOne => &[pages::ONCE],
         Mutation::LimitBeforeFilter => &[pages::LIMIT],
@@ -40,7 +40,7 @@ pub(crate) fn breaks(mutation: Mutation) -> &'static [&'static str] {
         Mutation::BatchSplitOverTransactions => &[recovered::KEPT, recovered::OPENED, counters::EXACT],
         Mutation::TokenOfAnotherItemAccepted => &[tokens::BOUND],
         Mutation::AcknowledgedBeforeTheSync | Mutation::ReplayStopsOneRecordEarly => &[recovered::KEPT],
-        Mutation::RoomGivenBackBeforeTheTree => &[recovered::KEPT, recovered::OPENED],
+        Mutation::JournalReusedBeforeTheCheckpoint => &[recovered::KEPT, recovered::OPENED],
         Mutation::OldTableHidesNewerTree => &[snapshots::MOMENT],
         Mutation::SecondCoordinatorAfterSilence
         | Mutation::ClockRaisedBeforeTheRound
@@ -49,21 +49,21 @@ pub(crate) fn breaks(mutation: Mutation) -> &'static [&'static str] {
         | Mutation::ContextTakenForState
         | Mutation::FullReplicaTakenForEqual
         | Mutation::UnknownTombstoneDropped
-        | Mutation::AmnesiacReplicaCounted
+        | Mutation::RecoveringReplicaCounted
         | Mutation::ShardDroppedBeforeRetirement
         | Mutation::MergeWithoutTheClock
         | Mutation::ItemFromOneReplica
         | Mutation::AnsweredWithoutTheRepair
-        | Mutation::ShownBeforeTheNextVersionHoldsIt
-        | Mutation::ShownOnAReadQuorum
+        | Mutation::ReturnedBeforeTheNextVersionHoldsIt
+        | Mutation::RepairedOnAReadQuorum
         | Mutation::FewerReplicasReadWithoutComparing
         | Mutation::IndexFromOneReplica
         | Mutation::PageMergedBeyondItsEnd
         | Mutation::FilterBeforeMerge
-        | Mutation::LostReplicaNotLookedAt
+        | Mutation::LostReplicaNotReadAgain
         | Mutation::MarkerOfAnotherReplica
         | Mutation::MarkerOfReplicasNotRead
-        | Mutation::ChangesShownBeforeTheRepair
+        | Mutation::ChangesReturnedBeforeTheRepair
         | Mutation::ReadsMovedBeforeEveryReplicaSynced
         | Mutation::WritesLeaveAVersionBeforeItsReaders
         | Mutation::ShardDroppedBeforeTheVersionRetired
@@ -74,11 +74,11 @@ pub(crate) fn breaks(mutation: Mutation) -> &'static [&'static str] {
         | Mutation::RunOfACopyIgnored
         | Mutation::LossForgottenByRestart
         | Mutation::AskingSinceTheLastStart
-        | Mutation::ToldBeforeItIsDurable
-        | Mutation::RebornPeerNotAnnounced
+        | Mutation::CommitsReportedBeforeDurable
+        | Mutation::NewIncarnationNotAnnounced
         | Mutation::QuorumCountedOverVersionsTogether
         | Mutation::AckOfAnEarlierIncarnationCounted
-        | Mutation::AmnesiacVotes
+        | Mutation::RecoveringReplicaVotes
         | Mutation::ReceivingReplicaCoordinates
         | Mutation::ReceivedUnderTheSameActor
         | Mutation::IncompleteReplicaClosesActors
@@ -97,20 +97,20 @@ pub(crate) fn breaks(mutation: Mutation) -> &'static [&'static str] {
         | Mutation::ChangeAcknowledgedWithoutMajority
         | Mutation::BallotUsedAgain
         | Mutation::IdentityNotRenewed
-        | Mutation::AmnesiacAcceptorPromises
-        | Mutation::RecallWithoutANewBallot
+        | Mutation::RecoveringAcceptorPromises
+        | Mutation::RecoveryWithoutANewBallot
         | Mutation::NodeWithoutRoleObeyed
         | Mutation::SecretsSentToNodeWithoutRole
         | Mutation::EveryStampTaken
         | Mutation::MissingRowsVouchedFor
-        | Mutation::ForgetfulNodeConfirms => &[],
+        | Mutation::RecoveringNodeConfirms => &[],
     }
 }
 
 /// Mistakes that take hundreds of runs of one node, each with a seed that finds it: the search begins there.
 pub(crate) const RARE_IN_A_NODE: &[(Mutation, u64)] = &[
     (Mutation::EndEpochSkipped, 1_283),
-    (Mutation::SignalDuringLookForgotten, 721),
+    (Mutation::SignalDuringReadIgnored, 721),
     (Mutation::WitnessAlwaysTrue, 13_396),
     (Mutation::UnknownDotOfMineTaken, 6_438),
 ];
@@ -118,8 +118,8 @@ pub(crate) const RARE_IN_A_NODE: &[(Mutation, u64)] = &[
 /// The same, of a cluster.
 pub(crate) const RARE_IN_A_CLUSTER: &[(Mutation, u64)] = &[
     (Mutation::AckOfAnEarlierIncarnationCounted, 3_368),
-    (Mutation::AmnesiacVotes, 440),
-    (Mutation::ChangesShownBeforeTheRepair, 224),
+    (Mutation::RecoveringReplicaVotes, 440),
+    (Mutation::ChangesReturnedBeforeTheRepair, 224),
     (Mutation::FewerReplicasReadWithoutComparing, 336),
     (Mutation::FilterBeforeMerge, 393),
     (Mutation::LaterCommitIgnored, 545),
@@ -157,11 +157,11 @@ const REMEMBERED: &[&str] = &[
 
 /// Mistakes that a cluster finds, each with the invariants of which one breaks. `AnsweredWithoutTheRepair`, `ClosedOverWhatIsUnderWay`,
 /// `ClocklessRowsTakenForEqual`, `DecreeWithoutMajority`, `DroppedWithoutTheClock`,
-/// `IncompleteReplicaClosesActors`, `RebornPeerNotAnnounced`, `ReceivingReplicaCoordinates` and
+/// `IncompleteReplicaClosesActors`, `NewIncarnationNotAnnounced`, `ReceivingReplicaCoordinates` and
 /// `ReceivedUnderTheSameActor` are too rare for it: other tests hold those rules.
 pub(crate) const OF_A_CLUSTER: &[(Mutation, &[&str])] = &[
     (
-        Mutation::ActorIdReusedAfterAmnesia,
+        Mutation::ActorIdReusedAfterDataLoss,
         &[dots::ONCE, dots::ALIVE, of_a_cluster::held::EXACT, of_a_cluster::context::TRUE],
     ),
     (Mutation::OverlayIgnored, &[of_a_cluster::held::EXACT, counters::EXACT]),
@@ -172,13 +172,13 @@ pub(crate) const OF_A_CLUSTER: &[(Mutation, &[&str])] = &[
     (Mutation::IdentityNotRenewed, &[of_a_cluster::members::UP]),
     (Mutation::MergeWithoutTheClock, &[of_a_cluster::readable::DEAD]),
     (Mutation::ItemFromOneReplica, &[of_a_cluster::readable::READABLE, of_a_cluster::readable::DEAD]),
-    (Mutation::ShownOnAReadQuorum, &[of_a_cluster::readable::READABLE, of_a_cluster::readable::DEAD]),
+    (Mutation::RepairedOnAReadQuorum, &[of_a_cluster::readable::READABLE, of_a_cluster::readable::DEAD]),
     (
         Mutation::FewerReplicasReadWithoutComparing,
         &[of_a_cluster::readable::READABLE, of_a_cluster::readable::DEAD, of_a_cluster::acknowledged::READ],
     ),
     (Mutation::FilterBeforeMerge, &[of_a_cluster::readable::DEAD]),
-    (Mutation::AmnesiacVotes, REMEMBERED),
+    (Mutation::RecoveringReplicaVotes, REMEMBERED),
     (Mutation::UndecidedNodeVotes, REMEMBERED),
     (Mutation::LostNodeVotes, REMEMBERED),
     (Mutation::LaterCommitIgnored, REMEMBERED),
@@ -202,7 +202,7 @@ pub(crate) const OF_A_CLUSTER: &[(Mutation, &[&str])] = &[
         ],
     ),
     (Mutation::MarkerOfAnotherReplica, FOLLOWED),
-    (Mutation::ChangesShownBeforeTheRepair, FOLLOWED),
+    (Mutation::ChangesReturnedBeforeTheRepair, FOLLOWED),
     (
         Mutation::UnknownTombstoneDropped,
         &[

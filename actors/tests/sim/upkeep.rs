@@ -3,7 +3,7 @@
 
 use crate::disk::Durability;
 use crate::invariants::Violation;
-use crate::limits::FORGETTING_INTERVAL_MS;
+use crate::limits::TOMBSTONE_PASS_INTERVAL_MS;
 use crate::node::Inside;
 use crate::random::Random;
 use crate::shape::Part;
@@ -63,7 +63,7 @@ impl World {
         if !self.pace.pass_is_planned && self.shape.has(Part::Forgetting) {
             self.pace.pass_is_planned = true;
             let interval_us =
-                1000 * self.random.between(FORGETTING_INTERVAL_MS[0], FORGETTING_INTERVAL_MS[1]);
+                1000 * self.random.between(TOMBSTONE_PASS_INTERVAL_MS[0], TOMBSTONE_PASS_INTERVAL_MS[1]);
             self.scheduler.send(interval_us, Message::Upkeep(self.lives, Upkeep::Forget));
         }
     }

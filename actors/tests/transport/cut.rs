@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use troupe_actors::clock::monotonic_now;
-use troupe_actors::transport::{Carry, Link, NotSent, PeerAddr, RequestError, Subsystem, UnknownOutcome};
+use troupe_actors::transport::{Link, NotSent, PeerAddr, RequestError, Subsystem, Transport, UnknownOutcome};
 
 /// The directions in which traffic is dropped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -6,7 +6,7 @@ use futures_util::future::BoxFuture;
 use std::sync::Arc;
 use tokio::sync::{Notify, mpsc};
 use troupe_actors::ids::NodeId;
-use troupe_actors::transport::{Refusal, Serve};
+use troupe_actors::transport::{PeerService, Refusal};
 
 /// One call to a node's subsystem.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -34,7 +34,7 @@ impl Echo {
     }
 }
 
-impl Serve for Echo {
+impl PeerService for Echo {
     fn serve(&self, from: NodeId, body: Bytes) -> BoxFuture<'static, Result<Bytes, Refusal>> {
         self.hear(Heard::Asked(from, body.clone()));
         let go_on = Arc::clone(&self.go_on);
@@ -52,7 +52,7 @@ impl Serve for Echo {
         .boxed()
     }
 
-    fn told(&self, from: NodeId, body: Bytes) {
+    fn on_tell(&self, from: NodeId, body: Bytes) {
         self.hear(Heard::Told(from, body));
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
 use troupe_actors::ids::NodeId;
 use troupe_actors::transport::memory::{MemoryNetwork, MemoryNode};
-use troupe_actors::transport::{Carry, Link, NotSent, RequestError, Services, Subsystem, UnknownOutcome};
+use troupe_actors::transport::{Link, NotSent, RequestError, Services, Subsystem, Transport, UnknownOutcome};
 
 const A: NodeId = NodeId([1; 32]);
 const B: NodeId = NodeId([2; 32]);

@@ -7,7 +7,7 @@ use std::net::TcpListener;
 use std::time::Duration;
 use troupe_actors::clock::monotonic_now;
 use troupe_actors::ids::ClusterId;
-use troupe_actors::transport::{Carry, Link, NotSent, PeerAddr, Subsystem};
+use troupe_actors::transport::{Link, NotSent, PeerAddr, Subsystem, Transport};
 
 fn anybody_at(addr: &str) -> PeerAddr {
     PeerAddr { node: None, addr: addr.to_owned() }

@@ -12,7 +12,7 @@ use troupe_actors::ids::{ClusterId, NodeId};
 use troupe_actors::transport::memory::MemoryNetwork;
 use troupe_actors::transport::tcp::{Tcp, TcpOptions};
 use troupe_actors::transport::{
-    Carry, ClusterSecret, DiskState, Environment, Link, PeerAddr, Peers, RequestError, Services, Subsystem,
+    DiskState, Environment, Link, PeerAddr, Peers, RequestError, RpcSecret, Services, Subsystem, Transport,
 };
 
 /// A timeout that no expected event reaches.
@@ -77,7 +77,7 @@ impl World for InMemory {
         let (echo, heard) = Echo::new();
         let peers = self.0.node(id);
         self.0.start(id, boot, Services::default().with(Subsystem::Merge, echo.clone()));
-        self.0.show_environments(id, stores_of(number));
+        self.0.set_environments(id, stores_of(number));
         Node { id, peers, echo, heard }
     }
 
@@ -144,7 +144,7 @@ impl TcpNode {
         let options = TcpOptions {
             node: id_of(number),
             key: [number; 32],
-            secret: ClusterSecret::new([nature.secret; 32]),
+            secret: RpcSecret::new([nature.secret; 32]),
             cluster: nature.cluster.map(|cluster| ClusterId([cluster; 32])),
             boot: nature.boot,
             run: nature.run,

@@ -10,19 +10,19 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use std::io::{self, Read};
 use tokio::sync::mpsc;
-use troupe_actors::aside;
+use troupe_actors::blocking;
 use troupe_actors::clock::wall_now;
 
 pub(super) async fn download(admin: &Admin, call: &Call) -> AdminResult {
     let view = admin.view.clone();
-    let archive = aside::run(move || view.archive_snapshot()).await.map_err(AdminError::Aside)?;
+    let archive = blocking::run(move || view.archive_snapshot()).await.map_err(AdminError::Aside)?;
     let SnapshotArchive { bytes, content } = archive.map_err(AdminError::NoSnapshot)?;
     log::info!("a snapshot of {bytes} bytes is being downloaded");
 
     // After any failure the body is shorter than announced, which the caller notices.
     let (sender, mut pieces) = mpsc::channel(1);
     actix_rt::spawn(async move {
-        let sent = aside::run(move || send(content, bytes, &sender)).await;
+        let sent = blocking::run(move || send(content, bytes, &sender)).await;
         if let Err(error) = sent.map_err(io::Error::other).flatten() {
             log::warn!("the download of a snapshot failed: {error}");
         }

@@ -188,7 +188,7 @@ impl CatchUp {
     pub(crate) fn is_complete(&self) -> bool {
         match self.held {
             ShardTask::Maintain(_) => true,
-            ShardTask::Recover(_) => is_on(Mutation::AmnesiacReplicaCounted),
+            ShardTask::Recover(_) => is_on(Mutation::RecoveringReplicaCounted),
             ShardTask::NotHeld | ShardTask::Receive | ShardTask::Remove => false,
         }
     }

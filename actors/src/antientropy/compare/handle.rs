@@ -6,7 +6,7 @@ use super::throttle::Rate;
 use crate::antientropy::message::{EntropyRequest, EntropyResponse};
 use crate::ids::NodeId;
 use crate::limits::ENTROPY_INBOX_MAX;
-use crate::transport::{Refusal, Serve};
+use crate::transport::{PeerService, Refusal};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -69,7 +69,7 @@ pub fn inbox() -> (EntropyService, EntropyInbox) {
     (EntropyService { inputs: sender }, EntropyInbox { inputs })
 }
 
-impl Serve for EntropyService {
+impl PeerService for EntropyService {
     fn serve(&self, from: NodeId, body: Bytes) -> BoxFuture<'static, Result<Bytes, Refusal>> {
         let inputs = self.inputs.clone();
         Box::pin(async move {
@@ -82,7 +82,7 @@ impl Serve for EntropyService {
         })
     }
 
-    fn told(&self, _: NodeId, _: Bytes) {
+    fn on_tell(&self, _: NodeId, _: Bytes) {
         // The protocol has no one-way messages.
     }
 

@@ -5,7 +5,7 @@ use crate::antientropy::replica::{FetchedStates, LocalReplica};
 use crate::antientropy::span::Span;
 use crate::ids::{ActorId, ItemKey, ShardIndex};
 use crate::limits::{
-    ENTROPY_LIST_ROWS, ENTROPY_LOOK_ROWS_MAX, ENTROPY_SCAN_ROWS_MAX, ENTROPY_STATES_BYTES_MAX,
+    ENTROPY_LIST_ROWS, ENTROPY_LISTED_KEYS_MAX, ENTROPY_SCAN_ROWS_MAX, ENTROPY_STATES_BYTES_MAX,
 };
 use crate::mutation::{Mutation, is_on};
 use crate::store::StoreError;
@@ -29,7 +29,7 @@ impl Default for ResponseLimits {
         ResponseLimits {
             list_rows: ENTROPY_LIST_ROWS,
             scan_rows: ENTROPY_SCAN_ROWS_MAX,
-            response_rows: ENTROPY_LOOK_ROWS_MAX,
+            response_rows: ENTROPY_LISTED_KEYS_MAX,
             states_bytes: ENTROPY_STATES_BYTES_MAX,
         }
     }

@@ -220,7 +220,7 @@ fn the_same_seed_gives_the_same_run() {
 const RARE: [(Mutation, u64); 3] = [
     (Mutation::ClockRaisedToTheEndOfTheRound, 268),
     (Mutation::UnknownTombstoneDropped, 292),
-    (Mutation::AmnesiacReplicaCounted, 32),
+    (Mutation::RecoveringReplicaCounted, 32),
 ];
 
 #[test]

@@ -4,7 +4,7 @@ use super::{CollectionProgress, Sweep, TombstoneCollector};
 use crate::antientropy::CurrentLayout;
 use crate::clock::{monotonic_now, wall_now};
 use crate::ids::{NodeId, ShardIndex};
-use crate::limits::{FORGETTING_INTERVAL_MS, FORGETTING_PASSES_IN_DELAY, FORGETTING_REST_FACTOR};
+use crate::limits::{TOMBSTONE_PASS_INTERVAL_MS, TOMBSTONE_PASSES_PER_DELAY, TOMBSTONE_PAUSE_FACTOR};
 use crate::shard::{Removal, Shards};
 use crate::store::Position;
 use actix::prelude::*;
@@ -47,8 +47,8 @@ impl Actor for CollectorActor {
 
     fn started(&mut self, context: &mut Context<Self>) {
         let (parts, collector) = (Arc::clone(&self.parts), self.collector.clone());
-        let [shortest, longest] = FORGETTING_INTERVAL_MS.map(Duration::from_millis);
-        let interval = (parts.delay / FORGETTING_PASSES_IN_DELAY).clamp(shortest, longest);
+        let [shortest, longest] = TOMBSTONE_PASS_INTERVAL_MS.map(Duration::from_millis);
+        let interval = (parts.delay / TOMBSTONE_PASSES_PER_DELAY).clamp(shortest, longest);
         let passes = async move {
             loop {
                 tokio::time::sleep(interval).await;
@@ -104,7 +104,7 @@ async fn sweep(
         if page.is_last {
             break;
         }
-        tokio::time::sleep(began.elapsed() * FORGETTING_REST_FACTOR).await;
+        tokio::time::sleep(began.elapsed() * TOMBSTONE_PAUSE_FACTOR).await;
     }
     if next > Position(0) || is_sole_replica {
         // An error only means that the shard has stopped.

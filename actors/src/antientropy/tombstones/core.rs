@@ -2,7 +2,7 @@
 
 use crate::antientropy::stored::StoredShards;
 use crate::ids::{Partition, PartitionHash, ShardIndex, SortKey};
-use crate::limits::{ENTROPY_REMOVED_ROWS, FORGETTING_LOOK_ROWS};
+use crate::limits::{ENTROPY_REMOVED_ROWS, TOMBSTONE_STEP_ROWS};
 use crate::shard::may_forget;
 use crate::store::range::KeyRange;
 use crate::store::{Position, Snapshot, StoreError};
@@ -45,13 +45,13 @@ impl Sweep {
         Ok(Sweep { shard, collectable_upto: announced.min(upto), upto, after: None, current: None })
     }
 
-    /// Scans the next [`FORGETTING_LOOK_ROWS`] partition or item rows.
+    /// Scans the next [`TOMBSTONE_STEP_ROWS`] partition or item rows.
     ///
     /// # Errors
     /// [`StoreError`].
     pub fn next_page(&mut self, shards: &impl StoredShards) -> Result<SweepPage, StoreError> {
         let view = shards.view(self.shard)?;
-        let (mut page, mut rows_left) = (SweepPage::default(), FORGETTING_LOOK_ROWS);
+        let (mut page, mut rows_left) = (SweepPage::default(), TOMBSTONE_STEP_ROWS);
         while rows_left > 0 && page.rows.len() < ENTROPY_REMOVED_ROWS {
             let Some((partition, rest)) = &mut self.current else {
                 self.next_partition(&view.snapshot, &mut rows_left)?;

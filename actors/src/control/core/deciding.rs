@@ -12,7 +12,7 @@ use crate::control::rows::{Row, is_decreed, place_row};
 use crate::control::state::ControlState;
 use crate::ids::{ClusterId, NodeId};
 use crate::limits::{
-    CONTROL_CONFIRM_S, DECREE_FINISHED_AFTER_MS, DECREE_TURN_MS, DECREES_KEPT_BYTES_MAX, DECREES_KEPT_MAX,
+    CONTROL_CONFIRM_S, DECREE_FINISHED_AFTER_MS, DECREE_STAGGER_MS, DECREES_KEPT_BYTES_MAX, DECREES_KEPT_MAX,
 };
 use crate::mutation::{Mutation, is_on};
 use crate::store::lane::PersistError;
@@ -190,7 +190,7 @@ impl ControlCore {
     fn put_questions(&mut self, now: WallMs) -> Vec<Effect> {
         let proposer = self.deciding.as_ref().and_then(|deciding| deciding.proposer.as_ref());
         let mut effects = Vec::new();
-        for (to, question) in proposer.into_iter().flat_map(Proposer::questions) {
+        for (to, question) in proposer.into_iter().flat_map(Proposer::requests) {
             if to == self.node {
                 self.waiting.push_back(Job::Ask { from: to, question });
             } else {
@@ -217,7 +217,7 @@ impl ControlCore {
         let is_refusal = matches!(answer, DecreeMessage::Refused { .. });
         let proposer = self.deciding.as_mut().and_then(|deciding| deciding.proposer.as_mut());
         let Some(proposer) = proposer else { return Vec::new() };
-        if !proposer.hear(from, answer) {
+        if !proposer.on_reply(from, answer) {
             return Vec::new();
         }
         match proposer.stage() {
@@ -469,7 +469,7 @@ impl ControlCore {
         };
         let voters = if decree.founders.is_empty() { self.state.voters() } else { decree.founders.clone() };
         let turn = voters.iter().position(|voter| *voter == self.node).unwrap_or(voters.len()) as u64;
-        let due_ms = since_ms + DECREE_FINISHED_AFTER_MS + turn * DECREE_TURN_MS;
+        let due_ms = since_ms + DECREE_FINISHED_AFTER_MS + turn * DECREE_STAGGER_MS;
         if self.deciding.is_some() || self.uptime_ms < due_ms {
             return Vec::new();
         }

@@ -84,7 +84,7 @@ impl ControlCore {
                 self.hear_summary(now, from, digest, asked_ms, remembers)
             }
             ControlMessage::Same { asked_ms, remembers } => {
-                let counts = remembers || is_on(Mutation::ForgetfulNodeConfirms);
+                let counts = remembers || is_on(Mutation::RecoveringNodeConfirms);
                 self.hear_same(from, counts.then_some(asked_ms))
             }
             ControlMessage::Buckets { digests } if digests.len() == BUCKETS => {

@@ -2,7 +2,7 @@
 
 use super::{ControlCore, Effect};
 use crate::clock::WallMs;
-use crate::control::status::{ControlStatus, Standing};
+use crate::control::status::{ControlStatus, Readiness};
 use crate::ids::NodeId;
 use crate::limits::CLOCK_OFF_MS;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,7 +24,7 @@ impl Heard {
     pub(super) fn agreed(&mut self, peer: NodeId, uptime_ms: u64) {
         let latest = self.agreed_ms.entry(peer).or_default();
         *latest = uptime_ms.max(*latest);
-        self.is_stale |= !self.reported.as_ref().is_some_and(|status| status.standing.serves(uptime_ms));
+        self.is_stale |= !self.reported.as_ref().is_some_and(|status| status.readiness.serves(uptime_ms));
     }
 
     /// A node without a role misses changes: it has to agree anew before it serves.
@@ -72,10 +72,11 @@ impl ControlCore {
         if !std::mem::take(&mut self.heard.is_stale) && self.heard.reported.is_some() {
             return None;
         }
-        let standing = self.standing();
+        let readiness = self.readiness();
         let Heard { clocks_off, foreign, .. } = &self.heard;
         let (clocks_off, foreign) = (clocks_off.clone(), foreign.clone());
-        let status = ControlStatus { standing, clocks_off, foreign, is_recalling: self.recall.is_some() };
+        let status =
+            ControlStatus { readiness, clocks_off, foreign, is_recovering_promises: self.recall.is_some() };
         let is_news = self.heard.reported.as_ref() != Some(&status);
         self.heard.reported = Some(status.clone());
         is_news.then_some(Effect::Report(status))
@@ -83,19 +84,19 @@ impl ControlCore {
 
     /// Whether this node may serve. Every acknowledged change is on a majority, so this node and the peers that it
     /// agreed with must intersect every majority. One of two voters therefore needs no peer.
-    pub(super) fn standing(&self) -> Standing {
-        self.standing_with(|voters| voters.div_ceil(2) - 1)
+    pub(super) fn readiness(&self) -> Readiness {
+        self.readiness_with(|voters| voters.div_ceil(2) - 1)
     }
 
     /// Whether this node has agreed with a majority since it started, which would have revealed any lost promises.
     pub(super) fn knows_its_losses(&self) -> bool {
-        self.standing_with(|voters| voters / 2) != Standing::Joining
+        self.readiness_with(|voters| voters / 2) != Readiness::Joining
     }
 
     /// `others` maps the number of voters to the number of other voters that a voter must agree with.
-    fn standing_with(&self, others: fn(usize) -> usize) -> Standing {
+    fn readiness_with(&self, others: fn(usize) -> usize) -> Readiness {
         if !self.has_joined || self.lacks_role() {
-            return Standing::Joining;
+            return Readiness::Joining;
         }
         let voters = self.state.voters();
         let needed = match voters.contains(&self.node) {
@@ -106,10 +107,10 @@ impl ControlCore {
         };
         match needed {
             // The node belongs to a cluster and does not hold its state yet.
-            _ if voters.is_empty() && self.place.cluster.is_some() => Standing::Joining,
-            _ if voters.is_empty() => Standing::Alone,
-            0 => Standing::Alone,
-            needed => self.agreed_with(needed).map_or(Standing::Joining, Standing::AgreedAt),
+            _ if voters.is_empty() && self.place.cluster.is_some() => Readiness::Joining,
+            _ if voters.is_empty() => Readiness::Alone,
+            0 => Readiness::Alone,
+            needed => self.agreed_with(needed).map_or(Readiness::Joining, Readiness::AgreedAt),
         }
     }
 
@@ -134,7 +135,7 @@ mod tests {
     use std::sync::Arc;
 
     /// The readiness of one of `voters` voters that agrees with `agreeing` others.
-    fn standing(voters: u8, agreeing: u8) -> Standing {
+    fn readiness(voters: u8, agreeing: u8) -> Readiness {
         let role = NodeRole { zone: "here".to_owned(), capacity_bytes: Some(1_000_000), tags: Vec::new() };
         let role = StagedRole::Assign(role);
         let nodes: Vec<NodeId> = (1..=voters).map(|number| NodeId([number; 32])).collect();
@@ -145,13 +146,13 @@ mod tests {
         let state = ControlState { electorate: 1, layouts, ..ControlState::default() };
         let mut core = ControlCore::load(nodes[0], parameters, &state.to_rows()).unwrap();
         nodes.iter().skip(1).take(usize::from(agreeing)).for_each(|node| core.heard.agreed(*node, 1));
-        core.standing()
+        core.readiness()
     }
 
     /// Every decision needs both of two voters, so the remaining one knows every acknowledged change and keeps serving.
     #[test]
     fn a_voter_serves_while_no_change_can_be_acknowledged_without_its_knowledge() {
-        let needed = |voters| (0..voters).find(|agreeing| standing(voters, *agreeing) != Standing::Joining);
+        let needed = |voters| (0..voters).find(|agreeing| readiness(voters, *agreeing) != Readiness::Joining);
         assert_eq!([1, 2, 3, 4, 5].map(needed), [0, 0, 1, 1, 2].map(Some));
     }
 }

@@ -30,7 +30,7 @@ impl ControlCore {
             }
             Own::Incarnation => {}
             Own::Progress => {
-                let tracker = self.layout.to_say(self.node, self.held);
+                let tracker = self.layout.own_tracker(self.node, self.held);
                 if tracker != Tracker::default() {
                     delta.trackers.insert((self.node, self.incarnation), tracker);
                 }

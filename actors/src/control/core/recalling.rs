@@ -6,7 +6,7 @@
 
 use super::{ControlCore, Effect, InFlight, Job, Then};
 use crate::clock::WallMs;
-use crate::control::decree::{Acceptor, DecreeMessage, Recall};
+use crate::control::decree::{Acceptor, AcceptorRecovery, DecreeMessage};
 use crate::control::merge::Latest;
 use crate::control::message::ControlMessage;
 use crate::control::rows::acceptor_row;
@@ -43,7 +43,7 @@ impl ControlCore {
         let is_lost = matches!(then, Then::Compare(_)) && gained.incarnations.contains_key(&self.node);
         is_lost.then(|| {
             let mut acceptor = self.acceptor.clone();
-            acceptor.forget();
+            acceptor.mark_lost();
             acceptor
         })
     }
@@ -51,20 +51,20 @@ impl ControlCore {
     /// Starts or continues the acceptor's recovery while it may not vote on the next decree.
     pub(super) fn recall_again(&mut self, now: WallMs) -> Vec<Effect> {
         let (next, voters) = (self.place.decided + 1, self.state.voters());
-        if next == 1 || self.acceptor.remembers(next) || !voters.contains(&self.node) {
+        if next == 1 || self.acceptor.knows_promises(next) || !voters.contains(&self.node) {
             self.heard.outdate_if(self.recall.take().is_some());
             return Vec::new();
         }
         if self.recall.as_ref().is_none_or(|recall| recall.number() != next) {
-            self.recall = Some(Recall::new(self.node, &voters, next));
+            self.recall = Some(AcceptorRecovery::new(self.node, &voters, next));
             self.heard.outdate();
         }
         let Some(recall) = &self.recall else { return Vec::new() };
-        if recall.recalled().is_some() {
-            self.waiting.push_back(Job::Recalled);
+        if recall.recovered().is_some() {
+            self.waiting.push_back(Job::RestoreAcceptor);
             return Vec::new();
         }
-        let questions = recall.questions().into_iter();
+        let questions = recall.requests().into_iter();
         questions.map(|(to, question)| self.send(now, to, ControlMessage::Decree(question))).collect()
     }
 
@@ -72,23 +72,23 @@ impl ControlCore {
     pub(super) fn accept_lost_promises(&mut self) -> Vec<Effect> {
         if let Some(recall) = &mut self.recall {
             recall.accept_losses();
-            self.waiting.push_back(Job::Recalled);
+            self.waiting.push_back(Job::RestoreAcceptor);
         }
         Vec::new()
     }
 
     /// Passes a reply to the recovery. Its next requests are sent at the next tick.
     pub(super) fn hear_recalled(&mut self, from: NodeId, answer: &DecreeMessage) {
-        let has_news = self.recall.as_mut().is_some_and(|recall| recall.hear(from, answer));
-        if has_news && self.recall.as_ref().is_some_and(|recall| recall.recalled().is_some()) {
-            self.waiting.push_back(Job::Recalled);
+        let has_news = self.recall.as_mut().is_some_and(|recall| recall.on_reply(from, answer));
+        if has_news && self.recall.as_ref().is_some_and(|recall| recall.recovered().is_some()) {
+            self.waiting.push_back(Job::RestoreAcceptor);
         }
     }
 
-    pub(super) fn take_back(&mut self, now: WallMs) -> Option<Effect> {
-        let recalled = self.recall.take()?.recalled()?;
+    pub(super) fn restore(&mut self, now: WallMs) -> Option<Effect> {
+        let recalled = self.recall.take()?.recovered()?;
         let mut acceptor = self.acceptor.clone();
-        acceptor.take_back(recalled);
+        acceptor.restore(recalled);
         Some(self.persist_acceptor(now, acceptor, Then::Spread))
     }
 }

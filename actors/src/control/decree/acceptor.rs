@@ -1,4 +1,4 @@
-use super::{Ballot, Decree, DecreeMessage, Recalled};
+use super::{Ballot, Decree, DecreeMessage, RecoveredPromise};
 use crate::mutation::{Mutation, is_on};
 use serde::{Deserialize, Serialize};
 
@@ -36,10 +36,10 @@ impl Acceptor {
     pub fn answer(&mut self, message: DecreeMessage) -> Option<DecreeMessage> {
         match message {
             DecreeMessage::Prepare { number, ballot } => {
-                self.remembers(number).then(|| self.prepare(number, ballot))
+                self.knows_promises(number).then(|| self.prepare(number, ballot))
             }
             DecreeMessage::Accept { ballot, decree } => {
-                self.remembers(decree.number).then(|| self.accept(ballot, decree))
+                self.knows_promises(decree.number).then(|| self.accept(ballot, decree))
             }
             DecreeMessage::Promise { .. }
             | DecreeMessage::Accepted { .. }
@@ -54,18 +54,18 @@ impl Acceptor {
 
     /// Records that this state may be older than the node's promises, because its disk was lost or restored from a
     /// copy.
-    pub fn forget(&mut self) {
+    pub fn mark_lost(&mut self) {
         self.forgotten_from = Some(0);
     }
 
     /// Whether all promises and accepted decrees for this number are known.
-    pub fn remembers(&self, number: u64) -> bool {
-        self.forgotten_from.is_none_or(|from| number < from) || is_on(Mutation::AmnesiacAcceptorPromises)
+    pub fn knows_promises(&self, number: u64) -> bool {
+        self.forgotten_from.is_none_or(|from| number < from) || is_on(Mutation::RecoveringAcceptorPromises)
     }
 
     /// Restores the state for one decree number from a finished recovery.
-    pub fn take_back(&mut self, recalled: Recalled) {
-        let Recalled { number, ballot, accepted } = recalled;
+    pub fn restore(&mut self, recovered: RecoveredPromise) {
+        let RecoveredPromise { number, ballot, accepted } = recovered;
         self.turn_to(number);
         if number < self.number {
             return;

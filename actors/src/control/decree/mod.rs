@@ -41,13 +41,13 @@
 
 mod acceptor;
 mod proposer;
-mod recall;
+mod recovery;
 #[cfg(test)]
 mod tests;
 
 pub use acceptor::{Accepted, Acceptor};
 pub use proposer::{Proposer, Stage};
-pub use recall::{Recall, Recalled};
+pub use recovery::{AcceptorRecovery, RecoveredPromise};
 
 use super::rows::Row;
 use crate::ids::NodeId;

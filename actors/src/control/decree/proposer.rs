@@ -96,13 +96,13 @@ impl Proposer {
     }
 
     /// The requests to send now, and to resend periodically.
-    pub fn questions(&self) -> Vec<(NodeId, DecreeMessage)> {
-        let question = match (&self.proposed, self.stage()) {
+    pub fn requests(&self) -> Vec<(NodeId, DecreeMessage)> {
+        let request = match (&self.proposed, self.stage()) {
             (_, Stage::Chosen | Stage::Promised) => return Vec::new(),
             (None, _) => DecreeMessage::Prepare { number: self.number, ballot: self.ballot },
             (Some(decree), _) => DecreeMessage::Accept { ballot: self.ballot, decree: decree.clone() },
         };
-        self.waits_for().into_iter().map(|node| (node, question.clone())).collect()
+        self.waits_for().into_iter().map(|node| (node, request.clone())).collect()
     }
 
     /// Proposes `mine`. Only in [`Stage::Promised`]; nothing happens in any other.
@@ -114,8 +114,8 @@ impl Proposer {
     }
 
     /// Handles an acceptor's reply. Returns `true` if the [`Proposer::stage`] changed or there are new
-    /// [`Proposer::questions`].
-    pub fn hear(&mut self, from: NodeId, answer: DecreeMessage) -> bool {
+    /// [`Proposer::requests`].
+    pub fn on_reply(&mut self, from: NodeId, answer: DecreeMessage) -> bool {
         match answer {
             DecreeMessage::Promise { number, ballot, accepted } if self.is_present(number, ballot) => {
                 let was_promised = self.is_promised();

@@ -50,8 +50,8 @@ impl Cluster {
 
     fn ask(&mut self, from: NodeId) {
         let Some(proposer) = self.proposers.get(&from) else { return };
-        let questions = proposer.questions().into_iter().map(|(to, message)| (from, to, message));
-        self.messages.extend(questions);
+        let requests = proposer.requests().into_iter().map(|(to, message)| (from, to, message));
+        self.messages.extend(requests);
     }
 
     fn deliver(&mut self, (from, to, message): (NodeId, NodeId, DecreeMessage)) {
@@ -75,7 +75,7 @@ impl Cluster {
             return;
         }
         let Some(proposer) = self.proposers.get_mut(&to) else { return };
-        if proposer.hear(from, message) {
+        if proposer.on_reply(from, message) {
             proposer.propose(self.mine[&to].clone());
             self.chosen.extend(proposer.chosen().cloned());
             self.ask(to);
@@ -190,10 +190,10 @@ fn the_loser_brings_the_winners_decree_to_its_end_and_not_its_own() {
     let mut early = Proposer::new(node(1), voters(3), 2, 0);
     let mut late = Proposer::new(node(2), voters(3), 2, 0);
     let mut talk = |proposer: &mut Proposer, with: &[u8]| {
-        for (to, question) in proposer.questions() {
+        for (to, request) in proposer.requests() {
             if with.iter().any(|number| node(*number) == to) {
-                let answer = acceptors.get_mut(&to).unwrap().answer(question).unwrap();
-                proposer.hear(to, answer);
+                let answer = acceptors.get_mut(&to).unwrap().answer(request).unwrap();
+                proposer.on_reply(to, answer);
             }
         }
     };

@@ -34,7 +34,7 @@ pub(super) struct Member {
     clock_ms: i64,
     uptime_ms: u64,
     asked: BTreeMap<RequestId, Promise>,
-    standing: Standing,
+    readiness: Readiness,
     /// Whether the node lost its disk and has not recovered yet.
     has_forgotten: bool,
 }
@@ -43,7 +43,7 @@ impl Member {
     /// Whether another node may lose its disk. Two nodes that lack their promises at once would wait for an operator.
     fn remembers_everything(&self) -> bool {
         let rows = listed(&self.disk);
-        !self.has_forgotten && read_acceptor(&rows).unwrap().remembers(u64::MAX)
+        !self.has_forgotten && read_acceptor(&rows).unwrap().knows_promises(u64::MAX)
     }
 }
 
@@ -105,7 +105,7 @@ impl Cluster {
         if let Some(key) = self.node_keys.get(&node) {
             core = core.signing_with(key);
         }
-        let (asked, standing, stored) = (BTreeMap::new(), Standing::Joining, std::cell::OnceCell::new());
+        let (asked, readiness, stored) = (BTreeMap::new(), Readiness::Joining, std::cell::OnceCell::new());
         let member = Member {
             core,
             disk,
@@ -114,14 +114,14 @@ impl Cluster {
             clock_ms,
             uptime_ms: 0,
             asked,
-            standing,
+            readiness,
             has_forgotten,
         };
         self.members.insert(node, member);
         let token_key = [number(node); 32];
         let incarnation = Incarnation(u64::from(number(node)));
         self.step(node, Event::Start { token_key, incarnation, has_peers: true });
-        self.step(node, Event::Remembers(!has_forgotten));
+        self.step(node, Event::DataIntact(!has_forgotten));
         self.link(node, true);
         self.provision(node);
     }
@@ -245,7 +245,7 @@ impl Cluster {
                     has_news = true;
                 }
                 Effect::Answer { .. } => {}
-                Effect::Report(status) => member.standing = status.standing,
+                Effect::Report(status) => member.readiness = status.readiness,
                 Effect::Send { to, envelope } => {
                     if let ControlMessage::Decided { decree, .. } = &envelope.message
                         && self.chosen.entry(decree.number).or_insert_with(|| decree.clone()) != decree
@@ -364,10 +364,11 @@ impl Cluster {
         member.uptime_ms += CONTROL_TICK_MS;
         let uptime_ms = member.uptime_ms;
         // Its items were compared with all others, too.
-        let knows_again = member.has_forgotten && is_linked_with_all && member.standing != Standing::Joining;
+        let knows_again =
+            member.has_forgotten && is_linked_with_all && member.readiness != Readiness::Joining;
         member.has_forgotten &= !knows_again;
         if knows_again {
-            self.step(node, Event::Remembers(true));
+            self.step(node, Event::DataIntact(true));
         }
         self.step(node, Event::Tick { uptime_ms });
     }
@@ -477,7 +478,7 @@ impl Cluster {
 
     /// The nodes that serve clients, each with its published state.
     pub(super) fn serving(&self) -> BTreeMap<NodeId, ControlState> {
-        let serves = |member: &Member| member.standing.serves(member.uptime_ms);
+        let serves = |member: &Member| member.readiness.serves(member.uptime_ms);
         let serving = self.members.iter().filter(|(_, member)| serves(member));
         serving.map(|(node, _)| (*node, self.state(*node).clone())).collect()
     }

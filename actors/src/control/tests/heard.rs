@@ -13,7 +13,7 @@ const ASKED_MS: u64 = 10_000_000;
 /// A node without its cluster's rows, which must agree with a peer that has them all.
 struct Asking {
     core: ControlCore,
-    standing: Standing,
+    readiness: Readiness,
     cluster: Option<ClusterId>,
 }
 
@@ -22,12 +22,12 @@ impl Asking {
     fn new() -> (Asking, ControlMessage) {
         let others = Plane::with_gateway(PEER, NODE);
         let core = ControlCore::load(NODE, LayoutParameters::replicated(1), &listed(&others.rows)).unwrap();
-        let mut asking = Asking { core, standing: Standing::Alone, cluster: others.snapshot.cluster };
+        let mut asking = Asking { core, readiness: Readiness::Alone, cluster: others.snapshot.cluster };
         asking.step(START);
         asking.step(Event::Persisted);
         asking.step(Event::Tick { uptime_ms: ASKED_MS });
         let question = asking.step(Event::Link { peer: PEER, is_up: true }).expect("it asks");
-        assert_eq!(asking.standing, Standing::Joining);
+        assert_eq!(asking.readiness, Readiness::Joining);
         (asking, question)
     }
 
@@ -36,7 +36,7 @@ impl Asking {
         let mut said = None;
         for effect in self.core.step(NOW, event) {
             match effect {
-                Effect::Report(status) => self.standing = status.standing,
+                Effect::Report(status) => self.readiness = status.readiness,
                 Effect::Send { envelope, .. } => said = Some(envelope.message),
                 Effect::Persist { .. } | Effect::Publish(_) | Effect::Answer { .. } => {}
             }
@@ -59,8 +59,8 @@ fn a_peers_word_counts_from_the_moment_at_which_it_was_asked() {
     let uptime_ms = ASKED_MS + CUT_OFF_AFTER_MS;
     asking.step(Event::Tick { uptime_ms });
     asking.hear(ControlMessage::Same { asked_ms, remembers: true });
-    assert_eq!(asking.standing, Standing::AgreedAt(ASKED_MS));
-    assert!(!asking.standing.serves(uptime_ms));
+    assert_eq!(asking.readiness, Readiness::AgreedAt(ASKED_MS));
+    assert!(!asking.readiness.serves(uptime_ms));
 }
 
 /// Otherwise a node would not serve while buckets and keys are being created.
@@ -76,7 +76,7 @@ fn a_peers_word_counts_although_more_is_known_since() {
         Some(ControlMessage::Buckets { .. })
     ));
     asking.hear(ControlMessage::Same { asked_ms, remembers: true });
-    assert_eq!(asking.standing, Standing::AgreedAt(ASKED_MS));
+    assert_eq!(asking.readiness, Readiness::AgreedAt(ASKED_MS));
 }
 
 /// The peer had rows that were in flight when the node asked. No further rows follow that would trigger another
@@ -95,7 +95,7 @@ fn a_peer_that_can_be_believed_from_now_on_is_asked_at_once() {
     let (mut asking, question) = Asking::new();
     let ControlMessage::Summary { digest, asked_ms, .. } = question.clone() else { panic!("{question:?}") };
     assert_eq!(asking.hear(ControlMessage::Same { asked_ms, remembers: false }), None);
-    assert_eq!(asking.standing, Standing::Joining);
+    assert_eq!(asking.readiness, Readiness::Joining);
     let theirs = ControlMessage::Summary { digest, asked_ms: 1, remembers: false };
     assert_eq!(
         asking.hear(theirs),

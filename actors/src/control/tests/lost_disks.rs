@@ -54,7 +54,7 @@ fn who_serves_knows_what_was_confirmed_although_a_holder_is_away_and_one_lost_it
 
 #[test]
 fn a_node_without_its_memory_that_counts_for_others_is_found() {
-    turn_on(Some(Mutation::ForgetfulNodeConfirms));
+    turn_on(Some(Mutation::RecoveringNodeConfirms));
     let found = (0..5).any(|seed| serving_and_wrong(seed, 3).1 > 0);
     turn_on(None);
     assert!(found);

@@ -1,5 +1,5 @@
 use super::*;
-use crate::layout::{Held, Incarnation, LayoutParameters};
+use crate::layout::{Incarnation, LayoutParameters, LayoutsInUse};
 use crate::limits::CONTROL_QUEUE_MAX;
 use crate::store::CommitError;
 use crate::store::lane::PersistError;
@@ -80,12 +80,12 @@ fn a_secret_that_found_no_room_is_stored_once_there_is_some() {
 fn a_node_acknowledges_a_layout_once_it_knows_that_no_request_holds_the_one_before() {
     let mut plane = in_second_layout();
     let mut acked_after = |held| {
-        let effects = plane.core.step(NOW, Event::Held(held));
+        let effects = plane.core.step(NOW, Event::LayoutsInUse(held));
         plane.go_on(effects);
         plane.snapshot.layout.progress(NODE).map_or(0, |progress| progress.tracker.acked)
     };
-    assert_eq!(acked_after(Held::NOTHING.with(1, 1)), 1);
-    assert_eq!(acked_after(Held::NOTHING), 2);
+    assert_eq!(acked_after(LayoutsInUse::NONE.with(1, 1)), 1);
+    assert_eq!(acked_after(LayoutsInUse::NONE), 2);
 }
 
 /// No peer message would trigger the update, so the layout change would wait for this node forever.

@@ -3,7 +3,7 @@
 use super::cluster::Cluster;
 use super::*;
 use crate::ids::ShardIndex;
-use crate::layout::Held;
+use crate::layout::LayoutsInUse;
 use crate::limits::{STAMP_AHEAD_MS_MAX, STAMP_CEILING_MS};
 use ed25519_dalek::SigningKey;
 use std::sync::Arc;
@@ -40,7 +40,7 @@ fn a_node_gets_keys_and_makes_changes_only_while_it_has_a_role() {
     cluster.command(first, Command::ApplyLayout { version: 3 });
     assert_eq!(rights(&mut cluster), [true; 3], "it hands over its shards");
     let synced = Event::Synced { version: 3, shards: ShardIndex::all().collect() };
-    for event in [Event::Held(Held::NOTHING), synced, Event::Held(Held::NOTHING)] {
+    for event in [Event::LayoutsInUse(LayoutsInUse::NONE), synced, Event::LayoutsInUse(LayoutsInUse::NONE)] {
         nodes.iter().for_each(|node| cluster.step(*node, event.clone()));
         cluster.rest(2);
     }

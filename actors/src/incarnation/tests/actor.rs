@@ -2,7 +2,7 @@ use crate::ids::NodeId;
 use crate::incarnation::actor::{IncarnationParts, OpenedIncarnation};
 use crate::incarnation::{DataLoss, DataState, Incarnation, IncarnationPort, LocalShards, Message, inbox};
 use crate::transport::memory::MemoryNetwork;
-use crate::transport::{Environment, Refusal, Serve, Services, Subsystem};
+use crate::transport::{Environment, PeerService, Refusal, Services, Subsystem};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use std::collections::BTreeSet;
@@ -43,12 +43,12 @@ impl LocalShards for Shards {
 
 struct Port(IncarnationPort);
 
-impl Serve for Port {
+impl PeerService for Port {
     fn serve(&self, _: NodeId, _: Bytes) -> BoxFuture<'static, Result<Bytes, Refusal>> {
         Box::pin(std::future::ready(Err(Refusal::NotServed)))
     }
 
-    fn told(&self, from: NodeId, body: Bytes) {
+    fn on_tell(&self, from: NodeId, body: Bytes) {
         self.0.deliver(from, postcard::from_bytes(&body).unwrap());
     }
 

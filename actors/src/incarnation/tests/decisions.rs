@@ -202,7 +202,7 @@ fn a_restarted_peer_is_answered_once_its_acks_are_void() {
     let mut core = started(10);
     core.step(&stores(10), Event::LinkDown(B));
     core.step(&stores(10), Event::LinkUp(B));
-    turn_on(Some(Mutation::RebornPeerNotAnnounced));
+    turn_on(Some(Mutation::NewIncarnationNotAnnounced));
     assert_ne!(core.step(&stores(10), question(2)), [Effect::VoidAcks(B)], "the mutation is caught");
     turn_on(None);
 }

@@ -2,7 +2,7 @@ use crate::ids::NodeId;
 use crate::incarnation::{
     CommitReport, DataLoss, IncarnationId, IncarnationRecord, Message, QueryReply, RecordError, SavedState,
 };
-use crate::limits::MEMORY_STORES_MAX;
+use crate::limits::REPORTED_STORES_MAX;
 use crate::transport::Environment;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -111,6 +111,6 @@ fn a_file_of_a_newer_program_is_refused_by_its_format() {
 fn a_message_names_no_more_stores_than_a_node_can_have() {
     let stores = |count| vec![Environment { id: 1, sequence: 1 }; count];
     let heartbeat = |count| Message::Heartbeat(CommitReport { stores: stores(count), ..example() });
-    assert!(heartbeat(MEMORY_STORES_MAX).is_within_bounds());
-    assert!(!heartbeat(MEMORY_STORES_MAX + 1).is_within_bounds());
+    assert!(heartbeat(REPORTED_STORES_MAX).is_within_bounds());
+    assert!(!heartbeat(REPORTED_STORES_MAX + 1).is_within_bounds());
 }

@@ -133,10 +133,10 @@ impl Cluster {
             50..65 => self.end_write(node, random),
             65..80 => {
                 let member = self.member(node);
-                let held = member.writing.iter().fold(Held::NOTHING, |held, (layout, _)| {
+                let held = member.writing.iter().fold(LayoutsInUse::NONE, |held, (layout, _)| {
                     held.with(layout.version().number, layout.watch().reads_by)
                 });
-                let said = member.layout.to_say(node, held);
+                let said = member.layout.own_tracker(node, held);
                 self.say(node, &said);
             }
             80..95 => self.compare(node),

@@ -165,10 +165,10 @@ fn what_an_operator_says_of_a_dead_node_stands_for_its_own_word() {
 #[test]
 fn a_node_acks_only_what_none_of_its_requests_is_behind() {
     let layout = Layout::of(versions(&[&[1, 2, 3], &[1, 2, 4]]), BTreeMap::new(), 0);
-    let said = |held| layout.to_say(node(1), held);
-    assert_eq!(said(Held::NOTHING), Tracker { released: 1, retired: 1, ..acked(2) });
-    assert_eq!(said(Held::NOTHING.with(1, 1)).acked, 1);
-    assert_eq!(layout.to_say(node(9), Held::NOTHING), Tracker::default(), "nobody waits for it");
+    let said = |held| layout.own_tracker(node(1), held);
+    assert_eq!(said(LayoutsInUse::NONE), Tracker { released: 1, retired: 1, ..acked(2) });
+    assert_eq!(said(LayoutsInUse::NONE.with(1, 1)).acked, 1);
+    assert_eq!(layout.own_tracker(node(9), LayoutsInUse::NONE), Tracker::default(), "nobody waits for it");
 }
 
 #[test]
@@ -215,7 +215,7 @@ fn no_read_depends_on_a_version_before_all_its_shards_are_complete() {
     let layout = Layout::of(versions.clone(), all_say(&[1, 2, 3, 4, 5], &one_shard), 0);
     assert_eq!(layout.read_set(shard()).nodes.to_vec(), nodes(&[1, 2, 3]));
     let quorums = |layout: &Layout| -> Vec<_> {
-        layout.other_sets(shard()).iter().map(|set| (set.read_quorum, set.shown_quorum)).collect()
+        layout.other_sets(shard()).iter().map(|set| (set.read_quorum, set.repair_quorum)).collect()
     };
     assert_eq!((quorums(&layout), layout.never_read()), (vec![(0, 2)], BTreeSet::from([2])));
 

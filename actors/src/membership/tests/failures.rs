@@ -1,5 +1,5 @@
 use super::world::{World, node_id};
-use super::{Event, MemberState, PeerAddr};
+use super::{AdvertisedAddr, Event, MemberState};
 use crate::membership::draws::Draws;
 use crate::membership::pace;
 use foca::{AccumulatingRuntime, Foca, Member, PostcardCodec, State};
@@ -19,7 +19,7 @@ fn nodes_that_are_linked_know_of_each_other_at_once() {
     let took = world.time_until(5 * SECOND, World::is_calm).unwrap();
     assert!(took <= Duration::from_millis(400), "{took:?}");
     let member = world.nodes[0].core.members().get(node_id(1)).unwrap();
-    assert_eq!(member.addr, Some(PeerAddr::new("10.0.0.1:3901").unwrap()));
+    assert_eq!(member.addr, Some(AdvertisedAddr::new("10.0.0.1:3901").unwrap()));
     assert_eq!(member.about.as_ref().unwrap().hostname, "node1");
 }
 
@@ -165,7 +165,7 @@ fn a_node_comes_back_under_another_address() {
         world.is_calm() && [0, 2, 3].into_iter().all(|by| shown(by).unwrap().as_str() == addr)
     };
     assert!(world.time_until(2 * SECOND, |world| moved(world, "elsewhere.example:3901")).is_some());
-    world.step(1, Event::Moved(PeerAddr::new("again.example:1").ok()));
+    world.step(1, Event::Moved(AdvertisedAddr::new("again.example:1").ok()));
     assert!(world.time_until(2 * SECOND, |world| moved(world, "again.example:1")).is_some());
 }
 

@@ -1,5 +1,5 @@
 use super::world::{World, node_id, received};
-use super::{About, Effect, Event, MemberId, MembershipCore, Message, NodeId, Now, PeerAddr};
+use super::{About, AdvertisedAddr, Effect, Event, MemberId, MembershipCore, Message, NodeId, Now};
 use crate::limits::PEER_ADDR_BYTES_MAX;
 use proptest::prelude::*;
 use std::time::Duration;
@@ -48,7 +48,7 @@ fn the_bytes_of_messages_never_change() {
 
 #[test]
 fn the_bytes_of_a_packet_never_change() {
-    let own = MemberId::new(NodeId([1; 32]), 300, PeerAddr::new("a:1").ok());
+    let own = MemberId::new(NodeId([1; 32]), 300, AdvertisedAddr::new("a:1").ok());
     let mut core = MembershipCore::new(own, About::default(), 1);
     let effects = core.step(Now::default(), Event::LinkUp(NodeId([2; 32])));
     let packets: Vec<_> = effects
@@ -64,8 +64,8 @@ fn the_bytes_of_a_packet_never_change() {
 
 #[test]
 fn an_address_has_a_bound_on_the_wire_too() {
-    assert!(PeerAddr::new(&"a".repeat(PEER_ADDR_BYTES_MAX)).is_ok());
-    assert!(PeerAddr::new(&"a".repeat(PEER_ADDR_BYTES_MAX + 1)).is_err());
+    assert!(AdvertisedAddr::new(&"a".repeat(PEER_ADDR_BYTES_MAX)).is_ok());
+    assert!(AdvertisedAddr::new(&"a".repeat(PEER_ADDR_BYTES_MAX + 1)).is_err());
     let long = postcard::to_allocvec(&"a".repeat(PEER_ADDR_BYTES_MAX + 1)).unwrap();
-    assert!(postcard::from_bytes::<PeerAddr>(&long).is_err());
+    assert!(postcard::from_bytes::<AdvertisedAddr>(&long).is_err());
 }

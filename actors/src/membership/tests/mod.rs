@@ -3,6 +3,6 @@ mod failures;
 mod messages;
 mod world;
 
-use super::{About, Effect, Event, MemberId, MemberState, MembershipCore, Message, Now, PeerAddr};
+use super::{About, AdvertisedAddr, Effect, Event, MemberId, MemberState, MembershipCore, Message, Now};
 use crate::clock::WallMs;
 use crate::ids::NodeId;

@@ -1,7 +1,7 @@
 //! Membership cores on a simulated network with virtual time. The scale benchmark also uses it.
 
 use super::{
-    About, Effect, Event, MemberId, MemberState, MembershipCore, Message, NodeId, Now, PeerAddr, WallMs,
+    About, AdvertisedAddr, Effect, Event, MemberId, MemberState, MembershipCore, Message, NodeId, Now, WallMs,
 };
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -226,7 +226,7 @@ impl World {
 
 fn core(node: usize, boot: u64, addr: &str, seed: u64) -> MembershipCore {
     let default = format!("10.0.{}.{}:3901", node / 256, node % 256);
-    let addr = PeerAddr::new(if addr.is_empty() { &default } else { addr }).ok();
+    let addr = AdvertisedAddr::new(if addr.is_empty() { &default } else { addr }).ok();
     let about = About { version: "troupe".to_owned(), hostname: format!("node{node}") };
     MembershipCore::new(MemberId::new(node_id(node), boot, addr), about, seed ^ node as u64)
 }

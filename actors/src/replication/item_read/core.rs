@@ -110,8 +110,8 @@ impl ItemRead {
         let is_one_enough = is_on(Mutation::ItemFromOneReplica);
         let mut read = ItemRead {
             needed: if is_one_enough { 1 } else { set.read_quorum },
-            wanted: if is_one_enough { 1 } else { set.shown_quorum },
-            others: if is_on(Mutation::ShownBeforeTheNextVersionHoldsIt) { Vec::new() } else { others },
+            wanted: if is_one_enough { 1 } else { set.repair_quorum },
+            others: if is_on(Mutation::ReturnedBeforeTheNextVersionHoldsIt) { Vec::new() } else { others },
             candidates: candidates.into(),
             replicas: BTreeMap::new(),
             is_hedged: false,
@@ -294,5 +294,5 @@ impl ItemRead {
 }
 
 fn is_held(set: &ReplicaSet, holders: &BTreeSet<NodeId>) -> bool {
-    set.count(holders) >= set.shown_quorum
+    set.count(holders) >= set.repair_quorum
 }

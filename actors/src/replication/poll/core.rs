@@ -63,7 +63,7 @@ impl PollCore {
             is_subscribed: false,
             is_lost: false,
         };
-        (poll, if is_on(Mutation::SubscribeAfterLook) { Effect::Look } else { Effect::Subscribe })
+        (poll, if is_on(Mutation::SubscribeAfterRead) { Effect::Look } else { Effect::Subscribe })
     }
 
     /// Handles one event; `None` if what is under way has to end first.
@@ -73,8 +73,8 @@ impl PollCore {
                 let was_subscribed = std::mem::replace(&mut self.is_subscribed, true);
                 self.is_lost = false;
                 let looks = match was_subscribed {
-                    false => !is_on(Mutation::SubscribeAfterLook),
-                    true => !is_on(Mutation::LostReplicaNotLookedAt),
+                    false => !is_on(Mutation::SubscribeAfterRead),
+                    true => !is_on(Mutation::LostReplicaNotReadAgain),
                 };
                 Some(if looks { self.look() } else { self.wait() })
             }
@@ -86,7 +86,7 @@ impl PollCore {
             Event::Looked { has_news: false } if self.is_signalled => Some(self.look()),
             Event::Looked { has_news: false } => Some(self.wait()),
             Event::Signalled => {
-                self.is_signalled = !is_on(Mutation::SignalDuringLookForgotten);
+                self.is_signalled = !is_on(Mutation::SignalDuringReadIgnored);
                 self.look_if_waiting()
             }
             Event::Lost if self.is_busy => {

@@ -289,7 +289,7 @@ impl ChangesRead {
         let (mut awaited, mut unsafe_keys) = (Vec::new(), BTreeSet::new());
         let mut now: BTreeMap<NodeId, Vec<(SortKey, Item<'static>)>> = BTreeMap::new();
         let mut later = now.clone();
-        for row in news.iter().filter(|_| !is_on(Mutation::ChangesShownBeforeTheRepair)) {
+        for row in news.iter().filter(|_| !is_on(Mutation::ChangesReturnedBeforeTheRepair)) {
             let held = holders(row);
             if !self.is_safe(&held) {
                 add(&mut now, self.storers().difference(&held), row, &read.clock);
@@ -317,7 +317,7 @@ impl ChangesRead {
 
     /// How many of the replicas that are read have to hold what is shown.
     fn wanted(&self) -> usize {
-        self.quorums.read.shown_quorum.min(self.readers())
+        self.quorums.read.repair_quorum.min(self.readers())
     }
 
     /// How many of the replicas that are read take part.
@@ -327,7 +327,7 @@ impl ChangesRead {
 
     /// Whether every later read shows what these replicas hold, whichever layout version it goes by.
     fn is_safe(&self, holders: &BTreeSet<NodeId>) -> bool {
-        let is_held = |set: &ReplicaSet| set.count(holders) >= set.shown_quorum;
+        let is_held = |set: &ReplicaSet| set.count(holders) >= set.repair_quorum;
         self.quorums.read.count(holders) >= self.wanted() && self.quorums.others.iter().all(is_held)
     }
 
@@ -341,7 +341,7 @@ impl ChangesRead {
     fn storers(&self) -> BTreeSet<NodeId> {
         let mut storers: BTreeSet<NodeId> = self.tellers.iter().map(|teller| teller.node).collect();
         for set in &self.quorums.others {
-            if set.count(&storers) < set.shown_quorum {
+            if set.count(&storers) < set.repair_quorum {
                 storers.extend(set.nodes.iter());
             }
         }

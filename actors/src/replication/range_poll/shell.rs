@@ -51,7 +51,7 @@ impl Replicas {
         let layout = self.layout();
         let (nodes, _) = self.readers(&layout, partition.shard());
         let quorums = Quorums::of(&layout, partition.shard());
-        let (needed, wanted) = (quorums.read.read_quorum, quorums.read.shown_quorum);
+        let (needed, wanted) = (quorums.read.read_quorum, quorums.read.repair_quorum);
         let mut pending: FuturesUnordered<_> = nodes
             .iter()
             .filter(|node| **node != self.inner.node)

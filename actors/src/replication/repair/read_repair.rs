@@ -2,7 +2,7 @@
 
 use crate::causality::{Context, Item};
 use crate::ids::{NodeId, Partition, SortKey};
-use crate::limits::MEND_TIMEOUT_MS;
+use crate::limits::READ_REPAIR_TIMEOUT_MS;
 use crate::replication::replicas::Replicas;
 use crate::shard::message::{MergeAnswer, MergeRequest};
 use crate::shard::{ItemState, States};
@@ -13,7 +13,7 @@ use std::time::Duration;
 
 impl Replicas {
     /// Has the replica `at` of the partition's shard merge these states, which are filled. The future ends with whether they
-    /// are durable there, after [`MEND_TIMEOUT_MS`] at the latest; they may become so later.
+    /// are durable there, after [`READ_REPAIR_TIMEOUT_MS`] at the latest; they may become so later.
     pub(crate) fn mend(
         &self,
         at: NodeId,
@@ -25,7 +25,7 @@ impl Replicas {
             ItemState::new(partition.clone(), sort_key.clone(), Bytes::from(item.encode()))
         });
         let states = States { clock: Context::empty(), items: items.collect() };
-        let deadline = Duration::from_millis(MEND_TIMEOUT_MS);
+        let deadline = Duration::from_millis(READ_REPAIR_TIMEOUT_MS);
         if at == self.inner.node {
             // The older versions of a layout may retire while a read goes by it, and what came here then would never be removed.
             if !self.layout().is_holder(at, shard) {

@@ -118,7 +118,7 @@ fn what_is_shown_while_the_layout_changes_is_on_a_quorum_of_the_next_version() {
     let (mut read, _) = read_while_the_layout_changes();
     assert_eq!(read.step(Event::Repaired(node(4), false)), []);
     assert_eq!(read.step(Event::Repaired(node(5), false)), [Effect::Unavailable]);
-    turn_on(Some(Mutation::ShownBeforeTheNextVersionHoldsIt));
+    turn_on(Some(Mutation::ReturnedBeforeTheNextVersionHoldsIt));
     let (_, hasty) = read_while_the_layout_changes();
     turn_on(None);
     assert_eq!(hasty, [Effect::Answer(written(1))], "nodes 4 and 5 are a quorum, and lack it");
@@ -222,7 +222,7 @@ fn of_two_replicas_both_hold_what_is_shown_if_both_can_be_reached() {
     assert_eq!(read.step(Event::State(node(2), state(1))), [Effect::Answer(written(1))]);
     assert_eq!(begin(Vec::new()).1, [Effect::Unavailable]);
 
-    turn_on(Some(Mutation::ShownOnAReadQuorum));
+    turn_on(Some(Mutation::RepairedOnAReadQuorum));
     let (_, hasty) = begin(vec![node(1), node(2)]);
     turn_on(None);
     assert_eq!(hasty, [Effect::AskState(node(1)), Effect::Hedge], "the next read may be of node 2 alone");
@@ -258,7 +258,7 @@ fn run(
     lost: usize,
 ) -> (Option<Item<'static>>, usize) {
     let nodes: Vec<NodeId> = (0..replicas.len()).map(|at| node(at as u8)).collect();
-    let set = ReplicaSet { read_quorum: quorum, shown_quorum: quorum, ..set(&[]) };
+    let set = ReplicaSet { read_quorum: quorum, repair_quorum: quorum, ..set(&[]) };
     let replica = |asked: &NodeId| &replicas[usize::from(asked.0[0])];
     let (mut read, mut effects) = ItemRead::start(nodes, &set, Vec::new());
     let (mut pending, mut lost, mut repaired) = (Vec::new(), lost, 0);

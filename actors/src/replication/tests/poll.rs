@@ -74,7 +74,7 @@ fn a_poll_that_lost_a_replica_subscribes_again_and_looks() {
         wishes(&[Event::Subscribed, Event::Lost, NO_NEWS, Event::Subscribed]),
         [Some(Effect::Subscribe), Some(Effect::Look), None, Some(Effect::Subscribe), Some(Effect::Look)]
     );
-    turn_on(Some(Mutation::LostReplicaNotLookedAt));
+    turn_on(Some(Mutation::LostReplicaNotReadAgain));
     let found = wishes(&lost_while_waiting);
     turn_on(None);
     assert_ne!(found, expected);

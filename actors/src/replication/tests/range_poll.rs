@@ -85,7 +85,7 @@ fn what_too_few_replicas_hold_is_stored_before_it_is_shown() {
 fn the_mistakes_of_polls_of_ranges_are_found() {
     turn_on(Some(Mutation::MarkerOfReplicasNotRead));
     let asked = read().next_page();
-    turn_on(Some(Mutation::ChangesShownBeforeTheRepair));
+    turn_on(Some(Mutation::ChangesReturnedBeforeTheRepair));
     let mut hasty = read();
     hasty.next_page();
     let effects = hasty.step(shown(&NODES[..1]));

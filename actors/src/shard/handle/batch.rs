@@ -3,12 +3,12 @@
 use super::Shards;
 use crate::ids::ShardIndex;
 use crate::limits::SHARD_REQUESTS_MAX;
+use crate::request_timing::TimedWrite;
 use crate::shard::mail::Request;
 use crate::shard::tally::Tally;
 use crate::shard::{ItemWrite, States, WriteError, WritePlan};
 use crate::store::set::lane_of;
 use crate::store::{Snapshot, StoreSnapshot};
-use crate::waits::FollowedWrite;
 use std::sync::Arc;
 
 /// What a batch writes to one shard.
@@ -26,7 +26,7 @@ impl Shards {
     pub async fn write_all(&self, parts: Vec<(BatchPart, WritePlan)>) -> Vec<Result<(), WriteError>> {
         let (tally, answers) = Tally::new(parts.len());
         let room = parts.first().and_then(|(part, _)| self.room_of(&part.writes));
-        let followed = FollowedWrite::begin();
+        let followed = TimedWrite::begin();
         for ((BatchPart { shard, writes }, plan), answer) in parts.into_iter().zip(answers) {
             let (plan, followed) = (WritePlan { room, ..plan }, followed.clone());
             self.ask_or_answer(shard, Request::Write { writes, plan, followed, answer });

@@ -2,7 +2,7 @@
 
 use super::Shards;
 use crate::ids::ShardIndex;
-use crate::limits::LOOK_PATIENCE_MS;
+use crate::limits::ROW_CHECK_WAIT_MS;
 use crate::shard::WriteError;
 use crate::shard::looks::HasOthers;
 use crate::shard::mail::Request;
@@ -25,7 +25,7 @@ impl Shards {
 
     /// Waits until a shard may be shown, but not for long: other replicas can take its place. Whether it may.
     pub async fn is_soon_looked_through(&self, shard: ShardIndex) -> bool {
-        let patience = Duration::from_millis(LOOK_PATIENCE_MS);
+        let patience = Duration::from_millis(ROW_CHECK_WAIT_MS);
         self.is_looked_through(shard) || timeout(patience, self.look_through(shard)).await.is_ok()
     }
 

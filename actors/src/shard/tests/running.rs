@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::ids::ActorId;
-use crate::limits::{SHARD_BYTES_IN_FLIGHT_MAX, SHARD_TURN_MESSAGES_MAX};
+use crate::limits::{SHARD_BYTES_IN_FLIGHT_MAX, SHARD_YIELD_MESSAGES};
 use crate::shard::mail::Request;
 use crate::store::lane::{LaneHandle, Persist, PersistAll, Persisted};
 use crate::store::lmdb::{LmdbOptions, LmdbStore};
@@ -10,7 +10,7 @@ use crate::store::memory::MemoryStore;
 use crate::store::rows::{Keyspace, RowChange};
 use crate::store::tree::Tree;
 use crate::store::{LaneId, Snapshot, Store, StoreError};
-use crate::transport::Alone;
+use crate::transport::NoPeers;
 use actix::prelude::{Actor, Arbiter, Context as Ctx, Handler, System};
 use rand::SeedableRng;
 use std::sync::Arc;
@@ -47,7 +47,10 @@ fn start_over(store: impl Store, limits: ShardLimits) -> (Shards, mpsc::Unbounde
     let lane = LaneHandle::new(TestLane(sender).start().recipient());
     let stores = [(Arc::new(store) as _, lane)];
     let mut rng = rand::rngs::StdRng::seed_from_u64(7);
-    (Shards::start(NODE, &Alone::peers(), limits, &mut rng, &stores, &[Arbiter::current()]).unwrap(), batches)
+    (
+        Shards::start(NODE, &NoPeers::peers(), limits, &mut rng, &stores, &[Arbiter::current()]).unwrap(),
+        batches,
+    )
 }
 
 fn write_to(partition: &str, key: &str, value: &[u8]) -> ItemWrite {
@@ -170,9 +173,9 @@ fn flood(count: usize, value: &[u8]) -> (usize, usize) {
 #[test]
 fn a_flooded_shard_hears_of_its_commits_and_lets_others_have_their_turn() {
     let (at_other, at_first) = flood(2_000, b"v");
-    assert!(at_other <= HOPS_MAX * SHARD_TURN_MESSAGES_MAX, "the other shard waited for {at_other} writes");
+    assert!(at_other <= HOPS_MAX * SHARD_YIELD_MESSAGES, "the other shard waited for {at_other} writes");
     assert!(
-        at_first <= HOPS_MAX * SHARD_TURN_MESSAGES_MAX,
+        at_first <= HOPS_MAX * SHARD_YIELD_MESSAGES,
         "the first commit was heard of after {at_first} writes"
     );
 }

@@ -89,7 +89,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             },
         };
         self.sync_before(checkpoint)?;
-        if is_on(Mutation::RoomGivenBackBeforeTheTree) {
+        if is_on(Mutation::JournalReusedBeforeTheCheckpoint) {
             self.writer().journal.release(checkpoint.head);
         }
         let (rows, is_last) = next_rows(&checkpoint.table, checkpoint.done.as_deref(), rows_max);

@@ -3,7 +3,7 @@
 use super::pace::write_delay;
 use super::{Durability, JournalledStore, WriteState, marks};
 use crate::clock::monotonic_now;
-use crate::limits::{CHECKPOINT_JOURNAL_PARTS, ROOM_LOOKED_FOR_BYTES};
+use crate::limits::{CHECKPOINT_JOURNAL_PARTS, FREE_SPACE_PROBE_BYTES};
 use crate::mutation::{Mutation, is_on};
 use crate::store::group::Group;
 use crate::store::journal::JournalFile;
@@ -86,7 +86,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             return Ok(());
         }
         let _committing = self.committing.lock().unwrap_or_else(PoisonError::into_inner);
-        self.reserve_space(SpaceNeed { shared_bytes: 0, own_bytes: ROOM_LOOKED_FOR_BYTES })
+        self.reserve_space(SpaceNeed { shared_bytes: 0, own_bytes: FREE_SPACE_PROBE_BYTES })
     }
 
     /// Reserves space in the tree for `need` and for all acknowledged rows that the tree still lacks.

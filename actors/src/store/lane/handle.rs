@@ -2,7 +2,7 @@
 
 use super::{Fence, Persist, PersistAll, PersistError, Persisted};
 use crate::limits::{LANE_BATCHES_MAX, LANE_BYTES_MAX};
-use crate::waits::FollowedWrite;
+use crate::request_timing::TimedWrite;
 use actix::Recipient;
 use actix::prelude::SendError;
 use std::sync::Arc;
@@ -23,13 +23,13 @@ pub struct LaneHandle {
 #[derive(Debug)]
 pub struct LanePermit {
     _bytes: OwnedSemaphorePermit,
-    followed: Option<FollowedWrite>,
+    followed: Option<TimedWrite>,
 }
 
 impl LanePermit {
     /// Attaches the timing record of the write in the batch.
     #[must_use]
-    pub fn for_write(self, followed: Option<FollowedWrite>) -> LanePermit {
+    pub fn for_write(self, followed: Option<TimedWrite>) -> LanePermit {
         LanePermit { followed, ..self }
     }
 

@@ -38,7 +38,7 @@ fn the_bytes_of_every_kind_of_frame_stay_as_they_are() {
     check(Head::Answer { id: 1 }, b"hi", "000000050103016869");
     check(Head::Refused { id: 1, refusal: Refusal::Busy }, b"", "0000000401040100");
     check(Head::Tell { subsystem: 2 }, b"hi", "000000050105026869");
-    let condition = Condition::default();
+    let condition = NodeCondition::default();
     let ping = Head::Ping { sent_us: 9, cluster: None, environments: Vec::new(), condition };
     check(ping, b"", "0000000701060900000000");
     check(Head::Pong { sent_us: 9 }, b"", "00000003010709");

@@ -6,8 +6,8 @@ const PEER: NodeId = NodeId([2; 32]);
 const SESSION: [u8; 32] = [3; 32];
 const CLUSTER: ClusterId = ClusterId([4; 32]);
 
-fn secret() -> ClusterSecret {
-    ClusterSecret::new([9; 32])
+fn secret() -> RpcSecret {
+    RpcSecret::new([9; 32])
 }
 
 fn hello() -> Hello {
@@ -47,15 +47,15 @@ fn a_proof_is_good_for_one_session_one_side_and_one_secret() {
     check(|hello| hello.proof[0] ^= 1, Err(Goodbye::WrongSecret));
     check(|hello| hello.proof = secret().prove(Side::Listener, &SESSION), Err(Goodbye::WrongSecret));
     check(|hello| hello.proof = secret().prove(Side::Dialer, &[0; 32]), Err(Goodbye::WrongSecret));
-    let other = ClusterSecret::new([8; 32]);
+    let other = RpcSecret::new([8; 32]);
     check(|hello| hello.proof = other.prove(Side::Dialer, &SESSION), Err(Goodbye::WrongSecret));
 }
 
 #[test]
 fn nodes_link_if_they_have_one_secret_in_common() {
-    let (old, new) = (secret(), ClusterSecret::new([8; 32]));
+    let (old, new) = (secret(), RpcSecret::new([8; 32]));
     let stages = [old, new.clone().with_previous(Some([9; 32])), new];
-    let admits = |own: &ClusterSecret, peer: &ClusterSecret| {
+    let admits = |own: &RpcSecret, peer: &RpcSecret| {
         let (proof, previous_proof) =
             (peer.prove(Side::Dialer, &SESSION), peer.prove_previous(Side::Dialer, &SESSION));
         own.is_proven(Side::Dialer, &SESSION, &Hello { proof, previous_proof, ..hello() })

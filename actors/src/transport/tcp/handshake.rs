@@ -11,8 +11,8 @@ use crate::transport::connection::Connection;
 use crate::transport::frame::{self, Head, Read};
 use crate::transport::hello::{Gate, Goodbye, Hello, Side, WIRE_VERSIONS};
 use crate::transport::roster::{Dial, Run};
-use crate::transport::{Condition, Duplicate, Link, Services};
-use crate::{aside, clock};
+use crate::transport::{Duplicate, Link, NodeCondition, Services};
+use crate::{blocking, clock};
 use futures_util::stream::FuturesUnordered;
 use std::future::poll_fn;
 use std::io;
@@ -276,7 +276,7 @@ impl Opened {
 
     /// Pings the peer, and returns once it has proven that its process is running.
     async fn ask_for_sign(&mut self) -> Result<(), HandshakeError> {
-        let (environments, condition) = (Vec::new(), Condition::default());
+        let (environments, condition) = (Vec::new(), NodeCondition::default());
         self.send(&Head::Ping { sent_us: 0, cluster: None, environments, condition }).await?;
         match self.receive().await? {
             Head::Pong { .. } => Ok(()),
@@ -328,7 +328,7 @@ async fn resolve(addr: &str) -> io::Result<Vec<SocketAddr>> {
         return Ok(vec![addr]);
     }
     let addr = addr.to_owned();
-    let found = aside::run(move || addr.to_socket_addrs().map(Iterator::collect)).await;
+    let found = blocking::run(move || addr.to_socket_addrs().map(Iterator::collect)).await;
     found.unwrap_or_else(|error| Err(io::Error::other(error)))
 }
 

@@ -5,11 +5,11 @@ use super::handle::Handle;
 use super::traffic::Counters;
 use crate::clock;
 use crate::ids::{ClusterId, NodeId};
-use crate::limits::{DUPLICATE_SHOWN_MS, DUPLICATES_SHOWN_MAX};
+use crate::limits::{DUPLICATE_REPORTED_MS, DUPLICATES_REPORTED_MAX};
 use crate::transport::hello::{Goodbye, Hello, Side, WIRE_VERSIONS};
 use crate::transport::roster::{Place, Roster, Run, Up};
 use crate::transport::{
-    ClusterSecret, Condition, DiskState, Duplicate, Environment, Link, LinkState, NotSent, Services,
+    DiskState, Duplicate, Environment, Link, LinkState, NodeCondition, NotSent, RpcSecret, Services,
 };
 use arc_swap::ArcSwap;
 use std::collections::BTreeMap;
@@ -24,7 +24,7 @@ type Route = [Option<Arc<Handle>>; 2];
 /// The shared state of a transport.
 pub(super) struct Hub {
     pub(super) own: NodeId,
-    pub(super) secret: ClusterSecret,
+    pub(super) secret: RpcSecret,
     public_addr: Option<String>,
     boot: u64,
     /// The random id of this process.
@@ -108,15 +108,15 @@ impl Hub {
     }
 
     /// The health that this node reports to its peers.
-    pub(super) fn condition(&self) -> Condition {
-        Condition { disk: (self.disk)(), duplicates: self.duplicates() }
+    pub(super) fn condition(&self) -> NodeCondition {
+        NodeCondition { disk: (self.disk)(), duplicates: self.duplicates() }
     }
 
     /// The duplicate nodes that this node saw in the last minutes.
     pub(super) fn duplicates(&self) -> Vec<Duplicate> {
         let now = clock::monotonic_now();
         let mut seen = self.duplicates.lock().unwrap_or_else(PoisonError::into_inner);
-        let shown_for = Duration::from_millis(DUPLICATE_SHOWN_MS);
+        let shown_for = Duration::from_millis(DUPLICATE_REPORTED_MS);
         seen.retain(|_, (_, at)| now.saturating_duration_since(*at) < shown_for);
         seen.values().map(|(duplicate, _)| duplicate.clone()).collect()
     }
@@ -125,7 +125,7 @@ impl Hub {
     pub(super) fn saw(&self, duplicate: &Duplicate) {
         let is_news = !self.duplicates().contains(duplicate);
         let mut seen = self.duplicates.lock().unwrap_or_else(PoisonError::into_inner);
-        if seen.len() < DUPLICATES_SHOWN_MAX || seen.contains_key(&duplicate.node) {
+        if seen.len() < DUPLICATES_REPORTED_MAX || seen.contains_key(&duplicate.node) {
             seen.insert(duplicate.node, (duplicate.clone(), clock::monotonic_now()));
         }
         if is_news {

@@ -7,7 +7,7 @@ use super::hub::Hub;
 use super::served::{Done, Served};
 use crate::clock;
 use crate::ids::NodeId;
-use crate::limits::{LINK_READ_TURN_BYTES, LINK_TICK_MS, PING_INTERVAL_MS, RETIRED_LINK_MS};
+use crate::limits::{LINK_READ_YIELD_BYTES, LINK_TICK_MS, PING_INTERVAL_MS, RETIRED_LINK_MS};
 use crate::transport::connection::{Connection, Effect, LATE, LinkError};
 use crate::transport::frame::{self, Head, Read};
 use crate::transport::outbox::Outgoing;
@@ -159,7 +159,7 @@ impl LinkTask {
             }
             self.take_frames()?;
             turn_bytes += read_bytes;
-            if turn_bytes >= LINK_READ_TURN_BYTES {
+            if turn_bytes >= LINK_READ_YIELD_BYTES {
                 cx.waker().wake_by_ref();
                 break;
             }
@@ -213,7 +213,7 @@ impl LinkTask {
                     Err(served) => self.serving.push(served),
                 }
             }
-            Effect::Told { subsystem, body } => self.services.told(self.peer, subsystem, body),
+            Effect::Told { subsystem, body } => self.services.on_tell(self.peer, subsystem, body),
             Effect::Ended { asker, outcome } => asker(outcome),
             Effect::Reply(message) => self.send(message),
             Effect::Pinged { sent_us, cluster, environments, condition } => {

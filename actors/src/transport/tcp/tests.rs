@@ -4,7 +4,7 @@ use super::*;
 use crate::limits::{FRAME_BYTES_MAX, HANDSHAKE_MS_MAX, LINK_SILENCE_MS_MAX};
 use crate::transport::frame::{self, Head, Read};
 use crate::transport::hello::{Goodbye, Hello, Side};
-use crate::transport::{Refusal, Serve, UnknownOutcome};
+use crate::transport::{PeerService, Refusal, UnknownOutcome};
 use buffers::{Incoming, Unsent};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, ready};
@@ -19,14 +19,14 @@ const PATIENCE: Duration = Duration::from_secs(20);
 /// Records every request and answers it.
 struct Notes(mpsc::UnboundedSender<NodeId>);
 
-impl Serve for Notes {
+impl PeerService for Notes {
     fn serve(&self, from: NodeId, body: Bytes) -> BoxFuture<'static, Result<Bytes, Refusal>> {
         // The test may have dropped the receiver.
         let _ = self.0.send(from);
         ready(Ok(body)).boxed()
     }
 
-    fn told(&self, from: NodeId, _: Bytes) {
+    fn on_tell(&self, from: NodeId, _: Bytes) {
         let _ = self.0.send(from);
     }
 
@@ -45,8 +45,8 @@ fn identity(number: u8) -> (NodeId, [u8; 32]) {
     (NodeId(ed25519_dalek::SigningKey::from_bytes(&key).verifying_key().to_bytes()), key)
 }
 
-fn secret() -> ClusterSecret {
-    ClusterSecret::new([9; 32])
+fn secret() -> RpcSecret {
+    RpcSecret::new([9; 32])
 }
 
 impl Victim {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::rc::Rc;
-use troupe_actors::control::decree::{Acceptor, Decree, DecreeMessage, Proposer, Recall};
+use troupe_actors::control::decree::{Acceptor, AcceptorRecovery, Decree, DecreeMessage, Proposer};
 use troupe_actors::ids::NodeId;
 use troupe_actors::mutation::{Mutation, is_on};
 
@@ -56,7 +56,7 @@ pub(super) struct Node {
     pub(super) proposer: Option<Proposer>,
     /// What it proposes if nothing was accepted before.
     mine: Decree,
-    recall: Option<Recall>,
+    recall: Option<AcceptorRecovery>,
     /// The decrees that it ever accepted, by their texts.
     accepted: BTreeSet<String>,
 }
@@ -168,7 +168,7 @@ impl Cluster {
             if self.losses < bounds.losses {
                 next.extend((0..node.it.earlier.len()).map(|state| Happening::Lose { at, state }));
             }
-            let questions = node.it.recall.iter().flat_map(Recall::questions);
+            let questions = node.it.recall.iter().flat_map(AcceptorRecovery::requests);
             next.extend(questions.map(|(of, _)| Happening::Recall { at, of: self::at(of) }));
         }
         next
@@ -208,24 +208,24 @@ impl Cluster {
         self.losses += 1;
         self.change(at, |node| {
             node.store(node.earlier[state].clone());
-            node.acceptor.forget();
+            node.acceptor.mark_lost();
             node.proposer = None;
-            let forgets = !node.acceptor.remembers(NUMBER);
-            node.recall = forgets.then(|| Recall::new(id(at), &voters(), NUMBER));
+            let forgets = !node.acceptor.knows_promises(NUMBER);
+            node.recall = forgets.then(|| AcceptorRecovery::new(id(at), &voters(), NUMBER));
         });
     }
 
     fn recall(&mut self, at: usize, of: usize) {
         let Some(mut recall) = self.nodes[at].it.recall.clone() else { return };
-        let question = recall.questions().into_iter().find(|(to, _)| *to == id(of));
+        let question = recall.requests().into_iter().find(|(to, _)| *to == id(of));
         let Some((_, question)) = question else { return };
         let mut acceptor = self.nodes[of].it.acceptor.clone();
         let Some(answer) = acceptor.answer(question) else { return };
         self.change(of, |node| node.store(acceptor));
-        recall.hear(id(of), &answer);
-        self.change(at, |node| match recall.recalled() {
+        recall.on_reply(id(of), &answer);
+        self.change(at, |node| match recall.recovered() {
             Some(recalled) => {
-                node.acceptor.take_back(recalled);
+                node.acceptor.restore(recalled);
                 node.recall = None;
             }
             None => node.recall = Some(recall),
@@ -247,7 +247,7 @@ impl Cluster {
             return self.send(Message { from: *to, to: *from, body: answer });
         }
         let Some(mut proposer) = self.nodes[*to].it.proposer.clone() else { return };
-        let goes_on = proposer.hear(id(*from), body.clone());
+        let goes_on = proposer.on_reply(id(*from), body.clone());
         if goes_on {
             proposer.propose(self.nodes[*to].it.mine.clone());
             self.chosen.extend(proposer.chosen().map(text));
@@ -259,7 +259,7 @@ impl Cluster {
     }
 
     fn ask(&mut self, from: usize) {
-        let questions = self.nodes[from].it.proposer.as_ref().map(Proposer::questions).unwrap_or_default();
+        let questions = self.nodes[from].it.proposer.as_ref().map(Proposer::requests).unwrap_or_default();
         for (to, body) in questions {
             self.send(Message { from, to: at(to), body });
         }

@@ -189,7 +189,7 @@ impl Cluster {
     fn changes_go_on(&mut self, node: usize, look: RequestNumber) -> Result<(), Violation> {
         let Some(changing) = self.changing(node, look) else { return Ok(()) };
         let set = changing.layout.read_set(SHARDS[shard_of(changing.partition)]);
-        let (needed, wanted) = (set.read_quorum, set.shown_quorum);
+        let (needed, wanted) = (set.read_quorum, set.repair_quorum);
         if matches!(changing.phase, Phase::Telling) {
             if changing.answers.iter().flatten().any(|told| matches!(told, Told::Expired)) {
                 return self.changes_are_over(node, look, Reply::MarkerExpired);

@@ -11,7 +11,7 @@ use crate::keyspace::ItemIndex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use troupe_actors::control::{
-    ControlCore, ControlSnapshot, ControlStatus, Effect, Envelope, Event, RequestId, Row, ShownLayouts,
+    ControlCore, ControlSnapshot, ControlStatus, Effect, Envelope, Event, PublishedLayouts, RequestId, Row,
 };
 use troupe_actors::ids::NodeId;
 use troupe_actors::layout::{Incarnation, Layout, LayoutParameters, LayoutVersion};
@@ -23,7 +23,7 @@ pub(crate) struct Control {
     core: ControlCore,
     snapshot: Option<Arc<ControlSnapshot>>,
     status: Option<ControlStatus>,
-    layouts: ShownLayouts,
+    layouts: PublishedLayouts,
     batches: u64,
     /// When it started, by the clock that runs while there is something to do.
     started_us: u64,
@@ -37,7 +37,7 @@ impl Control {
         started_us: u64,
     ) -> Result<Control, Violation> {
         let core = ControlCore::load(node, configured, rows).map_err(|error| control::unreadable(&error))?;
-        let (snapshot, status, layouts) = (None, None, ShownLayouts::default());
+        let (snapshot, status, layouts) = (None, None, PublishedLayouts::default());
         Ok(Control { core, snapshot, status, layouts, batches: 0, started_us })
     }
 
@@ -77,7 +77,7 @@ impl Cluster {
             return false;
         }
         let status = self.machines[node].process.as_ref().and_then(|process| process.control.status.as_ref());
-        status.is_some_and(|status| status.standing.serves(self.uptime_ms(node)))
+        status.is_some_and(|status| status.readiness.serves(self.uptime_ms(node)))
     }
 
     /// Whether a node knows that it has no role: then it gets no keys and serves no clients.
@@ -144,8 +144,9 @@ impl Cluster {
                 }
             }
         }
-        let held = self.machines[node].process.as_mut().and_then(|process| process.control.layouts.held());
-        held.map_or(Ok(()), |held| self.control_steps(node, Event::Held(held)))
+        let held =
+            self.machines[node].process.as_mut().and_then(|process| process.control.layouts.in_use_update());
+        held.map_or(Ok(()), |held| self.control_steps(node, Event::LayoutsInUse(held)))
     }
 
     fn control_shows(&mut self, node: usize, snapshot: Arc<ControlSnapshot>) -> Result<(), Violation> {
@@ -154,9 +155,9 @@ impl Cluster {
         let Some(process) = &mut self.machines[node].process else { return Ok(()) };
         let control = &mut process.control;
         control.snapshot = Some(snapshot);
-        let of = |layouts: &ShownLayouts| layouts.newest().map(|layout| (layout.newest, layout.reads_by));
+        let of = |layouts: &PublishedLayouts| layouts.newest().map(|layout| (layout.newest, layout.reads_by));
         let before = of(&control.layouts);
-        if control.layouts.show(&shown) {
+        if control.layouts.publish(&shown) {
             let now = of(&control.layouts).unwrap_or_default();
             self.looks_at_layout(&shown);
             if before != Some(now) {

@@ -214,7 +214,7 @@ fn whatever_a_crash_leaves_every_acknowledged_group_is_there() {
 fn mutations_of_the_journal_are_detected() {
     for mutation in [
         Mutation::AcknowledgedBeforeTheSync,
-        Mutation::RoomGivenBackBeforeTheTree,
+        Mutation::JournalReusedBeforeTheCheckpoint,
         Mutation::ReplayStopsOneRecordEarly,
     ] {
         let found = std::thread::spawn(move || {

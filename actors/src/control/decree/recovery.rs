@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// It first asks for the greatest promised ballot, then for promises under a ballot of a new era. The parent module
 /// explains why that is safe.
 #[derive(Clone, Hash, Debug)]
-pub struct Recall {
+pub struct AcceptorRecovery {
     node: NodeId,
     number: u64,
     others: BTreeSet<NodeId>,
@@ -23,7 +23,7 @@ pub struct Recall {
 
 /// The result of an acceptor's recovery.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Recalled {
+pub struct RecoveredPromise {
     /// The number of the decree.
     pub number: u64,
     /// A ballot above every ballot that the acceptor can have promised.
@@ -32,11 +32,11 @@ pub struct Recalled {
     pub accepted: Option<Accepted>,
 }
 
-impl Recall {
+impl AcceptorRecovery {
     /// Starts asking the other voters about the decree with this number.
-    pub fn new(node: NodeId, voters: &BTreeSet<NodeId>, number: u64) -> Recall {
+    pub fn new(node: NodeId, voters: &BTreeSet<NodeId>, number: u64) -> AcceptorRecovery {
         let others: BTreeSet<NodeId> = voters.iter().copied().filter(|other| *other != node).collect();
-        let mut recall = Recall {
+        let mut recovery = AcceptorRecovery {
             node,
             number,
             needed: voters.len().div_ceil(2).min(others.len()),
@@ -45,8 +45,8 @@ impl Recall {
             ballot: Ballot::ZERO,
             answers: BTreeMap::new(),
         };
-        recall.go_on();
-        recall
+        recovery.go_on();
+        recovery
     }
 
     /// The number of the decree that it asks about.
@@ -55,15 +55,15 @@ impl Recall {
     }
 
     /// The requests to send now, and to resend periodically.
-    pub fn questions(&self) -> Vec<(NodeId, DecreeMessage)> {
-        let question = DecreeMessage::Prepare { number: self.number, ballot: self.ballot };
+    pub fn requests(&self) -> Vec<(NodeId, DecreeMessage)> {
+        let request = DecreeMessage::Prepare { number: self.number, ballot: self.ballot };
         let silent = self.others.iter().filter(|other| !self.answers.contains_key(other));
-        silent.map(|other| (*other, question.clone())).collect()
+        silent.map(|other| (*other, request.clone())).collect()
     }
 
-    /// Handles another acceptor's reply. Returns `true` if there are new [`Recall::questions`], or [`Recall::recalled`]
+    /// Handles another acceptor's reply. Returns `true` if there are new [`AcceptorRecovery::requests`], or [`AcceptorRecovery::recovered`]
     /// has a result.
-    pub fn hear(&mut self, from: NodeId, answer: &DecreeMessage) -> bool {
+    pub fn on_reply(&mut self, from: NodeId, answer: &DecreeMessage) -> bool {
         match answer {
             DecreeMessage::Promise { number, ballot, accepted }
                 if self.is_present(from, *number, *ballot) =>
@@ -101,11 +101,11 @@ impl Recall {
     }
 
     /// The result, once enough voters have replied.
-    pub fn recalled(&self) -> Option<Recalled> {
+    pub fn recovered(&self) -> Option<RecoveredPromise> {
         let is_known = self.ballot != Ballot::ZERO && self.answers.len() >= self.needed;
         is_known.then(|| {
             let accepted = self.answers.values().flatten().max_by_key(|accepted| accepted.ballot).cloned();
-            Recalled { number: self.number, ballot: self.ballot, accepted }
+            RecoveredPromise { number: self.number, ballot: self.ballot, accepted }
         })
     }
 
@@ -123,7 +123,7 @@ impl Recall {
 
     fn ask_above(&mut self) {
         self.ballot = Ballot::of_next_era(self.greatest, self.node);
-        if is_on(Mutation::RecallWithoutANewBallot) {
+        if is_on(Mutation::RecoveryWithoutANewBallot) {
             self.ballot = self.greatest;
         }
         self.answers.clear();

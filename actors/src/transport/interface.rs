@@ -1,6 +1,6 @@
 use super::{Link, LinkState, Refusal, Subsystem};
 use crate::ids::NodeId;
-use crate::waits::OpenQuestion;
+use crate::request_timing::TimedPeerRequest;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, ready};
@@ -55,7 +55,7 @@ pub enum UnknownOutcome {
 pub type OnOutcome = Box<dyn FnOnce(Result<Bytes, RequestError>) + Send>;
 
 /// Sends messages to other nodes. Every method may be called from any thread, and none blocks.
-pub trait Carry: Send + Sync + 'static {
+pub trait Transport: Send + Sync + 'static {
     /// Sends a request to `subsystem` of node `to`, and calls `on_outcome` once with the outcome. If the transport
     /// fails, `on_outcome` is dropped instead.
     ///
@@ -74,7 +74,7 @@ pub trait Carry: Send + Sync + 'static {
         on_outcome: OnOutcome,
     ) -> Result<(), NotSent>;
 
-    /// Like [`Carry::ask`], but returns a future. The request is queued or refused by this call, not by the first poll.
+    /// Like [`Transport::ask`], but returns a future. The request is queued or refused by this call, not by the first poll.
     /// Dropping the future does not cancel it.
     fn request(
         &self,
@@ -90,9 +90,9 @@ pub trait Carry: Send + Sync + 'static {
         if let Err(why) = self.ask(to, link, subsystem, body, deadline, on_outcome) {
             return ready(Err(why.into())).boxed();
         }
-        let waits = OpenQuestion::ask(to);
+        let timing = TimedPeerRequest::begin(to);
         let answered = move |outcome: Result<_, _>| {
-            drop(waits);
+            drop(timing);
             outcome.unwrap_or(Err(UnknownOutcome::LinkLost.into()))
         };
         outcome.map(answered).boxed()
@@ -109,4 +109,4 @@ pub trait Carry: Send + Sync + 'static {
 }
 
 /// A shared handle to the transport.
-pub type Peers = Arc<dyn Carry>;
+pub type Peers = Arc<dyn Transport>;

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 
 /// Why a blocking job returned no result.
 #[derive(Debug, thiserror::Error)]
-pub enum AsideError {
+pub enum BlockingError {
     /// The job was not started.
     #[error("the system refuses a thread, nothing was done, try again: {0}")]
     NoThread(#[from] io::Error),
@@ -22,30 +22,30 @@ pub enum AsideError {
 /// Runs `work` on a thread of its own.
 ///
 /// # Errors
-/// [`AsideError`].
-pub async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, AsideError> {
+/// [`BlockingError`].
+pub async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, BlockingError> {
     let (done, result) = oneshot::channel();
     // The caller may have stopped waiting.
     let run = move || _ = done.send(work());
-    thread::Builder::new().name("aside".to_owned()).spawn(run)?;
-    result.await.map_err(|_| AsideError::Panicked)
+    thread::Builder::new().name("blocking".to_owned()).spawn(run)?;
+    result.await.map_err(|_| BlockingError::Panicked)
 }
 
 /// Runs `work` on a thread of its own, or on the calling thread if none can be started. For work that must finish
 /// before the node exits.
 ///
 /// # Errors
-/// [`AsideError::Panicked`].
-pub async fn run_in_any_case<T: Send + 'static>(
+/// [`BlockingError::Panicked`].
+pub async fn run_or_inline<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, AsideError> {
+) -> Result<T, BlockingError> {
     let kept = Arc::new(Mutex::new(Some(work)));
     let take = |kept: &Mutex<Option<_>>| kept.lock().unwrap_or_else(PoisonError::into_inner).take();
     let given = Arc::clone(&kept);
     match run(move || take(&given).map(|work| work())).await {
-        Ok(result) => result.ok_or(AsideError::Panicked),
-        Err(AsideError::NoThread(_)) => take(&kept).map(|work| work()).ok_or(AsideError::Panicked),
-        Err(AsideError::Panicked) => Err(AsideError::Panicked),
+        Ok(result) => result.ok_or(BlockingError::Panicked),
+        Err(BlockingError::NoThread(_)) => take(&kept).map(|work| work()).ok_or(BlockingError::Panicked),
+        Err(BlockingError::Panicked) => Err(BlockingError::Panicked),
     }
 }
 
@@ -56,7 +56,7 @@ mod tests {
     #[tokio::test]
     async fn work_has_a_result_unless_it_panics() {
         assert_eq!(run(|| 7).await.ok(), Some(7));
-        assert_eq!(run_in_any_case(|| 7).await.ok(), Some(7));
-        assert!(matches!(run(|| panic!("on purpose")).await, Err::<(), _>(AsideError::Panicked)));
+        assert_eq!(run_or_inline(|| 7).await.ok(), Some(7));
+        assert!(matches!(run(|| panic!("on purpose")).await, Err::<(), _>(BlockingError::Panicked)));
     }
 }

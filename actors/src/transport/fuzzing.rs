@@ -1,6 +1,6 @@
 use super::connection::Connection;
 use super::frame::{self, Frame, Head, Read};
-use super::hello::{ClusterSecret, Gate, Side};
+use super::hello::{Gate, RpcSecret, Side};
 use crate::clock;
 use crate::ids::NodeId;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use std::time::Duration;
 ///
 /// # Panics
 /// If the decoder reports a frame that is longer than its input.
-pub fn take_bytes_of_a_peer(mut bytes: &[u8]) {
+pub fn feed_peer_bytes(mut bytes: &[u8]) {
     let now = clock::monotonic_now();
     let mut connection = Connection::new(now, 1);
     // Pending requests for answers to refer to.
@@ -36,7 +36,7 @@ pub fn take_bytes_of_a_peer(mut bytes: &[u8]) {
 /// Whether a peer that sends `bytes` right after TLS is admitted. For fuzzers and property tests.
 pub fn admits_first_bytes(bytes: &[u8]) -> bool {
     let Ok(Read::Frame(Frame { head: Head::Hello(hello), .. })) = frame::read(bytes) else { return false };
-    let secret = ClusterSecret::new([1; 32]).with_previous(Some([2; 32]));
+    let secret = RpcSecret::new([1; 32]).with_previous(Some([2; 32]));
     let gate = Gate { own: NodeId([3; 32]), run: 1, secret: &secret, cluster: None, session: [4; 32] };
     gate.admit(NodeId([5; 32]), Side::Dialer, &hello).is_ok()
 }

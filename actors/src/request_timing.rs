@@ -1,6 +1,6 @@
 //! Records where a request spends its time, for the log of slow requests.
 //!
-//! [`Waits::follow`] runs a request with its [`Waits`] in a task-local variable. Code that makes the request wait adds
+//! [`RequestTiming::scope`] runs a request with its [`RequestTiming`] in a task-local variable. Code that makes the request wait adds
 //! the time there.
 
 use crate::clock::monotonic_now;
@@ -10,22 +10,22 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 tokio::task_local! {
-    static OF_THIS_REQUEST: Waits;
+    static CURRENT_REQUEST: RequestTiming;
 }
 
 /// The time that one request waited for queues, the journal and peers. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub struct Waits(Arc<Times>);
+pub struct RequestTiming(Arc<Times>);
 
 #[derive(Debug, Default)]
 struct Times {
     queue_us: AtomicU64,
     journal_us: AtomicU64,
-    peers: Mutex<Peers>,
+    peers: Mutex<PeerWaits>,
 }
 
 #[derive(Debug, Default)]
-struct Peers {
+struct PeerWaits {
     /// The number of unanswered peer requests.
     open: usize,
     since: Option<Instant>,
@@ -36,23 +36,23 @@ struct Peers {
 
 /// Times one write on its way to the disk.
 #[derive(Clone, Debug)]
-pub struct FollowedWrite {
-    waits: Waits,
+pub struct TimedWrite {
+    timing: RequestTiming,
     sent: Instant,
 }
 
 /// Times one request to a peer, until it is dropped.
 #[derive(Debug)]
-pub struct OpenQuestion {
-    waits: Waits,
+pub struct TimedPeerRequest {
+    timing: RequestTiming,
     peer: NodeId,
-    asked: Instant,
+    sent: Instant,
 }
 
-impl Waits {
+impl RequestTiming {
     /// Runs `request` and records its waiting times here.
-    pub fn follow<F: Future>(&self, request: F) -> impl Future<Output = F::Output> + use<F> {
-        OF_THIS_REQUEST.scope(self.clone(), request)
+    pub fn scope<F: Future>(&self, request: F) -> impl Future<Output = F::Output> + use<F> {
+        CURRENT_REQUEST.scope(self.clone(), request)
     }
 
     /// The longest time that one of the request's writes was queued in a shard and a lane.
@@ -75,16 +75,16 @@ impl Waits {
         self.peers_now().slowest.map(|(_, peer)| peer)
     }
 
-    fn peers_now(&self) -> MutexGuard<'_, Peers> {
+    fn peers_now(&self) -> MutexGuard<'_, PeerWaits> {
         self.0.peers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl FollowedWrite {
+impl TimedWrite {
     /// Starts timing a write of the current request. Returns `None` outside a timed request.
-    pub fn begin() -> Option<FollowedWrite> {
-        let waits = OF_THIS_REQUEST.try_with(Waits::clone).ok()?;
-        Some(FollowedWrite { waits, sent: monotonic_now() })
+    pub fn begin() -> Option<TimedWrite> {
+        let timing = CURRENT_REQUEST.try_with(RequestTiming::clone).ok()?;
+        Some(TimedWrite { timing, sent: monotonic_now() })
     }
 
     /// Records when the write's transaction began and ended.
@@ -93,42 +93,42 @@ impl FollowedWrite {
             let us = u64::try_from(to.saturating_duration_since(from).as_micros()).unwrap_or(u64::MAX);
             time.fetch_max(us, Ordering::Relaxed);
         };
-        longest(&self.waits.0.queue_us, self.sent, began);
-        longest(&self.waits.0.journal_us, began, ended);
+        longest(&self.timing.0.queue_us, self.sent, began);
+        longest(&self.timing.0.journal_us, began, ended);
     }
 
     /// Records that the reply of `peer` was the last thing that the write waited for.
     pub fn decided_by(&self, peer: NodeId) {
-        let mut peers = self.waits.peers_now();
+        let mut peers = self.timing.peers_now();
         peers.slowest = peers.slowest.max(Some((self.sent.elapsed(), peer)));
     }
 
     /// Records that the write was answered. Time not spent on the local queue or journal counts as waiting for peers.
     pub fn answered(&self) {
-        let here = self.waits.queue() + self.waits.journal();
+        let here = self.timing.queue() + self.timing.journal();
         let peers = self.sent.elapsed().saturating_sub(here);
-        let mut noted = self.waits.peers_now();
+        let mut noted = self.timing.peers_now();
         noted.waited = noted.waited.max(peers);
     }
 }
 
-impl OpenQuestion {
+impl TimedPeerRequest {
     /// Starts timing a request to `peer`. Returns `None` outside a timed request.
-    pub fn ask(peer: NodeId) -> Option<OpenQuestion> {
-        let waits = OF_THIS_REQUEST.try_with(Waits::clone).ok()?;
-        let mut peers = waits.peers_now();
+    pub fn begin(peer: NodeId) -> Option<TimedPeerRequest> {
+        let timing = CURRENT_REQUEST.try_with(RequestTiming::clone).ok()?;
+        let mut peers = timing.peers_now();
         peers.open += 1;
-        let asked = monotonic_now();
-        peers.since.get_or_insert(asked);
+        let sent = monotonic_now();
+        peers.since.get_or_insert(sent);
         drop(peers);
-        Some(OpenQuestion { waits, peer, asked })
+        Some(TimedPeerRequest { timing, peer, sent })
     }
 }
 
-impl Drop for OpenQuestion {
+impl Drop for TimedPeerRequest {
     fn drop(&mut self) {
-        let mut peers = self.waits.peers_now();
-        peers.slowest = peers.slowest.max(Some((self.asked.elapsed(), self.peer)));
+        let mut peers = self.timing.peers_now();
+        peers.slowest = peers.slowest.max(Some((self.sent.elapsed(), self.peer)));
         peers.open -= 1;
         if peers.open == 0
             && let Some(since) = peers.since.take()
@@ -144,26 +144,26 @@ mod tests {
 
     #[tokio::test]
     async fn the_waits_of_a_request_are_noted_by_whoever_makes_it_wait() {
-        let waits = Waits::default();
-        let write = waits.follow(async { FollowedWrite::begin() }).await.unwrap();
+        let timing = RequestTiming::default();
+        let write = timing.scope(async { TimedWrite::begin() }).await.unwrap();
         let ms = Duration::from_millis;
         write.committed(write.sent + ms(3), write.sent + ms(10));
         write.committed(write.sent + ms(5), write.sent + ms(6));
-        assert_eq!((waits.queue(), waits.journal()), (ms(5), ms(7)));
-        assert!(FollowedWrite::begin().is_none(), "nobody follows this one");
+        assert_eq!((timing.queue(), timing.journal()), (ms(5), ms(7)));
+        assert!(TimedWrite::begin().is_none(), "nobody follows this one");
     }
 
     #[tokio::test]
     async fn questions_that_are_open_at_once_are_waited_for_once() {
-        let waits = Waits::default();
-        let ask = |number| OpenQuestion::ask(NodeId([number; 32]));
-        let (second, first) = waits.follow(async { (ask(2), ask(1)) }).await;
+        let timing = RequestTiming::default();
+        let begin = |number| TimedPeerRequest::begin(NodeId([number; 32]));
+        let (second, first) = timing.scope(async { (begin(2), begin(1)) }).await;
         drop(first);
-        assert_eq!(waits.peers(), Duration::ZERO, "one is not answered yet");
-        let open_since = waits.peers_now().since.unwrap();
+        assert_eq!(timing.peers(), Duration::ZERO, "one is not answered yet");
+        let open_since = timing.peers_now().since.unwrap();
         drop(second);
-        assert!(waits.peers() <= open_since.elapsed());
-        assert!(waits.peers_now().since.is_none());
-        assert_eq!(waits.slowest_peer(), Some(NodeId([2; 32])));
+        assert!(timing.peers() <= open_since.elapsed());
+        assert!(timing.peers_now().since.is_none());
+        assert_eq!(timing.slowest_peer(), Some(NodeId([2; 32])));
     }
 }

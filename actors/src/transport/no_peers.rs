@@ -1,4 +1,4 @@
-use super::{Carry, Link, LinkState, NotSent, OnOutcome, Peers, Subsystem};
+use super::{Link, LinkState, NotSent, OnOutcome, Peers, Subsystem, Transport};
 use crate::ids::NodeId;
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -7,16 +7,16 @@ use std::time::Duration;
 
 /// The transport of a node without peers.
 #[derive(Clone, Copy, Debug)]
-pub struct Alone;
+pub struct NoPeers;
 
-impl Alone {
+impl NoPeers {
     /// Returns it as [`Peers`].
     pub fn peers() -> Peers {
-        Arc::new(Alone)
+        Arc::new(NoPeers)
     }
 }
 
-impl Carry for Alone {
+impl Transport for NoPeers {
     fn ask(
         &self,
         _: NodeId,

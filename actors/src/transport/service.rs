@@ -66,15 +66,15 @@ pub enum Refusal {
 }
 
 /// The receiving side of a subsystem. It is called on the transport's threads, so no method may block.
-pub trait Serve: Send + Sync + 'static {
+pub trait PeerService: Send + Sync + 'static {
     /// Answers a request. The future is dropped if the request's deadline passes first, but not if its link is lost.
     fn serve(&self, from: NodeId, body: Bytes) -> BoxFuture<'static, Result<Bytes, Refusal>>;
 
     /// Handles a one-way message.
-    fn told(&self, from: NodeId, body: Bytes);
+    fn on_tell(&self, from: NodeId, body: Bytes);
 
     /// Handles a one-way message from a peer without a role. Requests of such a peer never reach a subsystem.
-    fn told_by_untrusted(&self, _from: NodeId, _body: Bytes) {}
+    fn on_untrusted_tell(&self, _from: NodeId, _body: Bytes) {}
 
     /// The request link to `peer` came up (`is_up`) or went down. A link that is replaced by a newer one is reported as
     /// down and then up. A redundant link from simultaneous dials is not reported.
@@ -84,19 +84,19 @@ pub trait Serve: Send + Sync + 'static {
 /// The services that a node offers its peers.
 #[derive(Clone, Default)]
 pub struct Services {
-    subsystems: BTreeMap<Subsystem, Arc<dyn Serve>>,
+    subsystems: BTreeMap<Subsystem, Arc<dyn PeerService>>,
     trusts: Option<Arc<dyn Fn(NodeId) -> bool + Send + Sync>>,
 }
 
 impl Services {
     /// Registers `serve` for `subsystem`.
     #[must_use]
-    pub fn with(mut self, subsystem: Subsystem, serve: Arc<dyn Serve>) -> Services {
+    pub fn with(mut self, subsystem: Subsystem, serve: Arc<dyn PeerService>) -> Services {
         self.subsystems.insert(subsystem, serve);
         self
     }
 
-    /// Restricts peers for which `trusts` is false to [`Serve::told_by_untrusted`]. Without it every peer is trusted.
+    /// Restricts peers for which `trusts` is false to [`PeerService::on_untrusted_tell`]. Without it every peer is trusted.
     #[must_use]
     pub fn trusting(self, trusts: impl Fn(NodeId) -> bool + Send + Sync + 'static) -> Services {
         Services { trusts: Some(Arc::new(trusts)), ..self }
@@ -107,16 +107,16 @@ impl Services {
     }
 
     /// Delivers a one-way message.
-    pub(crate) fn told(&self, from: NodeId, subsystem: Subsystem, body: Bytes) {
+    pub(crate) fn on_tell(&self, from: NodeId, subsystem: Subsystem, body: Bytes) {
         match self.subsystems.get(&subsystem) {
-            Some(serve) if self.trusts(from) => serve.told(from, body),
-            Some(serve) => serve.told_by_untrusted(from, body),
+            Some(serve) if self.trusts(from) => serve.on_tell(from, body),
+            Some(serve) => serve.on_untrusted_tell(from, body),
             None => {}
         }
     }
 
     /// The service for a request from `from` to `subsystem`, or the reason to refuse it.
-    pub(crate) fn get(&self, from: NodeId, subsystem: Subsystem) -> Result<&Arc<dyn Serve>, Refusal> {
+    pub(crate) fn get(&self, from: NodeId, subsystem: Subsystem) -> Result<&Arc<dyn PeerService>, Refusal> {
         if !self.trusts(from) {
             return Err(Refusal::NoRole);
         }
