@@ -366,10 +366,6 @@ pub const CHECKPOINT_STEP_ROWS: std::ops::RangeInclusive<usize> = 64..=16_384;
 /// changes in memory until then.
 pub const CHECKPOINT_STEP_BYTES_MAX: usize = 8 << 20;
 
-/// Bytes of rows that one transaction of a migration reads, unless a single row is larger. It bounds the memory that it takes, and
-/// what a kill has it do again.
-pub const MIGRATION_STEP_BYTES_MAX: usize = 4 << 20;
-
 /// Target duration of one checkpoint transaction, in milliseconds.
 pub const CHECKPOINT_STEP_MS: u64 = 100;
 

@@ -185,7 +185,7 @@ spec:
               containerPort: 3903
             - name: k2v
               containerPort: 3904
-          # A store may first have a journal to replay or a version to migrate: ten minutes.
+          # A store may first have a journal to replay: ten minutes.
           startupProbe:
             httpGet:
               path: /livez

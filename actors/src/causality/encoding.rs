@@ -42,6 +42,9 @@ impl<'de: 'a, 'a> Deserialize<'de> for Branch<'a> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Branch<'a>, D::Error> {
         let BranchAsRead { actor, seen, siblings } = BranchAsRead::deserialize(deserializer)?;
         let newest = siblings.last().map_or(0, |last| last.time);
+        if (1..=newest).contains(&seen) {
+            return Err(serde::de::Error::custom("`seen` is neither 0 nor above the newest sibling's time"));
+        }
         Ok(Branch { actor, seen: seen.max(newest), siblings })
     }
 }

@@ -19,7 +19,6 @@ pub mod lane;
 pub mod lmdb;
 pub mod memory;
 mod memtable;
-mod migration;
 mod out_of_line;
 pub mod partition;
 pub mod range;

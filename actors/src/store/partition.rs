@@ -31,7 +31,6 @@ pub struct PartitionState {
     #[serde(with = "postcard::fixint::le")]
     pub digest: u64,
     /// The size of the rows: sort keys and all siblings, including duplicates and tombstones.
-    #[serde(skip)]
     pub stored_bytes: u64,
 }
 

@@ -17,7 +17,6 @@ mod hidden;
 mod journalled;
 mod lane;
 mod losses;
-mod migration;
 mod model;
 mod moments;
 mod recorded;

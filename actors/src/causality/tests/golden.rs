@@ -36,12 +36,13 @@ fn the_bytes_of_an_item_never_change() {
 }
 
 #[test]
-fn an_item_of_the_format_with_discard_times_is_read() {
-    // Two actors: `hi` at 301 with everything up to 300 discarded; nothing left, everything up to 5 discarded.
-    let stored = hex::decode("020807060504030201ac0201ad0201026869ffffffffffffffff0500").unwrap();
-    let mut item = Item::empty();
-    item.write(dot(A, 301), &context(&[(u64::MAX, 5)]), bytes("hi"));
-    assert_eq!(Item::decode(&stored), Some(item));
+fn an_explicit_seen_time_must_be_above_the_newest_sibling() {
+    // One actor with the value `hi` at 301.
+    let is_item = |seen: &str| {
+        Item::decode(&hex::decode(format!("010807060504030201{seen}01ad0201026869")).unwrap()).is_some()
+    };
+    let [implicit, at_300, at_301, at_302] = ["00", "ac02", "ad02", "ae02"].map(is_item);
+    assert!(implicit && at_302 && !at_300 && !at_301);
 }
 
 #[test]

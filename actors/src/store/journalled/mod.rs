@@ -129,18 +129,6 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         header: JournalHeader,
         durability: Durability,
     ) -> Result<JournalledStore<T, F>, JournalError> {
-        let store = JournalledStore::replayed(tree, file, header, durability)?;
-        store.load_metadata()?;
-        Ok(store)
-    }
-
-    /// The same, of a tree whose rows may be of an earlier format: the digests are not there yet.
-    fn replayed(
-        tree: T,
-        file: F,
-        header: JournalHeader,
-        durability: Durability,
-    ) -> Result<JournalledStore<T, F>, JournalError> {
         let known = marks::read(&tree, header)?;
         let mut active = Memtable::default();
         let journal = Journal::replay(file, header, known, |record, _| active.insert(&record))?;
@@ -159,7 +147,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             commits: Commits::default(),
             is_stopping: false,
         };
-        Ok(JournalledStore {
+        let store = JournalledStore {
             tree,
             durability,
             tables: ArcSwap::from_pointee(Memtables { active, frozen: None, generation: 0 }),
@@ -171,7 +159,9 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             to_checkpointer: Condvar::new(),
             to_writer: Condvar::new(),
             to_background: Condvar::new(),
-        })
+        };
+        store.load_metadata()?;
+        Ok(store)
     }
 
     /// The tree behind the journal.

@@ -5,7 +5,6 @@ use super::{Durability, JournalledStore, NodeStore};
 use crate::store::journal::disk::{self, DiskFile};
 use crate::store::journal::{JournalError, JournalHeader};
 use crate::store::lmdb::{LmdbOptions, LmdbStore, OpenError};
-use crate::store::migration;
 use std::path::Path;
 
 /// Options for a store's journal.
@@ -26,15 +25,7 @@ impl NodeStore {
         let tree = LmdbStore::open_tree(dir, options)?;
         let failed = |source| OpenError::Journal { path: dir.join(disk::NAME), source };
         let (file, header) = open_file(dir, &tree, options, journal.bytes_max).map_err(failed)?;
-        let store = JournalledStore::replayed(tree, file, header, journal.durability).map_err(failed)?;
-        if migration::is_due(&store.tree)? {
-            // The records of an earlier format are rows of that format: they go into the tree as they are.
-            let failed = |source| OpenError::Migration { dir: dir.to_path_buf(), source };
-            store.checkpoint().map_err(failed)?;
-            migration::run(&store.tree).map_err(failed)?;
-        }
-        store.load_metadata().map_err(failed)?;
-        Ok(store)
+        JournalledStore::new(tree, file, header, journal.durability).map_err(failed)
     }
 
     /// Checkpoints and marks the store as closed cleanly, so that the next opening resumes the epoch. All writers must

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! "format"  →  u32 BE                        version of every layout in `keys`
-//! "epoch"   →  u64 BE                        random, new after possible amnesia
+//! "epoch"   →  u64 BE                        random, new after possible data loss
 //! "lane"    →  u16 BE lane ‖ u16 BE lanes    which slice of the shards this is
 //! "clean"   →  u64 BE                        only while closed: the nonce that the witness file repeats
 //! "journal" →  u64 BE number ‖ u64 BE bytes  the number that its records carry, and how many bytes of them it holds
@@ -10,7 +10,6 @@
 //! "applied" →  u64 BE opening ‖ u64 BE sequence ‖ u64 BE written
 //!                                            the last record that the tree holds whole; it holds rows up to `written`
 //! "sums"                                     see [`row_sums`](crate::store::integrity::metadata_sums)
-//! "migration"                                see [`migration`](super::migration)
 //! ```
 
 pub(crate) const NAME: &str = "environment";
@@ -26,6 +25,9 @@ pub(crate) const JOURNAL_KEY: &[u8] = b"journal";
 pub(crate) const OPENING_KEY: &[u8] = b"opening";
 pub(crate) const APPLIED_KEY: &[u8] = b"applied";
 pub(crate) const SUMS_KEY: &[u8] = b"sums";
+
+/// Never written. Development builds left it in a store whose conversion to [`FORMAT`] was interrupted.
+pub(crate) const UNCONVERTED_KEY: &[u8] = b"migration";
 
 /// The only format that this version reads and writes. Lower numbers were used before the first release.
 pub(crate) const FORMAT: u32 = 5;

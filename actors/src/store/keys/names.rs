@@ -16,7 +16,6 @@ use crate::store::partition::PartitionState;
 pub(crate) const NAME: &str = "names";
 
 const LISTED: u8 = 0;
-const UNLISTED_V4: u8 = 1;
 const UNLISTED: u8 = 2;
 
 /// A decoded row.
@@ -59,11 +58,10 @@ fn split_state(row: &[u8]) -> Option<(Option<PartitionState>, &[u8])> {
     let (&kind, row) = row.split_first()?;
     match kind {
         LISTED => Some((None, row)),
-        UNLISTED | UNLISTED_V4 => {
+        UNLISTED => {
             let (rows, row) = row.split_first_chunk()?;
             let (digest, row) = row.split_first_chunk()?;
-            let (stored_bytes, row) =
-                if kind == UNLISTED { row.split_first_chunk()? } else { (&[0; 8], row) };
+            let (stored_bytes, row) = row.split_first_chunk()?;
             let stored_bytes = u64::from_be_bytes(*stored_bytes);
             let (rows, digest) = (u64::from_be_bytes(*rows), u64::from_be_bytes(*digest));
             let state = PartitionState { counters: PartitionCounters::default(), rows, digest, stored_bytes };
@@ -94,9 +92,6 @@ mod tests {
             hex::encode(row(&partition, Some(state))),
             format!("{bucket}020000000000000102000000000000000300000000000000046d61696c")
         );
-        let of_format_4 = hex::decode(format!("{bucket}01000000000000010200000000000000036d61696c")).unwrap();
-        let unlisted = Some(PartitionState { stored_bytes: 0, ..state });
-        assert_eq!(decode(partition.hash, &of_format_4), Some(NamesRow { partition, unlisted }));
     }
 
     proptest! {

@@ -55,15 +55,13 @@ pub(crate) fn bounds(bucket: BucketId, range: &KeyRange) -> (Bound<Vec<u8>>, Bou
 /// The row's content, written into `row`.
 pub(crate) fn encode(state: PartitionState, row: &mut [u8; ROW_BYTES_MAX]) -> &[u8] {
     // The buffer holds the longest encoding, so that serialising into it cannot fail.
-    postcard::to_slice(&(state, state.stored_bytes), row).map_or(&[], |row| row)
+    postcard::to_slice(&state, row).map_or(&[], |row| row)
 }
 
 /// The inverse of [`encode`]; `None` if the row is malformed.
 pub(crate) fn decode(row: &[u8]) -> Option<PartitionState> {
     let (state, rest) = postcard::take_from_bytes(row).ok()?;
-    let (stored_bytes, rest) =
-        if rest.is_empty() { (0, rest) } else { postcard::take_from_bytes(rest).ok()? };
-    rest.is_empty().then_some(PartitionState { stored_bytes, ..state })
+    rest.is_empty().then_some(state)
 }
 
 #[cfg(test)]
@@ -87,9 +85,7 @@ mod tests {
             hex::encode(encode(state, &mut [0; ROW_BYTES_MAX])),
             "0100ac02f0a204c8010201000000000000ac02"
         );
-        let of_format_4 = hex::decode("0100ac02f0a204c8010201000000000000").unwrap();
-        assert_eq!(decode(&of_format_4), Some(PartitionState { stored_bytes: 0, ..state }));
-        assert_eq!(decode(&[1, 0, 1, 1]), None, "a row of an earlier format");
+        assert_eq!(decode(&[1, 0, 1, 1]), None, "a truncated row");
     }
 
     proptest! {

@@ -59,19 +59,6 @@ pub(crate) fn decode(shard: ShardIndex, row: &[u8]) -> Option<ShardMeta> {
     Some(ShardMeta { epoch, actors, watermark, clock, state, forgotten })
 }
 
-/// The row as it was in format 3, when nothing was forgotten yet.
-pub(crate) fn decode_v3(row: &[u8]) -> Option<ShardMeta> {
-    let ((epoch, actors, watermark, clock, state), rest) = postcard::take_from_bytes(row).ok()?;
-    let clock = Context::from_ascending(clock).filter(|_| rest.is_empty())?;
-    Some(ShardMeta { clock, state, ..ShardMeta::new(epoch, actors, watermark) })
-}
-
-/// The row as it was up to format 2: without a clock, which covers nothing then, and without a state.
-pub(crate) fn decode_v2(row: &[u8]) -> Option<ShardMeta> {
-    let ((epoch, actors, watermark), rest) = postcard::take_from_bytes(row).ok()?;
-    rest.is_empty().then(|| ShardMeta::new(epoch, actors, watermark))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -83,7 +70,7 @@ mod tests {
         let clock = Context::from_ascending(vec![(ActorId(1), 2), (ActorId(300), u64::MAX)]).unwrap();
         let actors = vec![ActorId(300), ActorId(1)];
         let (state, forgotten) = (ShardState::Receiving, Position(300));
-        let mut meta = ShardMeta { epoch: Epoch(5), actors, watermark: 128, clock, state, forgotten };
+        let meta = ShardMeta { epoch: Epoch(5), actors, watermark: 128, clock, state, forgotten };
         let shard = ShardIndex::new(0x0102).unwrap();
         let row = encode(shard, &meta);
         assert_eq!(hex::encode(&row), "0502ac02018001020102ac02ffffffffffffffffff0101ac02283d2671");
@@ -94,11 +81,6 @@ mod tests {
         }
         assert_eq!(decode(shard, UNKNOWN), None);
         assert_eq!(decode(ShardIndex::new(0x0103).unwrap(), &row), None, "it is another shard's");
-        meta.forgotten = Position(0);
-        let of_format_3 = hex::decode("0502ac02018001020102ac02ffffffffffffffffff0101").unwrap();
-        assert_eq!(decode_v3(&of_format_3), Some(meta.clone()));
-        (meta.clock, meta.state) = (Context::empty(), ShardState::Live);
-        assert_eq!(decode_v2(&[5, 2, 0xac, 2, 1, 0x80, 1]), Some(meta));
     }
 
     #[test]

@@ -1,9 +1,9 @@
 //! Errors of opening a store.
 
 use super::loss::FileLoss;
+use crate::store::StoreError;
 use crate::store::journal::JournalError;
 use crate::store::keys::environment::LaneId;
-use crate::store::{CommitError, StoreError};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -17,7 +17,7 @@ pub enum OpenError {
         dir: PathBuf,
     },
     /// A later version of this program wrote it.
-    #[error("{} has format {found}; this version reads formats up to {supported}: install a newer one", dir.display())]
+    #[error("{} has format {found}; this version reads format {supported}: install a newer one", dir.display())]
     NewerFormat {
         /// The environment's folder.
         dir: PathBuf,
@@ -25,6 +25,16 @@ pub enum OpenError {
         found: u32,
         /// The format that this version reads.
         supported: u32,
+    },
+    /// A development build wrote it in a format that was never released.
+    #[error(
+        "{} has a format from before the first release, which this version does not read: run the build that wrote it, \
+         save each bucket with `k2v-cli export`, and load it into a new node with `k2v-cli import`",
+        dir.display()
+    )]
+    OlderFormat {
+        /// The environment's folder.
+        dir: PathBuf,
     },
     /// It holds another slice of the shards than the one asked for.
     #[error("{} is lane {} of {}, and was opened as lane {} of {}", dir.display(), found.lane, found.lanes, expected.lane, expected.lanes)]
@@ -76,14 +86,6 @@ pub enum OpenError {
         path: PathBuf,
         /// What is wrong with it.
         source: JournalError,
-    },
-    /// It is of an earlier format, and was not brought to today's. The next opening goes on where this one ended.
-    #[error("{}: the migration from an earlier format was not finished: {source}", dir.display())]
-    Migration {
-        /// The environment's folder.
-        dir: PathBuf,
-        /// What was in its way.
-        source: CommitError,
     },
     /// The system refused the memory map.
     #[error(

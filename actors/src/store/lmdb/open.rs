@@ -9,11 +9,11 @@ use super::readers;
 use super::reserve::DiskReserve;
 use super::witness;
 use super::{Databases, LmdbStore};
+use crate::store::Epoch;
 use crate::store::epoch::{CloseEvidence, FileIdentity};
 use crate::store::integrity::damage::DamagedRows;
 use crate::store::keys::environment::{self, LaneId};
 use crate::store::segments::SegmentDigests;
-use crate::store::{Epoch, migration};
 use heed::{Env, RwTxn, WithoutTls};
 use std::fs;
 use std::path::Path;
@@ -27,13 +27,11 @@ impl LmdbStore {
     /// [`OpenError`]; what was stored is as it was.
     pub fn open(dir: &Path, options: &LmdbOptions) -> Result<LmdbStore, OpenError> {
         let store = LmdbStore::open_tree(dir, options)?;
-        let failed = |source| OpenError::Migration { dir: dir.to_path_buf(), source };
-        migration::run(&store).map_err(failed)?;
         store.digests.rebuild(&store.snapshot()?)?;
         Ok(store)
     }
 
-    /// Opens the environment as the tree behind a journal. Its rows may be of an earlier format.
+    /// Opens the environment as the tree behind a journal.
     pub(in crate::store) fn open_tree(dir: &Path, options: &LmdbOptions) -> Result<LmdbStore, OpenError> {
         fs::create_dir_all(dir).map_err(|source| OpenError::io(dir, source))?;
         let in_use = lock(dir)?;
@@ -98,8 +96,7 @@ fn set_up(
     Ok((tables, epoch))
 }
 
-/// Refuses what a newer version wrote. What an older one wrote is migrated once its journal is empty
-/// ([`migration`](crate::store::migration)); until then it stays what it is.
+/// Refuses every format but this version's, before anything is changed.
 fn check_format(dir: &Path, txn: &mut RwTxn<'_>, environment: RowTable<'_>) -> Result<(), OpenAbort> {
     let found = match environment.get(txn, environment::FORMAT_KEY)? {
         Some(row) => environment::decode_format(row).ok_or_else(|| corrupt(dir, "format"))?,
@@ -111,6 +108,9 @@ fn check_format(dir: &Path, txn: &mut RwTxn<'_>, environment: RowTable<'_>) -> R
     if found > environment::FORMAT {
         let (dir, supported) = (dir.to_path_buf(), environment::FORMAT);
         return Err(OpenAbort::Known(OpenError::NewerFormat { dir, found, supported }));
+    }
+    if found < environment::FORMAT || environment.get(txn, environment::UNCONVERTED_KEY)?.is_some() {
+        return Err(OpenAbort::Known(OpenError::OlderFormat { dir: dir.to_path_buf() }));
     }
     environment.put(txn, environment::FORMAT_KEY, &environment::encode_format(found))?;
     Ok(())
@@ -165,7 +165,7 @@ mod tests {
         LmdbOptions { map_size: 8 << 20, fresh_epoch: Epoch(1), lane: LaneId { lane: 0, lanes: 1 } }
     }
 
-    /// Makes a store, overwrites one of the rows that it keeps about itself, and opens it again.
+    /// Creates a store, overwrites one of its own metadata rows, and opens it again. A refusal must not change the file.
     fn reopen_with(key: &[u8], row: &[u8]) -> Result<LmdbStore, OpenError> {
         let dir = tempfile::tempdir().unwrap();
         let store = LmdbStore::open(dir.path(), &options()).unwrap();
@@ -173,7 +173,24 @@ mod tests {
         store.tables.environment.put(&mut txn, key, row).unwrap();
         txn.commit().unwrap();
         drop(store);
-        LmdbStore::open(dir.path(), &options())
+        let file = || fs::read(dir.path().join("data.mdb")).unwrap();
+        let before = file();
+        LmdbStore::open(dir.path(), &options()).inspect_err(|_| assert!(file() == before, "the file changed"))
+    }
+
+    #[test]
+    fn an_older_format_is_refused_with_the_commands_that_move_its_data() {
+        let older = (1..environment::FORMAT)
+            .map(|format| (environment::FORMAT_KEY, environment::encode_format(format)));
+        for (key, row) in older.chain([(environment::UNCONVERTED_KEY, [0; 4])]) {
+            let error = reopen_with(key, &row).unwrap_err();
+            assert!(matches!(error, OpenError::OlderFormat { .. }), "{error}");
+            let message = error.to_string();
+            assert!(
+                message.contains("`k2v-cli export`") && message.contains("`k2v-cli import`"),
+                "{message}"
+            );
+        }
     }
 
     #[test]
