@@ -245,7 +245,6 @@ impl Node {
 
         let capacity = room.k2v();
         let parts = K2vParts {
-            shards: shards.clone(),
             replicas,
             control: control.clone(),
             capacity,

@@ -5,7 +5,7 @@ use actix_web::http::StatusCode;
 use troupe_actors::blocking::BlockingError;
 use troupe_actors::control::{ControlError, NameError};
 use troupe_actors::ids::BucketId;
-use troupe_actors::replication::replicas::ReadError;
+use troupe_actors::replication::ReadError;
 use troupe_actors::store::StoreError;
 
 /// Why the admin API refuses.

@@ -10,7 +10,7 @@ use troupe_actors::blocking::BlockingError;
 use troupe_actors::clock::WallMs;
 use troupe_actors::ids::{BucketId, NodeId};
 use troupe_actors::layout::LayoutParameters;
-use troupe_actors::replication::replicas::ReadError;
+use troupe_actors::replication::ReadError;
 use troupe_actors::store::StoreError;
 use troupe_actors::transport::{DiskState, Duplicate, Goodbye, PeerAddr};
 

@@ -1,4 +1,4 @@
-//! The base64 in which JSON carries values, made and read by the vector instructions that the processor has.
+//! The base64 engine for values in JSON. It uses SIMD where the processor has it.
 
 #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
 pub(crate) static BASE64: std::sync::LazyLock<base64::engine::Simd> =

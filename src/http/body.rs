@@ -1,4 +1,4 @@
-//! Request bodies: read only after the signature was accepted, up to a cap, and not at any slowness.
+//! Reads request bodies, with a size limit and a minimum transfer rate.
 
 use super::error::ApiError;
 use super::limits::{BODY_BYTES_PER_S_MIN, BODY_GRACE_S, DRAINED_BODY_BYTES_MAX};
@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep_until};
 /// A body that has not been read yet.
 pub(crate) struct UnreadBody {
     payload: Payload,
-    /// As the client announced it; the HTTP codec holds it to its word. `None` if it sends chunks.
+    /// The declared length, which the HTTP codec enforces. `None` for a chunked body.
     announced: Option<u64>,
     budget: Arc<Budget>,
 }
@@ -24,13 +24,13 @@ pub(crate) struct UnreadBody {
 /// A body that was read, and its share of the budget.
 #[derive(Debug)]
 pub(crate) struct Body {
-    /// All of it.
+    /// The whole body.
     pub(crate) bytes: Bytes,
-    /// To be held until nothing is left of what was made of the body.
+    /// Must be held as long as anything that was parsed from the body.
     pub(crate) share: Share,
 }
 
-/// How long a body is, as its client says.
+/// The declared length of a body.
 pub(crate) fn announced_length(headers: &HeaderMap) -> Option<u64> {
     headers.get(CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
 }
@@ -41,8 +41,8 @@ impl UnreadBody {
         UnreadBody { payload, announced, budget: Arc::clone(budget) }
     }
 
-    /// Reads all of it, unless it is longer than `bytes_max`: then `too_large` is the error. It is read on the account of
-    /// the key that signed, or of no key if that is known only once the body has been read.
+    /// Reads the whole body, or fails with `too_large` beyond `bytes_max`. The memory is charged to the signing key, or
+    /// to the anonymous budget if the signature can only be verified afterwards.
     pub(crate) async fn read(
         &mut self,
         bytes_max: usize,
@@ -93,14 +93,14 @@ impl UnreadBody {
                 });
             }
             if let Some(length) = self.announced.filter(|_| all.is_empty()) {
-                // Memory that is not written to is not taken: who only announces a long body holds none.
+                // Untouched pages are not resident, so a client that only announces a long body uses no memory.
                 all.reserve(usize::try_from(length).unwrap_or(bytes));
             }
             all.extend_from_slice(&chunk);
         }
     }
 
-    /// Reads and forgets what has arrived of a small body, so that the connection survives an answer that did not need it.
+    /// Discards the received part of a small unread body, so that the connection can be reused.
     pub(crate) async fn drain(&mut self) {
         if matches!(self.payload, Payload::None)
             || self.announced.is_some_and(|length| length > DRAINED_BODY_BYTES_MAX)
@@ -115,7 +115,8 @@ impl UnreadBody {
                 left -= chunk.len() as u64;
             }
         };
-        // The connection gets one turn to hand over what came with the head. If more is due, it is closed after the answer.
+        // Yield once, so that the connection delivers what came with the head. If more is due, it is closed after the
+        // response.
         tokio::select! {
             biased;
             () = all => {}

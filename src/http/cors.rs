@@ -10,7 +10,7 @@ use actix_web::http::header::{
 };
 use troupe_actors::control::CorsRule;
 
-/// Answers a browser that asks, unsigned, whether it may send the real request.
+/// Answers an unsigned preflight request.
 pub(crate) fn preflight(rules: &[CorsRule], request: &HeaderMap) -> Result<HttpResponse, ApiError> {
     let origin = required(request, &ORIGIN, "origin")?;
     let method = required(request, &ACCESS_CONTROL_REQUEST_METHOD, "access-control-request-method")?;
@@ -37,7 +37,7 @@ pub(crate) fn preflight(rules: &[CorsRule], request: &HeaderMap) -> Result<HttpR
     Ok(response)
 }
 
-/// Adds to the answer of a cross-origin request what lets the browser show it to its script.
+/// Adds the headers that let a browser pass the response to a script.
 pub(crate) fn decorate(rules: &[CorsRule], origin: &str, method: &str, response: &mut HeaderMap) {
     if let Some(rule) = rules.iter().find(|rule| allows(rule, origin, method)) {
         push_common(response, rule, origin);
@@ -66,7 +66,7 @@ fn allows_header(rule: &CorsRule, name: &str) -> bool {
     rule.allowed_headers.iter().any(|pattern| matches_pattern(&pattern.to_ascii_lowercase(), &name))
 }
 
-/// Whether `text` fits a pattern with at most one `*`, which stands for anything.
+/// Whether `text` matches a pattern with at most one `*` wildcard.
 fn matches_pattern(pattern: &str, text: &str) -> bool {
     match pattern.split_once('*') {
         None => pattern == text,
@@ -76,7 +76,7 @@ fn matches_pattern(pattern: &str, text: &str) -> bool {
     }
 }
 
-/// A header's text; `None` if it is absent or no text.
+/// A header's value; `None` if it is absent or not visible ASCII.
 fn text<'h>(headers: &'h HeaderMap, name: &HeaderName) -> Option<&'h str> {
     headers.get(name)?.to_str().ok()
 }
@@ -90,7 +90,7 @@ fn required<'h>(
         .ok_or(ApiError::Header { name: shown_name, rule: "must be sent with a preflight request" })
 }
 
-/// Texts come from the bucket's rules, which are visible ASCII, or from headers: either may stand in a header.
+/// The text comes from the bucket's rules (visible ASCII) or from a header, so it is a valid header value.
 fn push(headers: &mut HeaderMap, name: HeaderName, value: &str) {
     if let Ok(value) = HeaderValue::from_str(value) {
         headers.insert(name, value);

@@ -1,5 +1,5 @@
-//! What the operator learns of a 403: the key, the bucket and the reason. The client's answer does not tell an unknown
-//! key from a wrong secret; the log and the metrics do.
+//! Logs and counts each 403 with its key, bucket and reason. The response does not distinguish an unknown key from a
+//! wrong secret; the log and the metrics do.
 
 use super::error::ApiError;
 use super::limits::DENIAL_KEY_CHARS;
@@ -23,7 +23,7 @@ pub(super) fn record(
     if error.status() != StatusCode::FORBIDDEN {
         return;
     }
-    // Text that is no key id is never shown: it may be a secret in the wrong place.
+    // Text that is not a key id is never logged: it may be a misplaced secret.
     let id = signer.or_else(|| claimed_key_id(head)?.parse().ok());
     let known = id.and_then(|id| control.key_by_id(id));
     let mut key = id.map_or_else(|| "-".to_owned(), |id| id.to_string());
@@ -35,7 +35,7 @@ pub(super) fn record(
     let bucket = target.as_ref().map_or("-", |target| &target.bucket);
     let reason = reason(error, known);
     log::warn!(target: "troupe::http", reason, key = key.as_str(), bucket; "a request was denied");
-    // Invented ids would use up the series.
+    // Invented ids would exhaust the limit of metric series.
     denials.count(reason, if known.is_some() { &key } else { "-" }, bucket);
 }
 

@@ -11,13 +11,10 @@ use actix_web::http::StatusCode;
 use actix_web::http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use troupe_actors::causality::{MarkerError, TokenError};
 use troupe_actors::ids::KeyError;
-use troupe_actors::replication::poll::shell::WatchError;
-use troupe_actors::replication::range_poll::shell::ChangesError;
-use troupe_actors::replication::replicas::ReadError;
+use troupe_actors::replication::ReadError;
 use troupe_actors::replication::write::core::CoordinateError;
 use troupe_actors::replication::write::plan::PlanError;
 use troupe_actors::shard::{PollError, WriteError};
-use troupe_actors::store::StoreError;
 
 /// Why a request was not served. 4xx: nothing happened. 503: it says whether anything may have happened.
 #[derive(Debug, thiserror::Error)]
@@ -140,24 +137,15 @@ pub(crate) enum ApiError {
     /// The replicas of the item did not acknowledge the write.
     #[error(transparent)]
     Coordinate(CoordinateError),
-    /// Too few replicas answered.
-    #[error(transparent)]
-    Replicas(#[from] ReadError),
-    /// The poll does not wait at the replicas.
-    #[error(transparent)]
-    Watch(WatchError),
+    /// A read or a poll failed.
+    #[error("{}", read_message(.0))]
+    Read(#[from] ReadError),
     /// Part of a batch was stored.
     #[error("part of the batch may have been stored, and part not: send it again")]
     PartlyWritten,
     /// Part of what a DeleteBatch names was deleted.
     #[error("part of the items was deleted, and part not: send it again")]
     PartlyDeleted,
-    /// The poll was not set up.
-    #[error(transparent)]
-    Poll(#[from] PollError),
-    /// The store cannot be read. The cause goes to the log, not to the client.
-    #[error("the node cannot read its store")]
-    Store(#[from] StoreError),
 }
 
 impl ApiError {
@@ -216,20 +204,16 @@ impl ApiError {
                 CoordinateError::NoReplica | CoordinateError::Unknown => UNAVAILABLE,
             },
             E::BucketClosing => (StatusCode::CONFLICT, "OperationAborted"),
-            E::Poll(PollError::MarkerExpired) => (StatusCode::BAD_REQUEST, "SeenMarkerExpired"),
+            E::Read(error) => read_status(error),
             E::CutOff
             | E::BucketClosedMeanwhile
-            | E::Replicas(ReadError::Unavailable | ReadError::NeedsRoom(_))
-            | E::Watch(WatchError::Poll(_) | WatchError::Unavailable)
             | E::BodiesBusy
             | E::UnprovenBodiesBusy
             | E::ShareUsedUp
             | E::AnswersBusy
             | E::Plan(PlanError::NoLayout | PlanError::NotHere)
             | E::PartlyWritten
-            | E::PartlyDeleted
-            | E::Poll(PollError::TooMany | PollError::Stopping) => UNAVAILABLE,
-            E::Store(_) => (StatusCode::INTERNAL_SERVER_ERROR, "InternalError"),
+            | E::PartlyDeleted => UNAVAILABLE,
         }
     }
 
@@ -245,7 +229,7 @@ impl ApiError {
 
     /// What only the log may know of it.
     fn inner_cause(&self) -> Option<String> {
-        if let ApiError::Store(error) | ApiError::Write(WriteError::NotRead(error)) = self {
+        if let ApiError::Read(ReadError::Store(error)) | ApiError::Write(WriteError::NotRead(error)) = self {
             return Some(error.to_string());
         }
         if let ApiError::Write(WriteError::InsufficientStorage(cause)) = self {
@@ -296,21 +280,23 @@ impl From<CoordinateError> for ApiError {
     }
 }
 
-impl From<WatchError> for ApiError {
-    fn from(error: WatchError) -> ApiError {
-        match error {
-            WatchError::Poll(error) => ApiError::Poll(error),
-            error @ WatchError::Unavailable => ApiError::Watch(error),
+fn read_status(error: &ReadError) -> (StatusCode, &'static str) {
+    match error {
+        ReadError::Poll(PollError::MarkerExpired) => (StatusCode::BAD_REQUEST, "SeenMarkerExpired"),
+        ReadError::Unavailable
+        | ReadError::TooLarge(_)
+        | ReadError::Poll(PollError::TooMany | PollError::Stopping) => {
+            (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable")
         }
+        ReadError::Store(_) => (StatusCode::INTERNAL_SERVER_ERROR, "InternalError"),
     }
 }
 
-impl From<ChangesError> for ApiError {
-    fn from(error: ChangesError) -> ApiError {
-        match error {
-            ChangesError::Poll(error) => ApiError::Poll(error),
-            ChangesError::Read(error) => ApiError::Replicas(error),
-        }
+/// The cause of a storage error goes to the log only.
+fn read_message(error: &ReadError) -> String {
+    match error {
+        ReadError::Store(_) => "the node cannot read its store".to_owned(),
+        ReadError::Unavailable | ReadError::TooLarge(_) | ReadError::Poll(_) => error.to_string(),
     }
 }
 

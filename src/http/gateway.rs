@@ -5,23 +5,23 @@
 //!    └──▶ claim ─▶ body, up to a cap, from a smaller budget ─▶ signature ─▶ permission ─▶ parse ─▶ call
 //! ```
 //!
-//! The second way is that of requests whose signature covers the hash of the body without stating it.
-//! Nothing of the body is parsed and nothing is done before signature and digest are right (invariant 11).
+//! The second path is for requests whose signature covers the body's hash without stating it in a header. The body is
+//! not parsed and nothing happens until signature and digest are verified (invariant 11).
 //!
-//! Key and permission are checked again after the body. Each check takes its own control snapshot: one that was kept while a
-//! client is waited for would miss a revocation, and would block a change of the layout.
+//! Key and permission are checked again after the body. Each check takes its own control snapshot: one that was held
+//! while waiting for a client would miss a revocation and block a layout change.
 
 use super::body::{Body, UnreadBody, announced_length};
 use super::cors;
 use super::denial;
 use super::error::ApiError;
-use super::grant::{Grant, check_standing, live_key};
-use super::held::hold;
+use super::grant::{Grant, check_serving, live_key};
 use super::k2v::{self, Admitted, Outcome, Service};
 use super::limits::{BATCH_ITEMS_MAX, BATCH_QUERIES_MAX, ELEMENT_BYTES, UNUSED_BODY_BYTES_MAX};
 use super::preconditions;
 use super::query::Query;
-use super::request_log::Asked;
+use super::request_log::RequestInfo;
+use super::response_budget::hold;
 use super::route::{Call, Target, route};
 use super::sigv4::{
     self, Authenticated, Authentication, RequestHead, SigV4Error, VerifierConfig, authenticate, diagnose,
@@ -76,18 +76,18 @@ struct Trail {
     key: Option<KeyId>,
     is_poll: bool,
     first_partition: OnceCell<Partition>,
-    /// What was made of a large body takes memory until the answer is sent.
+    /// The memory of a large body stays reserved until the response is sent.
     share: Option<Share>,
 }
 
 /// How a request ended, for the log.
-pub(crate) struct Served {
+pub(crate) struct ServedRequest {
     pub(crate) response: HttpResponse,
-    /// Who asked for what, as far as its head says.
-    pub(super) asked: Asked,
+    /// The caller and the call, as far as the head identifies them.
+    pub(super) asked: RequestInfo,
     /// The code of the error, if it is one.
     pub(super) refusal: Option<&'static str>,
-    /// Whether it took long on purpose.
+    /// Whether it was a poll, and so slow on purpose.
     pub(crate) is_poll: bool,
     /// The partition that it named; of a batch, one of them.
     pub(super) partition: Option<Partition>,
@@ -95,7 +95,7 @@ pub(crate) struct Served {
 
 impl Gateway {
     /// Serves one request. Never fails: every error is an answer.
-    pub(crate) async fn serve(&self, request: &mut ServiceRequest) -> Served {
+    pub(crate) async fn serve(&self, request: &mut ServiceRequest) -> ServedRequest {
         let mut trail = Trail::default();
         let begun = {
             let payload = std::mem::replace(request.parts_mut().1, Payload::None);
@@ -111,7 +111,7 @@ impl Gateway {
                 if trail.is_poll {
                     // Polls wait in their thousands, and the headers are the largest part of what one would hold.
                     *request.headers_mut() = HeaderMap::new();
-                    // Nothing is left of the body: a range and a marker, which are short.
+                    // Only a range and a marker remain of the body, and both are short.
                     trail.share = None;
                 }
                 let answer = later.await;
@@ -138,11 +138,17 @@ impl Gateway {
             None if request.method() == Method::OPTIONS => CallKind::Options,
             None => CallKind::Unknown,
         };
-        let asked = Asked { call, bucket: trail.grant.map(|grant| grant.bucket), key: trail.key };
-        Served { response, asked, refusal, is_poll: trail.is_poll, partition: trail.first_partition.take() }
+        let asked = RequestInfo { call, bucket: trail.grant.map(|grant| grant.bucket), key: trail.key };
+        ServedRequest {
+            response,
+            asked,
+            refusal,
+            is_poll: trail.is_poll,
+            partition: trail.first_partition.take(),
+        }
     }
 
-    /// Everything up to the point where a shard is waited for.
+    /// Authenticates, authorises, reads the body and starts the call.
     async fn begin(
         &self,
         request: &HttpRequest,
@@ -152,7 +158,7 @@ impl Gateway {
         if request.method() == Method::OPTIONS {
             return self.preflight(request).map(Outcome::Now);
         }
-        check_standing(&self.service.control)?;
+        check_serving(&self.service.control)?;
         let head = RequestHead::of(request);
         // Parsed at once, reported later: an unsigned request learns nothing of what is wrong with it.
         let routed = Routed::parse(&head);
@@ -181,7 +187,7 @@ impl Gateway {
                 (routed, key, body)
             }
         };
-        check_standing(&self.service.control)?;
+        check_serving(&self.service.control)?;
         let control = self.service.control.snapshot();
         let grant = routed.grant(&control, key)?;
         let Routed { target, query, call } = routed;
@@ -206,7 +212,7 @@ impl Gateway {
         begun
     }
 
-    /// Whether a client that asks before it sends its body should send it.
+    /// Decides an `Expect: 100-continue`: whether the client should send its body.
     pub(crate) fn judge(&self, request: &Request) -> Result<(), Response<BoxBody>> {
         self.check_head(request).map_err(|error| self.refuse(&head_of(request), None, &error).into())
     }
@@ -221,12 +227,12 @@ impl Gateway {
         error.response(&self.verifier.region, head.raw_path)
     }
 
-    /// What can be said of a request before its body is read: it is refused for the same reasons afterwards.
+    /// The checks that need no body. They are repeated after the body is read.
     fn check_head(&self, request: &Request) -> Result<(), ApiError> {
         if request.method() == Method::OPTIONS {
             return Ok(());
         }
-        check_standing(&self.service.control)?;
+        check_serving(&self.service.control)?;
         let head = head_of(request);
         let routed = Routed::parse(&head);
         let call = match self.authenticate(&head)? {
@@ -285,7 +291,8 @@ impl Gateway {
         body.read(bytes_max, owner, too_large).await
     }
 
-    /// `None`: not a K2V call. Its body is read only to verify the signature before the error is told.
+    /// `call` is `None` for an invalid route. Its body is read only to verify the signature before the error is
+    /// returned.
     fn body_cap(&self, call: Option<Call>) -> (usize, ApiError) {
         let value = self.service.value_bytes_max;
         let body = self.body_bytes_max;
@@ -332,15 +339,15 @@ fn head_of(request: &Request) -> RequestHead<'_, HeaderMap> {
     }
 }
 
-/// What is made of a body takes at most so much memory, besides the body itself.
+/// An upper bound of the memory for a parsed body, not counting the body itself.
 fn bytes_when_parsed(call: Call, body: &[u8]) -> usize {
-    // No element without a brace. The one that is too many is looked at, too.
+    // Every element has a brace. One element beyond the limit is parsed, too.
     let elements = |max: usize| memchr_iter(b'{', body).count().min(max + 1);
     match call {
         Call::InsertBatch => body.len() + elements(BATCH_ITEMS_MAX) * ELEMENT_BYTES,
         Call::ReadBatch | Call::DeleteBatch => {
             let queries = elements(BATCH_QUERIES_MAX);
-            // The texts are kept to be shown again, and make two bounds, which are as long as keys at most.
+            // The texts are kept for the echo, and become two bounds of at most a key's length.
             let bounds = (2 * body.len()).min(queries * 2 * SORT_KEY_BYTES_MAX);
             body.len() + bounds + queries * ELEMENT_BYTES
         }

@@ -1,4 +1,4 @@
-//! What a key may do with a bucket: when a request comes, and again after everything that the request waits for.
+//! A key's permission for a bucket. It is checked when a request arrives, and again after every wait.
 
 use super::error::ApiError;
 use super::route::Access;
@@ -13,12 +13,12 @@ use troupe_actors::clock::{WallMs, wall_now};
 use troupe_actors::control::{AccessKey, Bucket, Control, ControlSnapshot, KeyId};
 use troupe_actors::ids::BucketId;
 
-/// The permission that a request was let in by.
+/// The permission that admitted a request.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Grant {
-    /// The bucket that the request's name for it means.
+    /// The bucket that the request's name resolved to.
     pub(crate) bucket: BucketId,
-    /// The access key that was let in, and to whose account memory is charged.
+    /// The admitted access key. Memory is charged to it.
     pub(crate) key: KeyId,
     access: Access,
 }
@@ -35,21 +35,22 @@ impl Grant {
         Ok(Grant { bucket, key: key.id, access })
     }
 
-    /// Whether it still stands in the newest snapshot. The error is the one that the same request would get now.
+    /// Checks the permission against the newest snapshot. The error is the one that the same request would get now.
     pub(crate) fn check(&self, control: &Control) -> Result<(), ApiError> {
         let control = control.snapshot();
         let key = live_key(&control, self.key, wall_now()).ok_or(SigV4Error::AccessDenied)?;
         authorise(key, control.bucket(self.bucket), self.access).map(drop)
     }
 
-    /// What the client gets of an answer that the request had to wait for.
+    /// Checks the permission once more before a response is returned.
     pub(crate) fn release(
         self,
         control: &Control,
         answer: Result<HttpResponse, ApiError>,
     ) -> Result<HttpResponse, ApiError> {
         if matches!(self.access, Access::Write) {
-            // A deletion closes the bucket and then looks for items. It finds this write only if the bucket is still open.
+            // DeleteBucket closes the bucket and then searches for items. It finds this write only if the bucket is
+            // still open.
             let is_open =
                 control.snapshot().bucket(self.bucket).is_some_and(|bucket| bucket.closed.is_none());
             return if is_open { answer } else { answer.and(Err(ApiError::BucketClosedMeanwhile)) };
@@ -57,7 +58,7 @@ impl Grant {
         self.check(control)?;
         let response = answer?;
         if response.status() != StatusCode::NOT_MODIFIED {
-            check_standing(control)?;
+            check_serving(control)?;
         }
         if response.body().size() != BodySize::Stream {
             return Ok(response);
@@ -72,8 +73,8 @@ pub(crate) fn live_key(control: &ControlSnapshot, id: KeyId, now: WallMs) -> Opt
     control.key_by_id(id).filter(|key| !key.is_expired(now.0))
 }
 
-/// A node that does not know what the others know serves nobody: a key may have been deleted.
-pub(crate) fn check_standing(control: &Control) -> Result<(), ApiError> {
+/// A node that is cut off from the control plane serves no request: a key may have been deleted.
+pub(crate) fn check_serving(control: &Control) -> Result<(), ApiError> {
     if control.serves() { Ok(()) } else { Err(ApiError::CutOff) }
 }
 
@@ -95,7 +96,7 @@ fn authorise(key: &AccessKey, bucket: Option<&Bucket>, needed: Access) -> Result
     }
 }
 
-/// A streamed answer that breaks off when its grant ends.
+/// A streamed response that is aborted when its grant is revoked.
 struct Revocable {
     body: BoxBody,
     grant: Grant,
@@ -115,7 +116,7 @@ impl MessageBody for Revocable {
     ) -> Poll<Option<Result<Bytes, Self::Error>>> {
         let page = Pin::new(&mut self.body).poll_next(context);
         // Checked after the page was read, so that it holds nothing that was written after a revocation.
-        match check_standing(&self.control).and_then(|()| self.grant.check(&self.control)) {
+        match check_serving(&self.control).and_then(|()| self.grant.check(&self.control)) {
             Ok(()) => page,
             Err(error) => Poll::Ready(Some(Err(error.into()))),
         }

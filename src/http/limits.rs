@@ -12,8 +12,8 @@ pub(crate) const DENIAL_SERIES_MAX: usize = 500;
 /// Characters of a key id in the log and the metrics of 403s: enough for `troupe key info`, too few to sign with.
 pub(crate) const DENIAL_KEY_CHARS: usize = 10;
 
-/// A refused request whose body has arrived and is at most this long has it read and thrown away, so that the connection lives on.
-/// Beyond it: the connection is closed after the answer.
+/// The longest body of a refused request that is read and discarded, so that the connection can be reused. Beyond it:
+/// the connection is closed after the response.
 pub(crate) const DRAINED_BODY_BYTES_MAX: u64 = 64 << 10;
 
 /// Grace in seconds before a body must have begun to keep up with [`BODY_BYTES_PER_S_MIN`]. Beyond it: 408
@@ -34,7 +34,7 @@ pub(crate) const BATCH_ITEMS_MAX: usize = 200_000;
 /// Beyond it: 400.
 pub(crate) const BATCH_QUERIES_MAX: usize = 50_000;
 
-/// How long a poll waits when it does not say, in seconds.
+/// The timeout of a poll that names none, in seconds.
 pub(crate) const POLL_TIMEOUT_S_DEFAULT: u64 = 300;
 
 /// The shortest wait of a poll in seconds: a shorter one is raised to it.
@@ -43,14 +43,14 @@ pub(crate) const POLL_TIMEOUT_S_MIN: u64 = 1;
 /// The longest wait of a poll in seconds: a longer one is lowered to it.
 pub(crate) const POLL_TIMEOUT_S_MAX: u64 = 600;
 
-/// How long who began to connect to a stopping node has to finish, and to be accepted.
+/// How long a stopping node still accepts connections that were being established.
 pub(crate) const HANDSHAKE: Duration = Duration::from_millis(100);
 
-/// How long the thread that accepts connections has to hear that it is to stop accepting.
+/// How long the accepting thread gets to stop.
 pub(crate) const ACCEPT_PAUSED: Duration = Duration::from_millis(2);
 
-/// How long answers ask clients to close their connections before a stopping node closes them itself: clients that are at
-/// work send another request within it.
+/// How long a stopping node sends `Connection: close` before it closes connections itself. Active clients send another
+/// request within this time.
 pub(crate) const LEAVE: Duration = Duration::from_millis(500);
 
 /// Requests in progress have this long to finish after a stop was asked for, in seconds.

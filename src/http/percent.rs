@@ -4,13 +4,13 @@ use super::sigv4::escapes_are_complete;
 use percent_encoding::percent_decode_str;
 use std::borrow::Cow;
 
-/// A percent-encoded text that has no meaning.
+/// Invalid percent-encoding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum PercentError {
     /// `%` without two hex digits.
     #[error("it holds a '%' that is not followed by two hex digits: percent-encode it as %25")]
     Escape,
-    /// The decoded bytes are no text.
+    /// The decoded bytes are not UTF-8.
     #[error("it is not valid UTF-8 once percent-decoded")]
     Utf8,
 }

@@ -1,5 +1,5 @@
-//! Headers that make a promise which this store does not keep are refused: a client that sent `If-None-Match: *` would take a 204 for
-//! the proof that it had created the item.
+//! Refuses conditional headers, which this store does not honour. A client that sent `If-None-Match: *` would take a
+//! 204 as proof that it had created the item.
 
 use super::error::ApiError;
 use super::route::{Access, Call};
@@ -7,10 +7,11 @@ use actix_web::http::header::{
     CONTENT_ENCODING, CONTENT_RANGE, HeaderMap, HeaderName, IF_MATCH, IF_NONE_MATCH, IF_UNMODIFIED_SINCE,
 };
 
-/// Conditions under which a write is made.
+/// The conditional headers of writes.
 const OF_WRITES: [HeaderName; 4] = [IF_MATCH, IF_NONE_MATCH, IF_UNMODIFIED_SINCE, CONTENT_RANGE];
 
-/// Those under which a read is answered. The others only spare the client an answer that it knows: the whole one is right, too.
+/// The conditional headers of reads that are refused. The others only avoid a transfer, so a full response is correct,
+/// too.
 const OF_READS: [HeaderName; 2] = [IF_MATCH, IF_UNMODIFIED_SINCE];
 
 pub(super) fn check(call: Call, headers: &HeaderMap) -> Result<(), ApiError> {

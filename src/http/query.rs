@@ -26,10 +26,10 @@ pub(crate) enum QueryError {
     /// A name or a value does not decode.
     #[error("a query parameter cannot be read: {0}")]
     Encoding(#[from] PercentError),
-    /// Which of the two is meant?
+    /// A parameter appears twice.
     #[error("the query parameter '{name}' is given more than once: send it once")]
     Repeated { name: String },
-    /// `?search=x` is neither a search nor certainly none.
+    /// A keyword has a value, as in `?search=x`.
     #[error("the query keyword '{name}' takes no value: send '?{name}'")]
     KeywordValue { name: &'static str },
 }

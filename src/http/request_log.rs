@@ -1,4 +1,4 @@
-//! What the log says of requests: slow ones, and those that were refused. Never a sort key and never a value.
+//! Logs slow and refused requests. Sort keys and values are never logged.
 
 use crate::metrics::CallKind;
 use crate::metrics::top::partition_digest;
@@ -8,9 +8,9 @@ use troupe_actors::control::KeyId;
 use troupe_actors::ids::{BucketId, Partition};
 use troupe_actors::request_timing::RequestTiming;
 
-/// Who asked for what, as far as it is known.
+/// The caller and the call, as far as they are known.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Asked {
+pub(super) struct RequestInfo {
     pub(super) call: CallKind,
     pub(super) bucket: Option<BucketId>,
     pub(super) key: Option<KeyId>,
@@ -43,7 +43,7 @@ pub(super) struct SlowLog {
 impl SlowLog {
     pub(super) fn write(
         self,
-        asked: Asked,
+        asked: RequestInfo,
         partition: Option<&Partition>,
         status: u16,
         took: Duration,
@@ -65,7 +65,7 @@ impl SlowLog {
 }
 
 /// A request was refused, or failed.
-pub(super) fn refused(asked: Asked, status: u16, code: &'static str) {
+pub(super) fn refused(asked: RequestInfo, status: u16, code: &'static str) {
     // A missing item is an ordinary answer, and a 403 has a line of its own (`denial.rs`).
     if code == "NoSuchKey" || status == 403 {
         return;

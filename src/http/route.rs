@@ -9,7 +9,7 @@ use std::borrow::Cow;
 pub(crate) enum Call {
     /// One item, now.
     ReadItem,
-    /// One item, as soon as it holds news.
+    /// One item, as soon as it changes.
     PollItem,
     /// A new value of one item.
     InsertItem,
@@ -47,7 +47,7 @@ impl Call {
         }
     }
 
-    /// Whether it takes long on purpose.
+    /// Whether it is a long poll.
     pub(crate) fn is_poll(self) -> bool {
         matches!(self, Call::PollItem | Call::PollRange)
     }
@@ -102,8 +102,8 @@ impl<'a> Target<'a> {
 
 /// The call that a request makes.
 ///
-/// `/<bucket>/` names the bucket, as clients that join paths write it, unless the query speaks of one item or of a
-/// range to poll: then an empty partition key is meant, and refused as such later.
+/// `/<bucket>/` names the bucket, because clients that join paths write it that way. If the query names an item or a
+/// range to poll, the partition key is empty instead, and is refused later.
 pub(crate) fn route(method: &str, target: &Target<'_>, query: &Query<'_>) -> Result<Call, RouteError> {
     let has_partition = match target.partition_key.as_deref() {
         None => false,

@@ -1,6 +1,6 @@
 //! The HTTP server around the gateway: the log of requests, the stop.
 
-use super::gateway::{Gateway, Served};
+use super::gateway::{Gateway, ServedRequest};
 use super::k2v::Service;
 use super::limits::{ACCEPT_PAUSED, DRAIN_S, HANDSHAKE, LEAVE};
 use super::request_log::{self, SlowLog};
@@ -21,27 +21,24 @@ use std::rc::Rc;
 use std::sync::Arc;
 use troupe_actors::clock::monotonic_now;
 use troupe_actors::control::Control;
-use troupe_actors::replication::replicas::Replicas;
+use troupe_actors::replication::Replicas;
 use troupe_actors::request_timing::RequestTiming;
-use troupe_actors::shard::Shards;
 
-/// What the K2V server stands on.
+/// The dependencies of the K2V server.
 pub(crate) struct K2vParts {
-    /// The shards of this node.
-    pub(crate) shards: Shards,
     /// The replicas of all shards.
     pub(crate) replicas: Replicas,
     /// Buckets, keys, permissions, layout.
     pub(crate) control: Control,
-    /// For how many connections there is room.
+    /// The limit of connections.
     pub(crate) capacity: Arc<Capacity>,
-    /// Where its threads show that they make progress.
+    /// The watchdog's heartbeats.
     pub(crate) beats: Beats,
     /// Where its requests are counted.
     pub(crate) metrics: Arc<CallMetrics>,
     /// Where operations are counted for `troupe top`.
     pub(crate) top: Arc<Top>,
-    /// What a port shows to clients, which then speak TLS.
+    /// The certificate, if the port speaks TLS.
     pub(crate) certificate: Option<Arc<Certificate>>,
 }
 
@@ -51,7 +48,7 @@ pub(crate) struct K2vServer {
     pub(crate) addrs: Vec<SocketAddr>,
     /// The future that runs it. Await or spawn it.
     pub(crate) server: Server,
-    /// Lets clients connect, who are refused before.
+    /// Opens the port. Connections are refused until then.
     pub(crate) gate: Gate,
     /// Stops it.
     pub(crate) stop: K2vStop,
@@ -66,7 +63,7 @@ pub struct K2vStop {
 }
 
 impl K2vStop {
-    /// Lets clients go to another node: new connections are refused, and answers ask for the end of the others.
+    /// Sends clients to other nodes: new connections are refused, and responses carry `Connection: close`.
     pub async fn take_leave(&self) {
         self.gate.narrow();
         tokio::time::sleep(HANDSHAKE).await;
@@ -96,7 +93,6 @@ pub(crate) fn bind(addr: &ListenAddr, config: &Config, parts: K2vParts) -> io::R
     let memory = Memory::default();
     let gateway = Gateway {
         service: Service {
-            shards: parts.shards,
             replicas: parts.replicas,
             value_bytes_max: config.requests.value_bytes_max,
             control: parts.control,
@@ -122,7 +118,7 @@ pub(crate) fn bind(addr: &ListenAddr, config: &Config, parts: K2vParts) -> io::R
     };
     let metrics = parts.metrics;
     let app = move || {
-        // One gateway per worker: what it shares with the others is behind it, not in front of every request.
+        // One gateway per worker, so that requests do not contend for its reference count.
         let shared = Rc::new((gateway.clone(), Arc::clone(&metrics)));
         let serve = move |request: ServiceRequest| {
             let shared = Rc::clone(&shared);
@@ -158,7 +154,7 @@ async fn serve(
 ) -> ServiceResponse {
     let started = monotonic_now();
     let (in_flight, timing) = (metrics.begin(), RequestTiming::default());
-    let Served { mut response, asked, refusal, is_poll, partition } =
+    let ServedRequest { mut response, asked, refusal, is_poll, partition } =
         timing.scope(gateway.serve(&mut request)).await;
     drop(in_flight);
     if gateway.service.stopping.has_begun() {

@@ -1,8 +1,8 @@
-//! A stop in two steps, for requests that come or wait meanwhile.
+//! Graceful shutdown in two steps.
 //!
-//! First the node takes leave: each answer asks its client to close the connection. A client that sends one request after the
-//! other has then gone by itself; closing its connection instead could cross a request on its way, whose outcome it
-//! would never know. Then the node stops: polls are answered, and what is left is closed.
+//! First the node drains: each response carries `Connection: close`, so a client that sends one request after another
+//! disconnects by itself. Closing its connection instead could cross a request in flight, whose outcome the client
+//! would never learn. Then the node stops: polls are answered, and the remaining connections are closed.
 
 use tokio::sync::watch;
 
@@ -19,7 +19,7 @@ pub(crate) struct StopSignal {
     sender: watch::Sender<Step>,
 }
 
-/// Follows them.
+/// Observes the steps.
 #[derive(Debug, Clone)]
 pub(crate) struct Stopping {
     receiver: watch::Receiver<Step>,

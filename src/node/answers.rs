@@ -21,7 +21,7 @@ use troupe_actors::antientropy::CompareNow;
 use troupe_actors::clock::WallMs;
 use troupe_actors::ids::{BucketId, NodeId};
 use troupe_actors::limits::SHARD_COUNT;
-use troupe_actors::replication::replicas::ReadError;
+use troupe_actors::replication::ReadError;
 use troupe_actors::store::journalled::NodeStats;
 use troupe_actors::transport::{DiskState, Duplicate, Goodbye, PeerAddr, Transport};
 

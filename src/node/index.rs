@@ -6,8 +6,8 @@ use std::time::Duration;
 use tokio::time::interval;
 use troupe_actors::control::Control;
 use troupe_actors::ids::BucketId;
-use troupe_actors::replication::index::shell::Listed;
-use troupe_actors::replication::replicas::{ReadError, Replicas};
+use troupe_actors::replication::index::shell::IndexEntry;
+use troupe_actors::replication::{ReadError, Replicas};
 use troupe_actors::store::range::KeyRange;
 
 /// Between two tries.
@@ -47,7 +47,7 @@ impl Index {
             return Ok(false);
         }
         let mut pages = self.replicas.index(bucket, KeyRange::all(), None);
-        while let Listed::Partition(_, counters) = pages.next().await? {
+        while let IndexEntry::Partition(_, counters) = pages.next().await? {
             if counters.entries > 0 {
                 return Ok(true);
             }
@@ -70,7 +70,7 @@ impl Index {
         }
         let mut pages = self.replicas.index(bucket, range, None);
         while found.len() < CONFLICTS_MAX
-            && let Listed::Partition(key, counters) = pages.next().await?
+            && let IndexEntry::Partition(key, counters) = pages.next().await?
         {
             if counters.conflicts > 0 {
                 found.push(PartitionConflicts { partition_key: key, conflicts: counters.conflicts });

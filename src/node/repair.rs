@@ -23,7 +23,8 @@ use tokio::runtime::Handle;
 use troupe_actors::control::Control;
 use troupe_actors::ids::{PartitionHash, ShardIndex};
 use troupe_actors::limits::{REPAIR_BYTES_PER_S, SHARD_COUNT};
-use troupe_actors::replication::replicas::Replicas;
+use troupe_actors::replication::Replicas;
+use troupe_actors::shard::Shards;
 use troupe_actors::store::journalled::NodeStore;
 use troupe_actors::store::lane::LaneHandle;
 use troupe_actors::store::lmdb::CompactionStep;
@@ -51,6 +52,7 @@ pub(super) struct Parts {
     pub(super) stores: StoreSet<NodeStore>,
     /// By lane.
     pub(super) lanes: Vec<LaneHandle>,
+    pub(super) shards: Shards,
     pub(super) replicas: Replicas,
     pub(super) control: Control,
     pub(super) runtime: Handle,

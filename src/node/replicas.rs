@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use troupe_actors::control::Control;
 use troupe_actors::ids::NodeId;
-use troupe_actors::replication::actor::ReplicaService;
-use troupe_actors::replication::replicas::Replicas;
+use troupe_actors::replication::ReplicaService;
+use troupe_actors::replication::Replicas;
 use troupe_actors::shard::Shards;
 use troupe_actors::transport::Peers;
 

@@ -10,7 +10,7 @@ use crate::config::Config;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use tokio::runtime::Handle;
-use troupe_actors::replication::replicas::Replicas;
+use troupe_actors::replication::Replicas;
 use troupe_actors::store::lane::LaneHandle;
 use troupe_actors::transport::Peers;
 
@@ -39,13 +39,14 @@ impl Upkeep {
             backups.keep_taking(interval);
         }
         row_check::verify_all_shards(shards.clone());
-        let totals = Totals { node, control: control.clone(), shards, peers };
+        let totals = Totals { node, control: control.clone(), shards: shards.clone(), peers };
         quotas::hold_to(totals.clone());
         let lanes: Vec<LaneHandle> = lanes.iter().map(|(_, lane)| lane.clone()).collect();
         let repairs = Repairs::start(Parts {
             metadata_dir: dir.clone(),
             stores: stores.clone(),
             lanes: lanes.clone(),
+            shards,
             replicas: replicas.clone(),
             control,
             runtime: Handle::current(),

@@ -14,7 +14,7 @@ use std::sync::atomic::AtomicBool;
 use troupe_actors::antientropy::{Entropy, TombstoneCollector};
 use troupe_actors::control::Control;
 use troupe_actors::membership::Membership;
-use troupe_actors::replication::replicas::Replicas;
+use troupe_actors::replication::Replicas;
 use troupe_actors::shard::Shards;
 use troupe_actors::store::journalled::NodeStore;
 use troupe_actors::store::set::StoreSet;

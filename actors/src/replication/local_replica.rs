@@ -1,17 +1,210 @@
-//! The source that a node is itself: pages of its own snapshots.
+//! Reads of this node's own replica. The shells of this node call these functions directly; `actor.rs` calls the same ones
+//! for other nodes and encodes the result.
 
-use crate::causality::Item;
-use crate::ids::{BucketId, ItemKey, PartitionHash};
-use crate::replication::index::lanes::IndexPage;
-use crate::replication::range_read::core::{Ask, ItemsReader, Progress, Row, SourcePage};
-use crate::replication::range_read::cursor::{PageBudget, Selection, weight};
-use crate::shard::Unseen;
+use super::error::ReadError;
+use super::index::core::{CountedPartition, PartitionsPage};
+use super::index::lanes::{IndexPage, LaneIndexReader, LaneStep};
+use super::index::outline::outline;
+use super::message::PageForm;
+use super::range_poll::marker::ChangedKeys;
+use super::range_read::core::{ItemEntry, ItemsReader, PageQuery, ReadProgress, SourcePage};
+use super::range_read::cursor::{PageBudget, PageLimits, Selection, weight};
+use super::range_read::merge::{HashPage, ReplicaPage};
+use crate::causality::{Context, Item, SeenMarker};
+use crate::ids::{ActorId, BucketId, ItemKey, PartitionHash, ShardIndex};
+use crate::shard::{Shards, Unseen, View};
 use crate::store::range::KeyRange;
-use crate::store::{Snapshot, StoreError, StoredItem};
+use crate::store::{FailureCause, Snapshot, StoreError, StoredItem};
 use std::borrow::Cow;
 use std::ops::ControlFlow;
 
-/// Lets a reader read from one snapshot, its only source, until the page is full or nothing is left.
+/// One replica's reply to a read.
+pub(super) struct Vote<T> {
+    /// Whether the reply counts towards a quorum. It is read after the snapshot was taken: a replica that loses rows gives
+    /// up its vote first.
+    pub(super) counts: bool,
+    pub(super) reply: T,
+}
+
+impl<T> Vote<T> {
+    fn of(shards: &Shards, shard: ShardIndex, reply: T) -> Vote<T> {
+        Vote { counts: shards.may_vote(shard), reply }
+    }
+
+    /// The reply, if it counts towards a quorum.
+    pub(super) fn counted(self) -> Option<T> {
+        self.counts.then_some(self.reply)
+    }
+}
+
+/// A request for a page of items.
+#[derive(Clone, Copy)]
+pub(super) struct PageRequest<'r> {
+    pub(super) partition: PartitionHash,
+    pub(super) selection: &'r Selection,
+    pub(super) limits: PageLimits,
+}
+
+/// One replica's page of items.
+pub(super) enum PageReply<'a> {
+    /// States or outlines.
+    States(ReplicaPage<'a>),
+    Hashes(HashPage),
+    /// The first item has this many bytes, which exceeds the request's limit.
+    TooLarge(usize),
+}
+
+impl PageReply<'_> {
+    pub(super) fn into_owned(self) -> PageReply<'static> {
+        let owned = |key: Cow<'_, str>| Cow::Owned(key.into_owned());
+        match self {
+            PageReply::States(ReplicaPage { clock, page }) => {
+                let items = page.items.into_iter().map(|(key, item)| (owned(key), item.into_owned()));
+                let page = SourcePage { items: items.collect(), upto: page.upto.map(owned) };
+                PageReply::States(ReplicaPage { clock, page })
+            }
+            PageReply::Hashes(page) => PageReply::Hashes(page),
+            PageReply::TooLarge(bytes) => PageReply::TooLarge(bytes),
+        }
+    }
+}
+
+/// `None` if this replica failed, so that a quorum read uses the others.
+pub(super) fn or_log<T>(reply: Result<T, StoreError>) -> Option<T> {
+    let log = |error: &StoreError| {
+        // After a start, this is expected.
+        let awaits_row_check = matches!(error, StoreError::Unreadable(failure) if matches!(failure.cause(), FailureCause::RowsNotVerified));
+        if !awaits_row_check {
+            log::error!("reading from other replicas instead: {error}");
+        }
+    };
+    reply.inspect_err(log).ok()
+}
+
+/// The state hash of an item; `None` if it has no row.
+pub(super) fn item_hash(shards: &Shards, key: &ItemKey) -> Result<Vote<Option<u64>>, StoreError> {
+    let shard = key.partition.shard();
+    let hash = shards.rows(shard)?.item(key)?.map(|item| item.state_hash());
+    Ok(Vote::of(shards, shard, hash))
+}
+
+/// Passes an item's stripped state and the shard clock to `take`, as [`item_within`] returns the state.
+pub(super) fn item_state<T>(
+    shards: &Shards,
+    key: &ItemKey,
+    bytes_max: usize,
+    take: impl FnOnce(Vote<(Result<Item<'_>, usize>, Context)>) -> T,
+) -> Result<T, StoreError> {
+    let shard = key.partition.shard();
+    let View { snapshot, clock, .. } = shards.view(shard)?;
+    let item = item_within(&snapshot, key, bytes_max)?;
+    Ok(take(Vote::of(shards, shard, (item, clock))))
+}
+
+/// The item, which is empty if it has no row; or its size, if its values have more than `bytes_max` bytes.
+pub(super) fn item_within<'s>(
+    snapshot: &'s impl Snapshot,
+    key: &ItemKey,
+    bytes_max: usize,
+) -> Result<Result<Item<'s>, usize>, StoreError> {
+    let item = snapshot.item(key)?.unwrap_or_default();
+    let bytes = weight("", &item);
+    Ok(if bytes > bytes_max { Err(bytes) } else { Ok(item) })
+}
+
+/// Passes a page of items to `take`. States borrow from the snapshot.
+pub(super) fn page<T>(
+    shards: &Shards,
+    request: PageRequest<'_>,
+    form: PageForm,
+    take: impl FnOnce(Vote<PageReply<'_>>) -> T,
+) -> Result<T, StoreError> {
+    let PageRequest { partition, selection, limits } = request;
+    let View { snapshot, clock, .. } = shards.view(partition.shard())?;
+    let query = PageQuery { selection, items_max: limits.items_max, unseen: None };
+    let mut page = items_page(&snapshot, partition, query, &mut PageBudget::new(limits))?;
+    let reply = match form {
+        PageForm::States => match page.within(limits.item_bytes_max) {
+            Ok(page) => PageReply::States(ReplicaPage { clock, page }),
+            Err(bytes) => PageReply::TooLarge(bytes),
+        },
+        PageForm::Hashes => PageReply::Hashes(hashes(page)),
+        PageForm::Outlines => {
+            page.items.iter_mut().for_each(|(_, item)| *item = outline(item));
+            PageReply::States(ReplicaPage { clock, page })
+        }
+    };
+    Ok(take(Vote::of(shards, partition.shard(), reply)))
+}
+
+fn hashes(page: SourcePage<'_>) -> HashPage {
+    let rows = page.items.into_iter().map(|(key, item)| (key.into_owned(), item.state_hash()));
+    HashPage { rows: rows.collect(), upto: page.upto.map(Cow::into_owned) }
+}
+
+/// The keys of a page that changed since the pairs `seen` of a seen marker; without pairs, all keys.
+pub(super) async fn changed_keys(
+    shards: &Shards,
+    partition: PartitionHash,
+    selection: &Selection,
+    seen: Vec<(ActorId, u64)>,
+) -> Result<ChangedKeys, ReadError> {
+    let limits = PageLimits::default();
+    let mut unseen = None;
+    if !seen.is_empty() {
+        let range = match selection {
+            Selection::Range(range) => range.clone(),
+            Selection::Keys(_) => KeyRange::all(),
+        };
+        unseen = shards.changes(partition, range, SeenMarker { seen }).await?.unseen;
+    }
+    // Scan the rows instead of using the shard's list of recent commits: there may be newer commits by now.
+    let snapshot = shards.rows(partition.shard())?;
+    let query = PageQuery { selection, items_max: limits.items_max, unseen };
+    let page = items_page(&snapshot, partition, query, &mut PageBudget::new(limits))?;
+    let keys = page.items.into_iter().map(|(key, _)| key.into_owned()).collect();
+    Ok(ChangedKeys { keys, upto: page.upto.map(Cow::into_owned) })
+}
+
+/// At most `rows_max` partitions of a bucket, from all lanes.
+pub(super) fn partitions(
+    shards: &Shards,
+    bucket: BucketId,
+    range: &KeyRange,
+    rows_max: usize,
+) -> Result<PartitionsPage, StoreError> {
+    let voteless = ShardIndex::all().filter(|shard| !shards.may_vote(*shard)).collect();
+    let mut page = PartitionsPage { voteless, upto: None, rows: Vec::new() };
+    let mut reader = LaneIndexReader::new(shards.stores().len(), range, Some(rows_max as u64));
+    loop {
+        match reader.proceed() {
+            LaneStep::Ask { source, range } => {
+                reader.page(source, lane_page(shards, source, bucket, &range, rows_max)?);
+            }
+            LaneStep::Emit(key, state) => {
+                page.rows.push(CountedPartition { key, counters: state.counters, digest: state.digest });
+            }
+            LaneStep::End(next) => {
+                page.upto = next.and_then(|_| page.rows.last().map(|row| row.key.clone()));
+                return Ok(page);
+            }
+        }
+    }
+}
+
+/// At most `rows_max` partitions of a bucket, from a new snapshot of one lane.
+pub(super) fn lane_page(
+    shards: &Shards,
+    lane: usize,
+    bucket: BucketId,
+    range: &KeyRange,
+    rows_max: usize,
+) -> Result<IndexPage, StoreError> {
+    let snapshot = shards.stores()[lane].snapshot()?;
+    index_page(&snapshot, bucket, range, rows_max, &mut PageBudget::new(PageLimits::default()))
+}
+
+/// Advances a reader over one snapshot, until the budget is spent or the selection ends.
 ///
 /// # Errors
 /// [`StoreError`] if the snapshot cannot be read.
@@ -20,55 +213,55 @@ pub fn read_items<'s>(
     partition: PartitionHash,
     reader: &mut ItemsReader,
     budget: &mut PageBudget,
-    show: &mut dyn FnMut(&str, &Item<'s>),
-) -> Result<Progress, StoreError> {
-    while let Some(ask) = reader.ask(budget) {
-        let page = items_page(snapshot, partition, ask, budget)?;
-        let progress = reader.step(page, budget, show);
-        if progress != Progress::More || budget.is_spent() {
+    emit: &mut dyn FnMut(&str, &Item<'_>),
+) -> Result<ReadProgress, StoreError> {
+    while let Some(query) = reader.query(budget) {
+        let page = items_page(snapshot, partition, query, budget)?;
+        let progress = reader.step(page, budget, emit);
+        if progress != ReadProgress::More || budget.is_spent() {
             return Ok(progress);
         }
     }
-    Ok(Progress::End)
+    Ok(ReadProgress::End)
 }
 
-/// Answers an ask for items. The page borrows from the snapshot: no value is copied. What it leaves out is taken from the
-/// budget, what it holds is not: that is up to the reader of the page.
+/// Reads a page of items. It borrows from the snapshot, so no value is copied. Skipped items are charged to the budget here;
+/// the reader charges the returned ones.
 ///
 /// # Errors
 /// [`StoreError`] if the snapshot cannot be read.
 pub fn items_page<'s>(
     snapshot: &'s impl Snapshot,
     partition: PartitionHash,
-    ask: Ask<'_>,
+    query: PageQuery<'_>,
     budget: &mut PageBudget,
 ) -> Result<SourcePage<'s>, StoreError> {
     let mut page = SourcePage { items: Vec::new(), upto: None };
     let mut left = budget.clone();
-    let mut look_at = |items: &mut Vec<Row<'s>>, key: Cow<'s, str>, stored: StoredItem<'s>| {
+    let mut visit = |items: &mut Vec<ItemEntry<'s>>, key: Cow<'s, str>, stored: StoredItem<'s>| {
         let weight = weight(&key, &stored.item);
         left.take(weight);
-        let is_news = |unseen: Unseen| unseen.is_unseen(stored.changed) && stored.item.sibling_count() > 0;
-        if ask.unseen.is_none_or(is_news) {
+        let is_unseen = |unseen: Unseen| unseen.is_unseen(stored.changed) && stored.item.sibling_count() > 0;
+        if query.unseen.is_none_or(is_unseen) {
             items.push((key, stored.item));
         } else {
             budget.take(weight);
         }
         left.is_spent()
     };
-    match ask.selection {
+    match query.selection {
         Selection::Range(range) => {
             let mut damaged = None;
-            snapshot.scan_items(partition, range, &mut |sort_key, shown| {
-                let stored = match shown {
+            snapshot.scan_items(partition, range, &mut |sort_key, row| {
+                let stored = match row {
                     Ok(stored) => stored,
                     Err(error) => {
                         damaged = Some(error);
                         return ControlFlow::Break(());
                     }
                 };
-                let is_spent = look_at(&mut page.items, Cow::Borrowed(sort_key), stored);
-                if is_spent || page.items.len() >= ask.items_max {
+                let is_spent = visit(&mut page.items, Cow::Borrowed(sort_key), stored);
+                if is_spent || page.items.len() >= query.items_max {
                     page.upto = Some(Cow::Borrowed(sort_key));
                     return ControlFlow::Break(());
                 }
@@ -81,13 +274,13 @@ pub fn items_page<'s>(
         Selection::Keys(keys) => {
             let mut is_spent = false;
             for (at, sort_key) in keys.iter().enumerate() {
-                if at > 0 && (is_spent || at >= ask.items_max) {
+                if at > 0 && (is_spent || at >= query.items_max) {
                     page.upto = Some(Cow::Owned(keys[at - 1].as_str().to_owned()));
                     break;
                 }
                 let key = ItemKey { partition, sort_key: sort_key.clone() };
                 if let Some(stored) = snapshot.stored_item(&key)? {
-                    is_spent = look_at(&mut page.items, Cow::Owned(sort_key.as_str().to_owned()), stored);
+                    is_spent = visit(&mut page.items, Cow::Owned(sort_key.as_str().to_owned()), stored);
                 }
             }
         }
@@ -95,7 +288,7 @@ pub fn items_page<'s>(
     Ok(page)
 }
 
-/// Answers an ask for partitions: at most `rows_max` of them, and what is left of the page.
+/// Reads at most `rows_max` partitions, within the budget.
 ///
 /// # Errors
 /// [`StoreError`] if the snapshot cannot be read.

@@ -1,4 +1,4 @@
-//! What nodes ask the replicas of a shard, and what those answer.
+//! The requests that nodes send to the replicas of a shard, and their answers.
 //!
 //! ```text
 //! body    = postcard(Message)               the subsystem's byte precedes it
@@ -9,8 +9,8 @@
 //! item    len ‖ Item::encode, stripped by that clock: fill it before it is merged
 //! ```
 //!
-//! Variants are only ever appended: their order is the wire. What is read is checked against the same bounds as what a
-//! client sends, so that inside nothing is checked twice.
+//! The order of variants is part of the wire format: only append. Decoded messages are checked against the same limits
+//! as client requests.
 
 mod answer;
 mod range;
@@ -19,8 +19,8 @@ mod tests;
 mod write;
 
 pub use answer::{
-    ChangesAnswer, DigestAnswer, PageAnswer, PageRows, PartitionRow, PartitionsAnswer, StateAnswer,
-    SubscribeAnswer, WireClock, WireHash, WireItem, WireSince, WireState,
+    ChangedKeysAnswer, ChangesAnswer, DigestAnswer, PageAnswer, PageRows, PartitionRow, PartitionsAnswer,
+    StateAnswer, SubscribeAnswer, WireClock, WireHash, WireItem, WireSince, WireState,
 };
 pub use range::{WireRange, WireSelection};
 pub use write::{WireWrite, WriteAnswer, WriteRefusal};
@@ -31,7 +31,7 @@ use crate::shard::Watched;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
-/// What one node says to another about replicated data.
+/// A request about replicated data.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Message<'a> {
     /// Coordinate these writes of one shard in one transaction: answered by a [`WriteAnswer`].
@@ -42,7 +42,7 @@ pub enum Message<'a> {
         #[serde(borrow)]
         writes: Vec<WireWrite<'a>>,
     },
-    /// Whether these writes would be refused as things stand: answered by a [`WriteAnswer`].
+    /// Checks whether these writes would be refused now. Answered by a [`WriteAnswer`].
     Check {
         /// The newest layout version that the sender knows.
         version: u64,
@@ -50,20 +50,20 @@ pub enum Message<'a> {
         #[serde(borrow)]
         writes: Vec<WireWrite<'a>>,
     },
-    /// Which values of an item are alive: answered by a [`DigestAnswer`].
+    /// Requests an item's state hash. Answered by a [`DigestAnswer`].
     ItemDigest {
         /// The item's partition.
         partition: [u8; 16],
         /// The item's sort key.
         sort_key: &'a str,
     },
-    /// An item: answered by a [`StateAnswer`].
+    /// Requests an item's state. Answered by a [`StateAnswer`].
     ItemState {
         /// The item's partition.
         partition: [u8; 16],
         /// The item's sort key.
         sort_key: &'a str,
-        /// Bytes of values that the sender has room for.
+        /// The largest state that the sender accepts, in bytes of values.
         bytes_max: u64,
     },
     /// Items of a partition, up to some key: answered by a [`PageAnswer`].
@@ -77,12 +77,10 @@ pub enum Message<'a> {
         items_max: u32,
         /// Bytes of keys and values at most. The item that exceeds it is the last one.
         bytes_max: u32,
-        /// Bytes of one item that the sender has room for, in the form of states: the page ends before one that has more.
+        /// The largest item that the sender accepts in [`PageForm::States`]. The page ends before a larger one.
         item_bytes_max: u64,
         /// In which form.
-        form: Form,
-        /// Only what changed since these pairs of a seen marker; `None`: everything.
-        changed_since: Option<Vec<(ActorId, u64)>>,
+        form: PageForm,
     },
     /// Partitions of a bucket with their counters, up to some key: answered by a [`PartitionsAnswer`].
     PartitionsPage {
@@ -99,16 +97,16 @@ pub enum Message<'a> {
     Subscribe {
         /// Names the subscription: unique for the sender as long as it runs.
         poll: u64,
-        /// By commits to what.
+        /// The item or range.
         #[serde(borrow)]
         watched: WireWatched<'a>,
     },
-    /// One way: nobody waits any more.
+    /// One-way: ends a subscription.
     Unsubscribe {
         /// Which subscription.
         poll: u64,
     },
-    /// One way: there was a commit to what the receiver had subscribed to.
+    /// One-way: a commit touched what the receiver subscribed to.
     Signal {
         /// Which subscription.
         poll: u64,
@@ -123,14 +121,24 @@ pub enum Message<'a> {
         /// The marker's pairs.
         marker: Vec<(ActorId, u64)>,
     },
+    /// Requests a page of the keys whose rows changed since a seen marker. Answered by a [`ChangedKeysAnswer`].
+    ChangedKeys {
+        /// The partition.
+        partition: [u8; 16],
+        /// Which keys.
+        #[serde(borrow)]
+        selection: WireSelection<'a>,
+        /// The marker's pairs. Without any, all keys count as changed.
+        marker: Vec<(ActorId, u64)>,
+    },
 }
 
-/// How a page shows its items.
+/// The form of a page's items.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Form {
+pub enum PageForm {
     /// Whole, stripped by the page's clock.
     States,
-    /// Only the hash of what is alive.
+    /// Only the state hash.
     Hashes,
     /// Stripped by the page's clock, with an outline of each value in its place.
     Outlines,
@@ -157,7 +165,7 @@ pub enum WireWatched<'a> {
 }
 
 impl WireWatched<'_> {
-    /// What is sent of what a poller waits for.
+    /// The wire form of `watched`.
     pub fn of(watched: &Watched) -> WireWatched<'static> {
         match watched {
             Watched::Item(key) => WireWatched::Item {
@@ -170,10 +178,10 @@ impl WireWatched<'_> {
         }
     }
 
-    /// What was sent.
+    /// Decodes it.
     ///
     /// # Errors
-    /// [`MessageError`] if a key or a bound is none.
+    /// [`MessageError`] if a key or a bound is invalid.
     pub fn open(self) -> Result<Watched, MessageError> {
         match self {
             WireWatched::Item { partition, sort_key } => {
@@ -187,7 +195,7 @@ impl WireWatched<'_> {
     }
 }
 
-/// The bytes are no message that this node knows, or one beyond its bounds.
+/// A message cannot be decoded, or exceeds a limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum MessageError {
     /// Not what any node of this wire version sends.
@@ -214,12 +222,13 @@ impl<'a> Message<'a> {
         Ok(message)
     }
 
-    /// The shard of which it asks for rows.
+    /// The shard whose rows the request reads, if any.
     pub(super) fn shard_of_rows(&self) -> Option<ShardIndex> {
         match self {
             Message::ItemDigest { partition, .. }
             | Message::ItemState { partition, .. }
-            | Message::ItemsPage { partition, .. } => Some(PartitionHash(*partition).shard()),
+            | Message::ItemsPage { partition, .. }
+            | Message::ChangedKeys { partition, .. } => Some(PartitionHash(*partition).shard()),
             Message::Coordinate { .. }
             | Message::Check { .. }
             | Message::PartitionsPage { .. }
@@ -232,19 +241,22 @@ impl<'a> Message<'a> {
 
     fn check(&self) -> Result<(), MessageError> {
         let within = |is_within: bool, what| if is_within { Ok(()) } else { Err(MessageError::Bound(what)) };
+        let keys_within = |selection: &WireSelection<'_>| match selection {
+            WireSelection::Range(_) => Ok(()),
+            WireSelection::Keys(keys) => within(keys.len() <= PAGE_ITEMS_MAX, "keys"),
+        };
         match self {
             Message::Coordinate { writes, .. } | Message::Check { writes, .. } => {
                 within((1..=REPLICATION_BATCH_ITEMS_MAX).contains(&writes.len()), "writes")
             }
-            Message::ItemsPage { selection, items_max, bytes_max, changed_since, .. } => {
-                let pairs = changed_since.as_ref().map_or(0, Vec::len);
-                within(pairs <= MARKER_PAIRS_MAX, "pairs of a marker")?;
+            Message::ItemsPage { selection, items_max, bytes_max, .. } => {
                 within((1..=PAGE_ITEMS_MAX as u32).contains(items_max), "items")?;
                 within(*bytes_max <= PAGE_BYTES_MAX as u32, "bytes")?;
-                match selection {
-                    WireSelection::Range(_) => Ok(()),
-                    WireSelection::Keys(keys) => within(keys.len() <= PAGE_ITEMS_MAX, "keys"),
-                }
+                keys_within(selection)
+            }
+            Message::ChangedKeys { selection, marker, .. } => {
+                within(marker.len() <= MARKER_PAIRS_MAX, "pairs of a marker")?;
+                keys_within(selection)
             }
             Message::PartitionsPage { rows_max, .. } => {
                 within((1..=PAGE_ITEMS_MAX as u32).contains(rows_max), "partitions")

@@ -1,23 +1,24 @@
-//! How the replicas of a shard act as one: who stores a write, and how the pages of several sources become one page.
+//! Reads and writes over the replicas of a shard, from any node.
 //!
-//! ```text
-//! source 0 ── SourcePage ──┐                        ┌──▶ items of the answer, in key order
-//! source 1 ── SourcePage ──┼──▶ merge ─▶ filter ─▶ limit
-//! source 2 ── SourcePage ──┘        │
-//!     ▲                             └──▶ the next ask, or the end
-//!     └──────────── ask ────────────────┘
-//! ```
+//! [`Replicas`] is the entry point. Each operation has a folder with a core, which decides whom to ask and what to answer,
+//! and a shell, which sends the requests:
 //!
-//! The cores here read nothing themselves: they say what to ask of every source, and are given the pages that came
-//! back. A node that holds a shard alone has one source, its own snapshot ([`local_replica`]).
+//! | folder | operation |
+//! |---|---|
+//! | [`write`](mod@write) | chooses the coordinator of a write |
+//! | [`item_read`] | reads one item at a quorum |
+//! | [`range_read`] | reads a range at a quorum, page by page |
+//! | [`index`] | lists a bucket's partitions with exact counters |
+//! | [`poll`] | subscribes to commits, for polls of items and of ranges |
+//! | [`range_poll`] | reads what changed in a range since a seen marker |
+//! | `repair` | sends a merged state to a stale replica, or replaces a damaged row |
 //!
-//! Laws, each a test of this module:
-//!
-//! * a page is what a reader of the merged replicas would see: no filter, limit or count is applied to one source's
-//!   items before they are merged;
-//! * pages of any size, put together, show every item of the range exactly once.
+//! The shells reach replicas through the `router`. This node's own replica is read by [`local_replica`], for its own shells
+//! and, through [`ReplicaService`], for other nodes. If this node is the only replica of a shard, a shell takes a shortcut:
+//! there is nothing to merge, so it passes borrowed items from a snapshot straight to the caller.
 
-pub mod actor;
+mod actor;
+mod error;
 pub mod index;
 pub mod item_read;
 pub mod local_replica;
@@ -27,12 +28,16 @@ pub mod poll;
 pub mod range_poll;
 pub mod range_read;
 mod repair;
-pub mod replicas;
-mod serve;
+mod replicas;
+mod router;
 mod stats;
 #[cfg(test)]
 mod tests;
 pub mod write;
 
-pub use repair::damaged_row::HealError;
+pub use actor::ReplicaService;
+pub use error::ReadError;
+pub use repair::damaged_row::ReplaceRowError;
+pub use replicas::Replicas;
+pub use router::Layouts;
 pub use stats::ReplicaCounts;

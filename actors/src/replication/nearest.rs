@@ -14,7 +14,7 @@ pub fn nearest_first(own: NodeId, nodes: &[NodeId], links: &BTreeMap<NodeId, Lin
     };
     let mut reachable: Vec<(u64, NodeId)> =
         nodes.iter().filter_map(|node| Some((distance(node)?, *node))).collect();
-    // Equal distances: by id, but another first one for every asker, so that not all lean on the same replica.
+    // Ties are broken by id, in an order that differs per node, so that the load spreads over the replicas.
     reachable.sort_by_key(|(distance, node)| (*distance, node.0.map(|byte| byte ^ own.0[0])));
     reachable.into_iter().map(|(_, node)| node).collect()
 }

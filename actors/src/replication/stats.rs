@@ -1,4 +1,4 @@
-//! What is worth counting when replicas are read and written, for people.
+//! Counters of replicated reads and writes, for metrics.
 
 use crate::replication::write::core::CoordinateError;
 use crate::shard::{UnknownCause, WriteError};
@@ -12,12 +12,12 @@ pub(super) struct Counts {
     quorum_failures: AtomicU64,
 }
 
-/// The same at one moment.
+/// The counters at one moment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ReplicaCounts {
-    /// Reads of an item for which one more replica was asked, as the others took longer than they usually do.
+    /// Item reads that asked one more replica after the hedge delay.
     pub hedges: u64,
-    /// Replicas that a read of an item found behind, and had merge what they lack.
+    /// Read repairs that item reads sent, one for each stale replica.
     pub repairs: u64,
     /// Reads and writes of items that too few replicas answered.
     pub quorum_failures: u64,

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::causality::{Context, SeenMarker};
 use crate::clock::wall_now;
-use crate::ids::{ActorId, ItemKey, NodeId, PartitionHash, ShardIndex};
+use crate::ids::{ActorId, NodeId, PartitionHash, ShardIndex};
 use crate::limits::{WATERMARK_STEP_MS, WRITE_TIMEOUT_S};
 use crate::request_timing::TimedWrite;
 use crate::store::lane::LaneHandle;
@@ -276,26 +276,6 @@ impl Shards {
         &self.inner.stores
     }
 
-    /// Every commit to the item from the moment this returns signals the subscription.
-    ///
-    /// # Errors
-    /// [`PollError`].
-    pub async fn subscribe_item(&self, key: ItemKey) -> Result<Subscription, PollError> {
-        self.subscribe(key.partition.shard(), Watched::Item(key)).await
-    }
-
-    /// Every commit to the range from the moment this returns signals the subscription.
-    ///
-    /// # Errors
-    /// [`PollError`].
-    pub async fn subscribe_range(
-        &self,
-        partition: PartitionHash,
-        range: KeyRange,
-    ) -> Result<Subscription, PollError> {
-        self.subscribe(partition.shard(), Watched::Range(partition, range)).await
-    }
-
     /// What changed in a range since `marker`, and how far a snapshot taken after this reaches.
     ///
     /// # Errors
@@ -317,7 +297,12 @@ impl Shards {
         self.inner.pollers.load(Ordering::Relaxed)
     }
 
-    async fn subscribe(&self, shard: ShardIndex, watched: Watched) -> Result<Subscription, PollError> {
+    /// After this returns, every commit to the watched item or range signals the subscription.
+    ///
+    /// # Errors
+    /// [`PollError`].
+    pub async fn subscribe(&self, watched: Watched) -> Result<Subscription, PollError> {
+        let shard = watched.shard();
         let poll = PollId(self.inner.next_poll.fetch_add(1, Ordering::Relaxed));
         let signal = Arc::new(Notify::new());
         // Made before the question is sent: if the poller hangs up while it is under way, the shard is told.

@@ -82,6 +82,16 @@ pub enum Watched {
     Range(crate::ids::PartitionHash, crate::store::range::KeyRange),
 }
 
+impl Watched {
+    /// The shard that it lies in.
+    pub fn shard(&self) -> crate::ids::ShardIndex {
+        match self {
+            Watched::Item(key) => key.partition.shard(),
+            Watched::Range(partition, _) => partition.shard(),
+        }
+    }
+}
+
 /// A write was not acknowledged.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WriteError {

@@ -1,9 +1,9 @@
 use crate::world::{partition, with_cluster};
-use troupe_actors::causality::{Context, Value};
-use troupe_actors::ids::SortKey;
-use troupe_actors::replication::range_read::core::Ask;
-use troupe_actors::replication::range_read::cursor::{PageLimits, Selection};
-use troupe_actors::replication::replicas::ReadError;
+use troupe_actors::causality::{Context, Item, Value};
+use troupe_actors::ids::{ItemKey, SortKey};
+use troupe_actors::replication::ReadError;
+use troupe_actors::replication::range_read::core::{ItemFilter, ItemsReader, ReadProgress};
+use troupe_actors::replication::range_read::cursor::{PageBudget, PageLimits, Selection};
 use troupe_actors::store::range::KeyRange;
 
 #[test]
@@ -86,25 +86,28 @@ fn replicas_show_no_more_of_an_item_than_the_reader_has_room_for() {
             let value = "v".repeat(bytes);
             cluster.write(0, key, Context::empty(), &value).await.expect("nothing fails here");
         }
-        let (pk, large) = (partition("pk"), SortKey::new("large").expect("it is short"));
+        let pk = partition("pk");
+        let large = ItemKey { partition: pk.hash, sort_key: SortKey::new("large").expect("it is short") };
         // Through a replica, and through a node that holds nothing itself.
         for at in [0, 3] {
             let replicas = &cluster.nodes[at].replicas;
-            let item = |bytes_max| replicas.item(&cluster.layout, &pk, &large, bytes_max);
-            assert_eq!(item(299).await, Err(ReadError::NeedsRoom(300)));
-            assert_eq!(item(300).await.expect("there is room").sibling_count(), 1);
+            let siblings =
+                |bytes_max| replicas.read_item(&pk, &large, bytes_max, |item| item.sibling_count());
+            assert_eq!(siblings(299).await, Err(ReadError::TooLarge(300)));
+            assert_eq!(siblings(300).await, Ok(1));
 
-            let page = async |range, item_bytes_max| {
-                let selection = Selection::Range(range);
-                let ask = Ask { selection: &selection, items_max: 10, unseen: None };
-                let limits = PageLimits { item_bytes_max, ..PageLimits::default() };
-                let page = replicas.page(&cluster.layout, &pk, ask, limits).await?;
-                Ok(page.items.into_iter().map(|(key, _)| key.into_owned()).collect::<Vec<_>>())
+            let mut reader = ItemsReader::new(Selection::Range(KeyRange::all()), ItemFilter::default(), None);
+            let mut read = async |item_bytes_max| {
+                let (limits, mut keys) = (PageLimits { item_bytes_max, ..PageLimits::default() }, Vec::new());
+                let mut emit = |key: &str, _: &Item<'_>| keys.push(key.to_owned());
+                let end = replicas
+                    .read_range(&pk, &mut reader, limits, &mut PageBudget::new(limits), &mut emit)
+                    .await;
+                (keys.join(" "), end)
             };
-            // The key counts as well.
-            assert_eq!(page(KeyRange::all(), 304).await, Ok(vec!["a".to_owned()]));
-            assert_eq!(page(KeyRange::prefix("l"), 304).await, Err(ReadError::NeedsRoom(305)));
-            assert_eq!(page(KeyRange::all(), 305).await.map(|keys| keys.len()), Ok(3));
+            // The key counts as well. The reader stops before the item, and continues there.
+            assert_eq!(read(304).await, ("a".to_owned(), Err(ReadError::TooLarge(305))));
+            assert_eq!(read(305).await, ("large z".to_owned(), Ok(ReadProgress::End)));
         }
     });
 }

@@ -3,7 +3,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use troupe_actors::causality::{Context, SeenMarker};
 use troupe_actors::ids::{ItemKey, SortKey};
-use troupe_actors::replication::poll::shell::Rung;
+use troupe_actors::replication::poll::shell::WakeReason;
+use troupe_actors::replication::range_poll::shell::{RangeChange, RangeChanges};
 use troupe_actors::shard::Watched;
 use troupe_actors::store::range::KeyRange;
 
@@ -18,14 +19,11 @@ fn item(sort_key: &str) -> Watched {
 fn a_poller_at_any_node_is_woken_by_a_write_through_any_other() {
     with_cluster(async |cluster| {
         for (waiter, writer) in [(0, 1), (1, 2), (3, 0), (3, 3)] {
-            let watch = cluster.nodes[waiter]
-                .replicas
-                .watch(&cluster.layout, item("key"))
-                .await
-                .expect("nothing fails here");
+            let watch =
+                cluster.nodes[waiter].replicas.subscribe(item("key")).await.expect("nothing fails here");
             cluster.write(writer, "key", Context::empty(), "v").await.expect("nothing fails here");
-            let rung = tokio::time::timeout(PATIENCE, watch.rung()).await;
-            assert_eq!(rung, Ok(Rung::Signalled), "{waiter} {writer}");
+            let rung = tokio::time::timeout(PATIENCE, watch.wait()).await;
+            assert_eq!(rung, Ok(WakeReason::Signalled), "{waiter} {writer}");
         }
     });
 }
@@ -33,16 +31,14 @@ fn a_poller_at_any_node_is_woken_by_a_write_through_any_other() {
 #[test]
 fn a_poller_hears_of_a_replica_that_is_lost() {
     with_cluster(async |cluster| {
-        let watch =
-            cluster.nodes[3].replicas.watch(&cluster.layout, item("key")).await.expect("nothing fails here");
+        let watch = cluster.nodes[3].replicas.subscribe(item("key")).await.expect("nothing fails here");
         cluster.sever(3);
-        assert_eq!(tokio::time::timeout(PATIENCE, watch.rung()).await, Ok(Rung::Lost));
-        assert!(cluster.nodes[3].replicas.watch(&cluster.layout, item("key")).await.is_err());
+        assert_eq!(tokio::time::timeout(PATIENCE, watch.wait()).await, Ok(WakeReason::Lost));
+        assert!(cluster.nodes[3].replicas.subscribe(item("key")).await.is_err());
         cluster.heal(3);
-        let watch =
-            cluster.nodes[3].replicas.watch(&cluster.layout, item("key")).await.expect("nothing fails here");
+        let watch = cluster.nodes[3].replicas.subscribe(item("key")).await.expect("nothing fails here");
         cluster.write(0, "key", Context::empty(), "v").await.expect("nothing fails here");
-        assert_eq!(tokio::time::timeout(PATIENCE, watch.rung()).await, Ok(Rung::Signalled));
+        assert_eq!(tokio::time::timeout(PATIENCE, watch.wait()).await, Ok(WakeReason::Signalled));
     });
 }
 
@@ -50,10 +46,8 @@ fn a_poller_hears_of_a_replica_that_is_lost() {
 fn a_poller_that_hangs_up_frees_its_places_at_the_replicas() {
     with_cluster(async |cluster| {
         let count = || cluster.nodes.iter().map(|node| node.shards.poller_count()).sum::<usize>();
-        let watch =
-            cluster.nodes[3].replicas.watch(&cluster.layout, item("key")).await.expect("nothing fails here");
-        let shared =
-            cluster.nodes[3].replicas.watch(&cluster.layout, item("key")).await.expect("nothing fails here");
+        let watch = cluster.nodes[3].replicas.subscribe(item("key")).await.expect("nothing fails here");
+        let shared = cluster.nodes[3].replicas.subscribe(item("key")).await.expect("nothing fails here");
         assert_eq!(count(), 2, "both share one place at each of two replicas");
         drop(watch);
         drop(shared);
@@ -68,15 +62,19 @@ async fn changes(cluster: &Cluster, at: usize, seen: &SeenMarker) -> (Vec<String
     let replicas = &cluster.nodes[at].replicas;
     let (partition, range) = (partition("pk"), KeyRange::all());
     let changes = replicas.changes(&partition, range, seen.clone()).await;
-    let mut changes = changes.expect("nothing fails here");
-    let mut keys = Vec::new();
-    loop {
-        let page = changes.next_page(usize::MAX).await.expect("nothing fails here");
-        keys.extend(page.items.into_iter().map(|(key, _)| key.into_owned()));
-        if page.is_last {
-            return (keys, changes.marker());
-        }
-    }
+    let (items, marker) = read_all(changes.expect("nothing fails here")).await;
+    (items.into_iter().map(|(key, _)| key).collect(), marker)
+}
+
+/// The keys and values of all pages, and the next marker.
+async fn read_all(mut changes: RangeChanges) -> (Vec<(String, Vec<String>)>, SeenMarker) {
+    let (mut items, mut marker) = (Vec::new(), None);
+    let mut emit = |change: RangeChange<'_>| match change {
+        RangeChange::Marker(next) => assert_eq!(marker.replace(next.clone()), None, "a second marker"),
+        RangeChange::Item(key, item) => items.push((key.to_owned(), texts(item))),
+    };
+    while !changes.next_page(usize::MAX, &mut emit).await.expect("nothing fails here") {}
+    (items, marker.expect("the first page brings a marker"))
 }
 
 #[test]
@@ -118,8 +116,8 @@ fn a_change_is_not_missed_while_a_replica_is_away() {
     });
 }
 
-/// A replica takes in a write between its answer what changed there and its page: it shows what a quorum does, in a row that
-/// had not changed when it was asked.
+/// A replica receives a write between its list of changes and its page. It then has the merged state, in a row that it
+/// reported as unchanged.
 #[test]
 fn a_change_that_a_replica_takes_in_during_the_poll_is_shown() {
     with_cluster(async |cluster| {
@@ -129,7 +127,7 @@ fn a_change_that_a_replica_takes_in_during_the_poll_is_shown() {
         let replicas = &cluster.nodes[0].replicas;
         let range = KeyRange::all();
         let changes = replicas.changes(&partition("pk"), range, marker).await;
-        let mut changes = changes.expect("nothing fails here");
+        let changes = changes.expect("nothing fails here");
         // The other replicas are repaired by reads.
         while [0, 1, 2].iter().any(|at| cluster.held(*at, "b") != ["v"]) {
             cluster.item(0, "b").await.expect("nothing fails here");
@@ -137,13 +135,12 @@ fn a_change_that_a_replica_takes_in_during_the_poll_is_shown() {
             cluster.item(3, "b").await.expect("nothing fails here");
             cluster.heal(0);
         }
-        let page = changes.next_page(usize::MAX).await.expect("nothing fails here");
-        let shown: Vec<_> = page.items.into_iter().map(|(key, _)| key).collect();
+        let shown: Vec<_> = read_all(changes).await.0.into_iter().map(|(key, _)| key).collect();
         assert_eq!(shown, ["b"]);
     });
 }
 
-/// A client that polls a range, and what it was last shown of each item.
+/// A client that polls a range, and the last state that it received of each item.
 #[derive(Default)]
 struct Follower {
     marker: SeenMarker,
@@ -155,20 +152,14 @@ impl Follower {
         let replicas = &cluster.nodes[at].replicas;
         let (partition, range) = (partition("pk"), KeyRange::all());
         let changes = replicas.changes(&partition, range, self.marker.clone()).await;
-        let mut changes = changes.expect("nothing fails here");
-        loop {
-            let page = changes.next_page(usize::MAX).await.expect("nothing fails here");
-            self.shown.extend(page.items.iter().map(|(key, item)| (key.to_string(), texts(item))));
-            if page.is_last {
-                self.marker = changes.marker();
-                return;
-            }
-        }
+        let (items, marker) = read_all(changes.expect("nothing fails here")).await;
+        self.shown.extend(items);
+        self.marker = marker;
     }
 }
 
-/// One replica has committed a write that the others do not have yet. It says so, and a marker that covers it is made: so the
-/// write has to be shown, whichever replicas are read.
+/// One replica has committed a write that the others lack. It reports the write, and the marker covers it, so the
+/// client must receive it whichever replicas are read.
 #[test]
 fn a_follower_is_shown_a_write_that_one_replica_had_first() {
     with_cluster(async |cluster| {

@@ -8,11 +8,11 @@ use std::time::Duration;
 use troupe_actors::causality::{Context, Item, Value};
 use troupe_actors::ids::{BucketId, ItemKey, NodeId, Partition, PartitionKey, ShardIndex, SortKey};
 use troupe_actors::layout::{Layout, LayoutParameters, LayoutVersion, NodeRole, StagedRole};
-use troupe_actors::replication::index::shell::Listed;
-use troupe_actors::replication::range_read::core::{Filter, ItemsReader, Progress};
+use troupe_actors::replication::index::shell::IndexEntry;
+use troupe_actors::replication::range_read::core::{ItemFilter, ItemsReader, ReadProgress};
 use troupe_actors::replication::range_read::cursor::{PageBudget, PageLimits, Selection};
-use troupe_actors::replication::replicas::{ReadError, Replicas};
 use troupe_actors::replication::write::core::CoordinateError;
+use troupe_actors::replication::{ReadError, Replicas};
 use troupe_actors::shard::{ItemWrite, MergeServer, ShardLimits, Shards, WritePlan};
 use troupe_actors::store::counters::PartitionCounters;
 use troupe_actors::store::lane::LaneHandle;
@@ -25,7 +25,7 @@ use troupe_actors::transport::{Peers, Services, Subsystem};
 
 pub(crate) const BUCKET: BucketId = BucketId([1; 32]);
 
-/// Longer than anything here takes that is going to happen.
+/// A timeout that only a hanging test reaches.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 
 pub(crate) struct Node {
@@ -40,7 +40,7 @@ pub(crate) struct Cluster {
     pub(crate) layout: Layout,
 }
 
-/// Runs a story with three replicas, and a fourth node that is a gateway only.
+/// Runs a test with three replicas, and a fourth node that is a gateway only.
 pub(crate) fn with_cluster(story: impl AsyncFnOnce(Cluster)) {
     with_nodes(3, 4, async |cluster| {
         tokio::time::timeout(PATIENCE * 3, story(cluster)).await.expect("the story ends");
@@ -78,7 +78,7 @@ impl Cluster {
         Cluster { nodes, network, layout }
     }
 
-    /// Has node `at` reach, and be reached by, nobody.
+    /// Cuts node `at` off from all others.
     pub(crate) fn sever(&self, at: usize) {
         for other in self.nodes.iter().filter(|other| other.id != self.nodes[at].id) {
             self.network.sever(self.nodes[at].id, other.id);
@@ -121,7 +121,7 @@ impl Cluster {
         self.nodes[at].replicas.write(&self.layout, shard, Arc::new(vec![write])).await
     }
 
-    /// Writes at one replica, behind the back of the others.
+    /// Writes at one replica only.
     pub(crate) async fn write_only_at(&self, at: usize, sort_key: &str, context: Context, value: &str) {
         let (partition, node) = (partition("pk"), &self.nodes[at]);
         let shard = partition.shard();
@@ -150,11 +150,15 @@ impl Cluster {
         partition_key: &str,
         sort_key: &str,
     ) -> Result<Item<'static>, ReadError> {
-        let sort_key = SortKey::new(sort_key).expect("nothing fails here");
-        self.nodes[at].replicas.item(&self.layout, &partition(partition_key), &sort_key, usize::MAX).await
+        let (partition, sort_key) = (partition(partition_key), SortKey::new(sort_key).expect("it is short"));
+        let key = ItemKey { partition: partition.hash, sort_key };
+        self.nodes[at]
+            .replicas
+            .read_item(&partition, &key, usize::MAX, |item| item.clone().into_owned())
+            .await
     }
 
-    /// The values of an item as node `at` shows it.
+    /// The values of an item, read through node `at`.
     pub(crate) async fn values(&self, at: usize, sort_key: &str) -> Result<Vec<String>, ReadError> {
         Ok(texts(&self.item(at, sort_key).await?))
     }
@@ -183,18 +187,16 @@ impl Cluster {
         range: KeyRange,
     ) -> Result<Vec<(String, Vec<String>)>, ReadError> {
         let limits = PageLimits { items_max: 3, ..PageLimits::default() };
-        let filter = Filter { with_tombstones: false, ..Filter::default() };
+        let filter = ItemFilter { with_tombstones: false, ..ItemFilter::default() };
         let mut reader = ItemsReader::new(Selection::Range(range), filter, None);
         let mut shown = Vec::new();
         loop {
             let mut budget = PageBudget::new(limits);
-            let Some(ask) = reader.ask(&budget) else { return Ok(shown) };
+            let mut emit = |key: &str, item: &Item<'_>| shown.push((key.to_owned(), texts(item)));
             let replicas = &self.nodes[at].replicas;
-            let page = replicas.page(&self.layout, &partition("pk"), ask, limits).await?;
-            let progress = reader.step(page, &mut budget, &mut |key, item| {
-                shown.push((key.to_owned(), texts(item)));
-            });
-            if progress != Progress::More {
+            let progress =
+                replicas.read_range(&partition("pk"), &mut reader, limits, &mut budget, &mut emit).await?;
+            if progress != ReadProgress::More {
                 return Ok(shown);
             }
         }
@@ -206,8 +208,8 @@ impl Cluster {
         let mut listed = Vec::new();
         loop {
             match pages.next().await? {
-                Listed::Partition(key, counters) => listed.push((key, counters)),
-                Listed::End(_) => return Ok(listed),
+                IndexEntry::Partition(key, counters) => listed.push((key, counters)),
+                IndexEntry::End(_) => return Ok(listed),
             }
         }
     }

@@ -12,7 +12,7 @@ use crate::token::{SentToken, Token};
 use crate::world::{Message, RequestNumber, World};
 use troupe_actors::causality::SeenMarker;
 use troupe_actors::control::Command;
-use troupe_actors::replication::range_read::core::Filter;
+use troupe_actors::replication::range_read::core::ItemFilter;
 use troupe_actors::store::range::KeyRange;
 
 /// A request.
@@ -23,7 +23,7 @@ pub(crate) enum Ask {
     ReadRange {
         partition: usize,
         range: KeyRange,
-        filter: Filter,
+        filter: ItemFilter,
         limit: Option<u64>,
     },
     /// The partitions of the bucket.
@@ -183,7 +183,7 @@ impl World {
     }
 
     fn read_range(&mut self) -> Ask {
-        let filter = Filter {
+        let filter = ItemFilter {
             with_tombstones: self.random.percent(30),
             conflicts_only: self.random.percent(20),
             unseen: None,

@@ -13,8 +13,8 @@ use crate::token::Token;
 use crate::world::{Message, RequestNumber, World};
 use troupe_actors::causality::{Context, Item, Value};
 use troupe_actors::ids::Partition;
-use troupe_actors::replication::index::lanes::IndexReader;
-use troupe_actors::replication::range_read::core::{Filter, ItemsReader};
+use troupe_actors::replication::index::lanes::LaneIndexReader;
+use troupe_actors::replication::range_read::core::{ItemFilter, ItemsReader};
 use troupe_actors::replication::range_read::cursor::Selection;
 use troupe_actors::replication::range_read::delete::deletion;
 use troupe_actors::shard::ItemWrite;
@@ -47,13 +47,13 @@ impl World {
                 self.open_stream(request, Stream { client, source, partition, watch });
             }
             Ask::Index { range, limit } => {
-                let source = Source::Index(IndexReader::new(1, &range, limit));
+                let source = Source::Index(LaneIndexReader::new(1, &range, limit));
                 let watch = Watch::new(0, range, None, limit);
                 self.open_stream(request, Stream { client, source, partition: 0, watch });
             }
             Ask::DeleteRange { partition, range } => {
                 let source = Source::Deletion(deletion(range.clone()));
-                let watch = Watch::new(partition, range, Some(Filter::default()), None);
+                let watch = Watch::new(partition, range, Some(ItemFilter::default()), None);
                 self.open_stream(request, Stream { client, source, partition, watch });
             }
             Ask::Change(command) => self.ask_control(client, request, command)?,

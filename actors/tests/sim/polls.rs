@@ -127,8 +127,8 @@ impl World {
     }
 
     /// A look is done.
-    pub(crate) fn looked(&mut self, id: PollId, has_news: bool) -> Result<(), Violation> {
-        self.poll_hears(id, Event::Looked { has_news })
+    pub(crate) fn looked(&mut self, id: PollId, has_changes: bool) -> Result<(), Violation> {
+        self.poll_hears(id, Event::ReadDone { has_changes })
     }
 
     fn poll_hears(&mut self, id: PollId, event: Event) -> Result<(), Violation> {
@@ -150,9 +150,9 @@ impl World {
                 self.inside_on(Channel::PollToShard(id.0), delay_us, subscribe);
                 Ok(())
             }
-            Effect::Look => self.look_for_news(id),
+            Effect::Read => self.look_for_news(id),
             Effect::Wait => Ok(()),
-            Effect::AnswerNews => {
+            Effect::AnswerChanges => {
                 match poll.news.take() {
                     Some(news) => self.end_poll(id, news),
                     // The pages of the answer go on, and end with the reply.
@@ -172,14 +172,14 @@ impl World {
             Wants::Item { item: at, token } => {
                 let (item, fresh) = self.look_at(at)?;
                 self.note("poll {} looks at item {}", &[id.0, at.0 as u64]);
-                let has_news = !item.is_covered_by(&token.context);
-                if has_news {
+                let has_changes = !item.is_covered_by(&token.context);
+                if has_changes {
                     polls::check_answer(at, &self.disk.held.of(at).live(), &token.seen)?;
                     if let Some(poll) = self.node.as_mut().and_then(|node| node.polls.get_mut(&id)) {
                         poll.news = Some(Reply::Item(at, fresh));
                     }
                 }
-                self.looked(id, has_news)
+                self.looked(id, has_changes)
             }
             Wants::Range { marker, .. } => {
                 let marker = marker.unwrap_or_default();
@@ -209,9 +209,9 @@ impl World {
         let watch = Watch::new(partition, range.clone(), None, None);
         let client = poll.client;
         self.trace.explain(|| format!("{changes:?}"));
-        let reader = ChangesReader::new(watch.range().clone(), changes, is_first);
+        let reader = ChangesReader::new(watch.range().clone(), changes);
         let timeline = self.timeline;
-        let source = Source::Changes { reader, poll: Some(id), news: Vec::new(), timeline };
+        let source = Source::Changes { reader, is_first, poll: Some(id), news: Vec::new(), timeline };
         self.open_stream(request, Stream { client, source, partition, watch });
     }
 

@@ -11,10 +11,11 @@ use crate::oracle::{History, WriteId};
 use crate::world::{RequestNumber, World};
 use troupe_actors::causality::{Context, Item};
 use troupe_actors::ids::{ItemKey, SortKey};
-use troupe_actors::replication::index::lanes::{IndexReader, Next};
+use troupe_actors::replication::index::lanes::{LaneIndexReader, LaneStep};
 use troupe_actors::replication::local_replica::{index_page, read_items};
-use troupe_actors::replication::range_poll::sole::{ChangesReader, Verdict};
-use troupe_actors::replication::range_read::core::{ItemsReader, Progress};
+use troupe_actors::replication::range_poll::PollVerdict;
+use troupe_actors::replication::range_poll::sole::ChangesReader;
+use troupe_actors::replication::range_read::core::{ItemsReader, ReadProgress};
 use troupe_actors::replication::range_read::cursor::{PageBudget, PageLimits};
 use troupe_actors::replication::range_read::delete::tombstone;
 use troupe_actors::shard::PollId;
@@ -32,10 +33,11 @@ pub(crate) struct Stream {
 /// Where the pages come from.
 pub(crate) enum Source {
     Items(ItemsReader),
-    Index(IndexReader),
+    Index(LaneIndexReader),
     /// The poll goes on if nothing has changed; `None` once it is answered.
     Changes {
         reader: ChangesReader,
+        is_first: bool,
         poll: Option<PollId>,
         news: Vec<(ItemIndex, History)>,
         timeline: u64,
@@ -45,8 +47,8 @@ pub(crate) enum Source {
 
 /// What one page showed.
 enum Shown {
-    Items(Vec<(ItemIndex, Item<'static>)>, Progress),
-    Partitions(Vec<(String, PartitionCounters)>, Progress),
+    Items(Vec<(ItemIndex, Item<'static>)>, ReadProgress),
+    Partitions(Vec<(String, PartitionCounters)>, ReadProgress),
 }
 
 impl World {
@@ -104,7 +106,7 @@ impl World {
         request: RequestNumber,
         mut stream: Stream,
         items: &[(ItemIndex, Item<'static>)],
-        progress: &Progress,
+        progress: &ReadProgress,
     ) -> Result<(), Violation> {
         match &mut stream.source {
             Source::Items(_) | Source::Index(_) => {
@@ -116,17 +118,18 @@ impl World {
                 self.deletion_goes_on(request, stream, writes, progress);
                 Ok(())
             }
-            Source::Changes { reader, poll, news, .. } => {
+            Source::Changes { reader, is_first, poll, news, .. } => {
                 news.extend(items.iter().map(|(at, _)| (*at, *self.disk.held.of(*at))));
-                match (reader.verdict(progress), *poll) {
-                    (Verdict::Nothing, Some(poll)) => self.looked(poll, false),
-                    (Verdict::News, Some(answered)) => {
+                let (has_items, is_last) = (reader.items.emitted() > 0, *progress != ReadProgress::More);
+                match (PollVerdict::of(has_items, is_last, *is_first), *poll) {
+                    (PollVerdict::Unchanged, Some(poll)) => self.looked(poll, false),
+                    (PollVerdict::Respond, Some(answered)) => {
                         *poll = None;
                         self.looked(answered, true)?;
                         self.go_on(request, stream, progress);
                         Ok(())
                     }
-                    (Verdict::NotYet, _) | (Verdict::News | Verdict::Nothing, None) => {
+                    (PollVerdict::ReadMore, _) | (PollVerdict::Respond | PollVerdict::Unchanged, None) => {
                         self.go_on(request, stream, progress);
                         Ok(())
                     }
@@ -136,8 +139,8 @@ impl World {
     }
 
     /// Reads on, or closes the answer.
-    fn go_on(&mut self, request: RequestNumber, stream: Stream, progress: &Progress) {
-        if *progress == Progress::More {
+    fn go_on(&mut self, request: RequestNumber, stream: Stream, progress: &ReadProgress) {
+        if *progress == ReadProgress::More {
             return self.open_stream(request, stream);
         }
         let reply = match stream.source {
@@ -169,7 +172,7 @@ impl World {
         request: RequestNumber,
         stream: Stream,
         writes: Vec<(WriteId, Context)>,
-        progress: &Progress,
+        progress: &ReadProgress,
     ) {
         if writes.is_empty() || !self.oracle.has_room(PAGE_WRITES_MAX) {
             if writes.is_empty() {
@@ -178,7 +181,7 @@ impl World {
             return self.ask_shards(stream.client, request, writes);
         }
         let client = stream.client;
-        if *progress == Progress::More
+        if *progress == ReadProgress::More
             && let Some(node) = &mut self.node
         {
             node.streams.insert(request, stream);
@@ -202,15 +205,15 @@ impl Source {
                 let mut rows = Vec::new();
                 let progress = loop {
                     match reader.proceed() {
-                        Next::Ask { .. } if budget.is_spent() => break Progress::More,
-                        Next::Ask { source, range } => {
+                        LaneStep::Ask { .. } if budget.is_spent() => break ReadProgress::More,
+                        LaneStep::Ask { source, range } => {
                             let rows_max = limits.index_rows_max;
                             let page = index_page(&snapshot, BUCKET, &range, rows_max, &mut budget);
                             reader.page(source, page.expect("a store in memory can be read"));
                         }
-                        Next::Show(key, state) => rows.push((key, state.counters)),
-                        Next::End(None) => break Progress::End,
-                        Next::End(Some(next)) => break Progress::Limit(next),
+                        LaneStep::Emit(key, state) => rows.push((key, state.counters)),
+                        LaneStep::End(None) => break ReadProgress::End,
+                        LaneStep::End(Some(next)) => break ReadProgress::Limit(next),
                     }
                 };
                 return Shown::Partitions(rows, progress);

@@ -4,12 +4,11 @@
 use super::listing::{Listing, push_bounds, single_item};
 use super::request::{null_is_false, parse_list, range_query};
 use super::service::{Admitted, JSON, Outcome, Service};
-use super::sources::Sources;
 use crate::http::error::ApiError;
 use crate::http::grant::Grant;
-use crate::http::held::Room;
 use crate::http::json::{push_bool, push_number, push_string};
 use crate::http::limits::BATCH_QUERIES_MAX;
+use crate::http::response_budget::ResponseBudget;
 use actix_web::HttpResponse;
 use actix_web::http::header::CONTENT_TYPE;
 use serde::Deserialize;
@@ -17,22 +16,21 @@ use std::sync::Arc;
 use troupe_actors::causality::Item;
 use troupe_actors::ids::{BucketId, Partition, PartitionKey};
 use troupe_actors::limits::PAGE_BYTES_MAX;
-use troupe_actors::replication::local_replica::read_items;
-use troupe_actors::replication::range_read::core::{ItemsReader, Progress};
+use troupe_actors::replication::Replicas;
+use troupe_actors::replication::range_read::core::{ItemsReader, ReadProgress};
 use troupe_actors::replication::range_read::cursor::{PageBudget, PageLimits};
 use troupe_actors::replication::range_read::delete::{deletion, tombstone};
-use troupe_actors::shard::{ItemWrite, Shards};
+use troupe_actors::shard::ItemWrite;
 use troupe_actors::store::range::KeyRange;
 
 pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     let queries = parse_delete_batch(request.body, request.grant.bucket)?;
     for query in &queries {
         request.count(Some(&query.partition));
-        service.route(request.control, query.partition.shard())?;
     }
-    let (service, room, grant) = (service.clone(), service.room(request), request.grant);
+    let (service, memory, grant) = (service.clone(), service.response_budget(request), request.grant);
     Outcome::later(async move {
-        let answer = delete_batch(&service, grant, &room, &queries).await?;
+        let answer = delete_batch(&service, grant, &memory, &queries).await?;
         Ok(HttpResponse::Ok().insert_header((CONTENT_TYPE, JSON)).body(answer))
     })
 }
@@ -77,7 +75,7 @@ pub(super) fn parse_delete_batch(body: &[u8], bucket: BucketId) -> Result<Vec<De
 async fn delete_batch(
     service: &Service,
     grant: Grant,
-    room: &Room,
+    memory: &ResponseBudget,
     queries: &[DeleteQuery],
 ) -> Result<Vec<u8>, ApiError> {
     let mut out = vec![b'['];
@@ -86,7 +84,7 @@ async fn delete_batch(
         if at > 0 {
             out.push(b',');
         }
-        let deleted = delete_range(service, grant, room, query, deleted_so_far > 0).await?;
+        let deleted = delete_range(service, grant, memory, query, deleted_so_far > 0).await?;
         deleted_so_far += deleted;
         push_answer(&mut out, query, deleted);
     }
@@ -98,7 +96,7 @@ async fn delete_batch(
 async fn delete_range(
     service: &Service,
     grant: Grant,
-    room: &Room,
+    memory: &ResponseBudget,
     query: &DeleteQuery,
     is_begun: bool,
 ) -> Result<u64, ApiError> {
@@ -108,44 +106,39 @@ async fn delete_range(
     loop {
         let is_begun = is_begun || deleted > 0;
         let partly = |error: ApiError| if is_begun { ApiError::PartlyDeleted } else { error };
-        let sources = &Sources::now(&service.replicas);
         let (progress, tombstones) =
-            next_page(&service.shards, sources, room, &query.partition, &mut reader).await.map_err(partly)?;
+            next_page(&service.replicas, memory, &query.partition, &mut reader).await.map_err(partly)?;
         grant.check(&service.control).map_err(partly)?;
         if !tombstones.is_empty() {
             let count = tombstones.len() as u64;
-            sources.replicas.write(&sources.layout, shard, Arc::new(tombstones)).await.map_err(|error| {
+            let layout = service.replicas.layout();
+            service.replicas.write(&layout, shard, Arc::new(tombstones)).await.map_err(|error| {
                 if error.is_certainly_not_stored() { partly(error.into()) } else { ApiError::PartlyDeleted }
             })?;
             deleted += count;
         }
         match progress {
-            Progress::More => tokio::task::yield_now().await,
-            Progress::End | Progress::Limit(_) => return Ok(deleted),
+            ReadProgress::More => tokio::task::yield_now().await,
+            ReadProgress::End | ReadProgress::Limit(_) => return Ok(deleted),
         }
     }
 }
 
 /// Tombstones for the items of one page that hold a value.
 async fn next_page(
-    shards: &Shards,
-    sources: &Sources,
-    room: &Room,
+    replicas: &Replicas,
+    memory: &ResponseBudget,
     partition: &Partition,
     reader: &mut ItemsReader,
-) -> Result<(Progress, Vec<ItemWrite>), ApiError> {
+) -> Result<(ReadProgress, Vec<ItemWrite>), ApiError> {
     let mut tombstones = Vec::new();
     let mut budget = PageBudget::new(PageLimits::default());
-    let mut show = |sort_key: &str, item: &Item<'_>| tombstones.push(tombstone(partition, sort_key, item));
-    let progress = if sources.is_sole(partition) {
-        let snapshot = shards.store(partition.shard()).snapshot()?;
-        read_items(&snapshot, partition.hash, reader, &mut budget, &mut show)?
-    } else {
-        let read = async |item_bytes_max| {
-            sources.read_items(partition, reader, item_bytes_max, &mut budget, &mut show).await
-        };
-        room.read(PAGE_BYTES_MAX, read).await?.0
+    let mut emit = |sort_key: &str, item: &Item<'_>| tombstones.push(tombstone(partition, sort_key, item));
+    let read = async |item_bytes_max| {
+        let limits = PageLimits { item_bytes_max, ..PageLimits::default() };
+        replicas.read_range(partition, reader, limits, &mut budget, &mut emit).await
     };
+    let (progress, _) = memory.read(PAGE_BYTES_MAX, read).await?;
     Ok((progress, tombstones.into_iter().collect::<Result<_, _>>()?))
 }
 

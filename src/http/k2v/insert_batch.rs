@@ -22,7 +22,6 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
     let mut parts = Vec::with_capacity(writes.len());
     for (shard, writes) in writes {
         writes.iter().for_each(|write| request.count(Some(&write.partition)));
-        service.route(request.control, shard)?;
         parts.push(BatchPart { shard, writes: Arc::new(writes) });
     }
     let (replicas, control, grant) = (service.replicas.clone(), service.control.clone(), request.grant);

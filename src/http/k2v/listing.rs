@@ -27,7 +27,7 @@ pub(crate) enum ListingError {
     /// The listing would begin outside of its own prefix.
     #[error("Start key '{start}' does not start with prefix '{prefix}'")]
     StartOutsidePrefix { start: String, prefix: String },
-    /// The query of a single item says something about a range.
+    /// A query for a single item also has range parameters.
     #[error("a query with 'singleItem' needs 'start' and takes none of 'prefix', 'end', 'limit', 'reverse'")]
     SingleItem,
     /// The single item's key is empty or too long.
@@ -71,8 +71,8 @@ impl Listing {
 const KEY_BYTES_MAX: usize =
     if PARTITION_KEY_BYTES_MAX > SORT_KEY_BYTES_MAX { PARTITION_KEY_BYTES_MAX } else { SORT_KEY_BYTES_MAX };
 
-/// Bounds longer than any key say the same when they are cut: no key lies between the cut bound and the long one. The
-/// store has no room for longer ones.
+/// A bound that is longer than any key is truncated, because the store cannot take it. No key lies between the
+/// truncated bound and the original.
 fn shorten(range: KeyRange, bytes_max: usize) -> KeyRange {
     let cut = |bound: Bound<Vec<u8>>, cut_bound: fn(Vec<u8>) -> Bound<Vec<u8>>| match bound {
         Bound::Included(key) | Bound::Excluded(key) if key.len() > bytes_max => {
@@ -122,7 +122,7 @@ pub(super) fn push_bounds(out: &mut Vec<u8>, listing: &Listing) {
     push_optional(out, listing.end.as_deref());
 }
 
-/// Closes a list: whether there is more, and where it goes on.
+/// Closes a list with `more` and `nextStart`.
 pub(super) fn push_tail(out: &mut Vec<u8>, next_start: Option<&str>) {
     out.extend_from_slice(br#"],"more":"#);
     push_bool(out, next_start.is_some());

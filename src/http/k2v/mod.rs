@@ -1,12 +1,11 @@
 //! The calls of the K2V API, one file each, and what they share.
 //!
-//! Every call is the same three steps: the request is validated as a whole, then the replicas of the shard are asked (a
-//! node that holds a shard alone reads its own store), then the answer is written.
+//! Every call has the same three steps: validate the whole request, ask `Replicas`, write the response.
 
 pub(crate) mod accept;
 mod delete_batch;
 mod delete_item;
-pub(crate) mod doors;
+pub(crate) mod fuzz;
 mod insert_batch;
 mod insert_item;
 mod item_json;
@@ -20,15 +19,18 @@ mod read_index;
 mod read_item;
 mod request;
 mod service;
-mod sources;
 
 pub(crate) use service::{Admitted, Outcome, Service, TOKEN_HEADER};
 
 use super::error::ApiError;
 use super::route::Call;
+use troupe_actors::replication::write::plan::PlanError;
 
 /// Serves a request, or begins to.
 pub(crate) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
+    if !request.control.layout.is_assigned() {
+        return Err(PlanError::NoLayout.into());
+    }
     match request.call {
         Call::ReadItem => read_item::serve(service, request),
         Call::PollItem => poll_item::serve(service, request),

@@ -1,22 +1,22 @@
-//! Answers of any length in constant memory: written page by page, as fast as the client takes them.
+//! Streams responses of any length in constant memory, page by page, at the client's pace.
 //!
-//! Each page is read from a snapshot of its own, which is dropped before the page is sent: a slow client holds no page of
-//! the store. An answer that fits in one page is sent with its length.
+//! Each page is read from its own snapshot, which is dropped before the page is sent, so a slow client pins no page of
+//! the store. A response that fits in one page is sent with its length.
 
 use super::service::JSON;
 use crate::budget::Share;
 use crate::budget::limits::{PAGE_BYTES_ESTIMATE, UNCOUNTED_BYTES_MAX};
 use crate::http::error::ApiError;
-use crate::http::held::{Room, settle};
+use crate::http::response_budget::{ResponseBudget, settle};
 use actix_web::HttpResponse;
 use actix_web::body::{BodySize, MessageBody};
 use actix_web::http::header::CONTENT_TYPE;
 use bytes::Bytes;
-use futures_util::future::LocalBoxFuture;
+use futures_util::future::{LocalBoxFuture, poll_immediate};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use troupe_actors::limits::PAGE_BYTES_MAX;
-use troupe_actors::replication::replicas::ReadError;
+use troupe_actors::replication::ReadError;
 
 /// Whether there is more to write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,64 +27,71 @@ pub(crate) enum PageEnd {
     Last,
 }
 
-/// Something that writes itself page by page.
+/// A response body that is written page by page.
 pub(crate) trait Pages: Unpin + 'static {
-    /// Whether a page waits for other nodes. Else pages are read straight from the store, and nothing is waited for.
-    fn waits(&self) -> bool {
-        false
-    }
-
-    /// Appends the next page. Of other nodes, it asks for items of at most so many bytes each.
+    /// Appends the next page. Items from other nodes may have at most `item_bytes_max` bytes each.
     ///
     /// # Errors
-    /// After [`ReadError::NeedsRoom`] it is called again when there is, and goes on where it was; after any other one it is not.
+    /// After [`ReadError::TooLarge`] it is called again with a higher limit, and must continue where it stopped. Any
+    /// other error is final.
     fn next_page(
         &mut self,
         out: &mut Vec<u8>,
         item_bytes_max: usize,
-    ) -> impl Future<Output = Result<PageEnd, ApiError>>;
+    ) -> impl Future<Output = Result<PageEnd, ReadError>>;
 }
 
-/// Appends the next page as soon as there is room for it, and gives the share that it is made in.
+/// Waits for memory, appends the next page, and returns the share that covers it.
 pub(crate) async fn next_page(
     pages: &mut impl Pages,
     out: &mut Vec<u8>,
-    room: &Room,
+    memory: &ResponseBudget,
 ) -> Result<(PageEnd, Share), ApiError> {
-    let (mut share, mut item_bytes_max) = (room.estimate(PAGE_BYTES_ESTIMATE).await?, PAGE_BYTES_MAX);
-    if pages.waits() {
-        share.hold();
-    }
+    let (mut share, mut item_bytes_max) = (memory.estimate(PAGE_BYTES_ESTIMATE).await?, PAGE_BYTES_MAX);
     loop {
-        match pages.next_page(out, item_bytes_max).await {
-            Err(ApiError::Replicas(ReadError::NeedsRoom(_))) if out.len() > UNCOUNTED_BYTES_MAX => {
+        let end = {
+            let mut page = std::pin::pin!(pages.next_page(out, item_bytes_max));
+            match poll_immediate(page.as_mut()).await {
+                Some(end) => end,
+                None => {
+                    // The page waits for other nodes. Meanwhile other responses may be made.
+                    share.hold();
+                    page.await
+                }
+            }
+        };
+        match end {
+            Err(ReadError::TooLarge(_)) if out.len() > UNCOUNTED_BYTES_MAX => {
                 return Ok((PageEnd::More, share));
             }
-            Err(ApiError::Replicas(ReadError::NeedsRoom(bytes))) => {
-                // A request that waits for room holds none.
+            Err(ReadError::TooLarge(bytes)) => {
+                // No share is held while waiting for one.
                 drop(share);
-                (share, item_bytes_max) = (room.item(bytes).await?, bytes);
+                (share, item_bytes_max) = (memory.item(bytes).await?, bytes);
             }
             end => return Ok((end?, share)),
         }
     }
 }
 
-/// The answer 200 with a JSON body that `pages` write. What fails on the first page is answered as an error; what fails
-/// later breaks the connection off, so that no client takes a part for the whole.
-pub(crate) async fn json_response(mut pages: impl Pages, room: Room) -> Result<HttpResponse, ApiError> {
+/// A 200 response with the JSON body that `pages` write. A failure on the first page becomes an error response. A later
+/// one aborts the connection, so that no client mistakes a part for the whole.
+pub(crate) async fn json_response(
+    mut pages: impl Pages,
+    memory: ResponseBudget,
+) -> Result<HttpResponse, ApiError> {
     let mut first = Vec::with_capacity(4096);
-    let (end, share) = next_page(&mut pages, &mut first, &room).await?;
-    Ok(json_response_from(first, end, pages, share, room))
+    let (end, share) = next_page(&mut pages, &mut first, &memory).await?;
+    Ok(json_response_from(first, end, pages, share, memory))
 }
 
-/// The same, after the first page was already written, for which there is an estimated share.
+/// Like [`json_response`], when the first page is already written and `share` is its estimate.
 pub(crate) fn json_response_from(
     first: Vec<u8>,
     end: PageEnd,
     pages: impl Pages,
     mut share: Share,
-    room: Room,
+    memory: ResponseBudget,
 ) -> HttpResponse {
     let mut response = HttpResponse::Ok();
     response.insert_header((CONTENT_TYPE, JSON));
@@ -93,7 +100,7 @@ pub(crate) fn json_response_from(
         PageEnd::More => {
             share.settle(first.len());
             let state = State::Ready(first, pages);
-            response.body(PageBody { state, room, share: Some(share) })
+            response.body(PageBody { state, memory, share: Some(share) })
         }
     }
 }
@@ -101,7 +108,7 @@ pub(crate) fn json_response_from(
 /// The body of a streamed answer.
 struct PageBody<P> {
     state: State<P>,
-    room: Room,
+    memory: ResponseBudget,
     /// For the page that is being sent.
     share: Option<Share>,
 }
@@ -109,16 +116,16 @@ struct PageBody<P> {
 enum State<P> {
     /// A page can be sent.
     Ready(Vec<u8>, P),
-    /// A page was sent, and others have their turn.
+    /// A page was sent, and the task yields to other connections.
     Resting(P),
-    /// There is no room for the next page, or it is being made.
-    Waiting(LocalBoxFuture<'static, Result<Made<P>, ApiError>>),
+    /// The next page is waiting for memory, or being read.
+    Waiting(LocalBoxFuture<'static, Result<ReadyPage<P>, ApiError>>),
     /// The last page was sent, or the answer broke off.
     Over,
 }
 
 /// A page, and what makes the next one.
-struct Made<P> {
+struct ReadyPage<P> {
     page: Vec<u8>,
     end: PageEnd,
     share: Share,
@@ -132,8 +139,8 @@ impl<P: Pages> MessageBody for PageBody<P> {
         BodySize::Stream
     }
 
-    /// Called only when the connection has room for more. Between two pages the other connections of the worker get
-    /// their turn, however fast this client reads.
+    /// Called only when the connection can take more. It yields between two pages, so a fast client cannot starve the
+    /// worker's other connections.
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, Self::Error>>> {
         let body = self.get_mut();
         loop {
@@ -144,9 +151,9 @@ impl<P: Pages> MessageBody for PageBody<P> {
                     return Poll::Ready(Some(Ok(page.into())));
                 }
                 State::Resting(pages) => {
-                    // The page before was taken: a request that waits for room holds none.
+                    // The previous page was sent. No share is held while waiting for one.
                     body.share = None;
-                    body.state = State::Waiting(Box::pin(make(pages, body.room.clone())));
+                    body.state = State::Waiting(Box::pin(make(pages, body.memory.clone())));
                     cx.waker().wake_by_ref();
                     return Poll::Pending;
                 }
@@ -155,7 +162,7 @@ impl<P: Pages> MessageBody for PageBody<P> {
                         body.state = State::Waiting(made);
                         return Poll::Pending;
                     }
-                    Poll::Ready(Ok(Made { page, end, share, pages })) => {
+                    Poll::Ready(Ok(ReadyPage { page, end, share, pages })) => {
                         body.share = Some(share);
                         match end {
                             PageEnd::More if page.is_empty() => body.state = State::Resting(pages),
@@ -173,12 +180,12 @@ impl<P: Pages> MessageBody for PageBody<P> {
     }
 }
 
-/// The next page, as soon as there is room for it.
-async fn make<P: Pages>(mut pages: P, room: Room) -> Result<Made<P>, ApiError> {
+/// Waits for memory and reads the next page.
+async fn make<P: Pages>(mut pages: P, memory: ResponseBudget) -> Result<ReadyPage<P>, ApiError> {
     let mut page = Vec::with_capacity(4096);
-    let (end, mut share) = next_page(&mut pages, &mut page, &room).await?;
+    let (end, mut share) = next_page(&mut pages, &mut page, &memory).await?;
     share.settle(page.len());
-    Ok(Made { page, end, share, pages })
+    Ok(ReadyPage { page, end, share, pages })
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! What both polls do, driven by their core: it subscribes, looks and waits, in this order.
+//! The loop that PollItem and PollRange share: subscribe, read, wait.
 
 use super::service::{Admitted, Service};
 use crate::http::error::ApiError;
@@ -11,9 +11,10 @@ use std::time::Duration;
 use tokio::sync::watch;
 use troupe_actors::control::Control;
 use troupe_actors::ids::{NodeId, ShardIndex};
+use troupe_actors::replication::Replicas;
 use troupe_actors::replication::poll::core::{Effect, Event, PollCore};
-use troupe_actors::replication::poll::shell::{Rung, Watch};
-use troupe_actors::shard::Subscription;
+use troupe_actors::replication::poll::shell::{QuorumSubscription, WakeReason};
+use troupe_actors::shard::Watched;
 
 /// How long a poll waits.
 pub(super) fn poll_timeout(seconds: Option<u64>) -> Duration {
@@ -21,118 +22,103 @@ pub(super) fn poll_timeout(seconds: Option<u64>) -> Duration {
     Duration::from_secs(seconds.clamp(POLL_TIMEOUT_S_MIN, POLL_TIMEOUT_S_MAX))
 }
 
-/// A poll's patience and permission, and the shard that it is about.
-pub(super) struct Terms {
+/// What a poll waits for, for how long, and with which permission.
+pub(super) struct PollTerms {
+    watched: Watched,
     timeout: Duration,
-    stopping: Stopping,
-    control: Control,
     grant: Grant,
-    shard: ShardIndex,
+    replicas: Replicas,
+    control: Control,
+    stopping: Stopping,
 }
 
-impl Terms {
+impl PollTerms {
     pub(super) fn new(
         service: &Service,
         request: &Admitted<'_>,
-        shard: ShardIndex,
+        watched: Watched,
         timeout: Duration,
-    ) -> Terms {
+    ) -> PollTerms {
         let (stopping, control) = (service.stopping.clone(), service.control.clone());
-        Terms { timeout, stopping, control, grant: request.grant, shard }
-    }
-}
-
-/// The replicas that a shard is read at, as long as it is read there.
-struct Readers {
-    control: Control,
-    shard: ShardIndex,
-    nodes: Arc<[NodeId]>,
-    changes: watch::Receiver<()>,
-}
-
-impl Readers {
-    /// Those of the present layout.
-    fn now(control: &Control, shard: ShardIndex) -> Readers {
-        let changes = control.layout_changes();
-        let nodes = Arc::clone(&control.snapshot().layout.read_set(shard).nodes);
-        Readers { control: control.clone(), shard, nodes, changes }
-    }
-
-    /// Returns once others are read: soon nothing that is written will reach these, and they signal nothing.
-    async fn have_moved(&mut self) {
-        while self.control.snapshot().layout.read_set(self.shard).nodes == self.nodes {
-            if self.changes.changed().await.is_err() {
-                std::future::pending::<()>().await;
-            }
+        PollTerms {
+            watched,
+            timeout,
+            grant: request.grant,
+            replicas: service.replicas.clone(),
+            control,
+            stopping,
         }
     }
 }
 
-/// Answers with the first news that `read` finds; 304 when the time is over or the node stops. The grant is checked
-/// whenever the poll wakes.
-pub(super) async fn wait_for_news(
-    subscribe: impl AsyncFn() -> Result<Ears, ApiError>,
-    mut terms: Terms,
+/// Subscriptions, and the read set that they were made for.
+struct Subscribed {
+    subscription: QuorumSubscription,
+    read_set: Arc<[NodeId]>,
+    layout_changes: watch::Receiver<()>,
+}
+
+impl Subscribed {
+    async fn new(replicas: &Replicas, control: &Control, watched: &Watched) -> Result<Subscribed, ApiError> {
+        let layout_changes = control.layout_changes();
+        let read_set = Arc::clone(&control.snapshot().layout.read_set(watched.shard()).nodes);
+        Ok(Subscribed { subscription: replicas.subscribe(watched.clone()).await?, read_set, layout_changes })
+    }
+
+    /// Waits for a commit or a lost subscription. A new read set counts as lost: writes will soon stop reaching the old one.
+    async fn next_event(&mut self, control: &Control, shard: ShardIndex) -> Event {
+        let moved = async {
+            while control.snapshot().layout.read_set(shard).nodes == self.read_set {
+                if self.layout_changes.changed().await.is_err() {
+                    std::future::pending::<()>().await;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            reason = self.subscription.wait() => match reason {
+                WakeReason::Signalled => Event::Signalled,
+                WakeReason::Lost => Event::Lost,
+            },
+            () = moved => Event::Lost,
+        }
+    }
+}
+
+/// Returns the first response that `read` makes, or 304 when the timeout passes or the node stops. The grant is checked
+/// before each read.
+pub(super) async fn wait_for_changes(
+    mut terms: PollTerms,
     mut read: impl AsyncFnMut() -> Result<Option<HttpResponse>, ApiError>,
 ) -> Result<HttpResponse, ApiError> {
     let mut deadline = std::pin::pin!(tokio::time::sleep(terms.timeout));
     let (mut poll, mut effect) = PollCore::start();
-    let (mut subscription, mut news) = (None, None);
-    let mut readers = Readers::now(&terms.control, terms.shard);
+    let (mut subscribed, mut response) = (None::<Subscribed>, None);
     loop {
-        let event = match effect {
-            Effect::Subscribe => {
-                // The places that are left are given up first.
-                drop(subscription.take());
-                readers = Readers::now(&terms.control, terms.shard);
-                subscription = Some(subscribe().await?);
+        let event = match (effect, &mut subscribed) {
+            (Effect::Subscribe, _) | (Effect::Wait, None) => {
+                // The old subscriptions free their slots first.
+                drop(subscribed.take());
+                subscribed = Some(Subscribed::new(&terms.replicas, &terms.control, &terms.watched).await?);
                 Event::Subscribed
             }
-            Effect::Look => {
+            (Effect::Read, _) => {
                 terms.grant.check(&terms.control)?;
-                news = read().await?;
-                Event::Looked { has_news: news.is_some() }
+                response = read().await?;
+                Event::ReadDone { has_changes: response.is_some() }
             }
-            Effect::Wait => tokio::select! {
+            (Effect::Wait, Some(subscribed)) => tokio::select! {
                 biased;
-                event = rung(subscription.as_ref()) => event,
-                () = readers.have_moved() => match subscription {
-                    // Its client comes back, and is served by the new replicas.
-                    Some(Ears::Own(_)) => Event::TimeIsUp,
-                    Some(Ears::Replicas(_)) | None => Event::Lost,
-                },
+                event = subscribed.next_event(&terms.control, terms.watched.shard()) => event,
                 () = &mut deadline => Event::TimeIsUp,
                 () = terms.stopping.wait() => Event::TimeIsUp,
             },
-            Effect::AnswerNews | Effect::AnswerNotModified => {
-                return Ok(news.unwrap_or_else(|| HttpResponse::NotModified().finish()));
+            (Effect::AnswerChanges | Effect::AnswerNotModified, _) => {
+                return Ok(response.unwrap_or_else(|| HttpResponse::NotModified().finish()));
             }
         };
-        // One thing at a time: nothing is under way when an event comes.
+        // Effects run one at a time, so the core always has a next one.
         effect = poll.step(event).unwrap_or(Effect::Wait);
-    }
-}
-
-/// Where a poll waits for commits.
-pub(super) enum Ears {
-    /// At this node's shard.
-    Own(Subscription),
-    /// At as many replicas as a read asks.
-    Replicas(Watch),
-}
-
-/// Waits for the next commit to what was subscribed to.
-async fn rung(subscription: Option<&Ears>) -> Event {
-    match subscription {
-        Some(Ears::Own(subscription)) => {
-            subscription.changed().await;
-            Event::Signalled
-        }
-        Some(Ears::Replicas(watch)) => match watch.rung().await {
-            Rung::Signalled => Event::Signalled,
-            Rung::Lost => Event::Lost,
-        },
-        None => std::future::pending().await,
     }
 }
 

@@ -5,29 +5,25 @@ use super::listing::{Listing, push_bounds, push_tail, single_item};
 use super::pages::{PageEnd, Pages, json_response};
 use super::request::{null_is_false, parse_list, range_query};
 use super::service::{Admitted, Outcome, Service};
-use super::sources::Sources;
 use crate::http::error::ApiError;
 use crate::http::json::{push_bool, push_optional_number, push_string};
 use crate::http::limits::BATCH_QUERIES_MAX;
 use serde::Deserialize;
 use troupe_actors::causality::{Item, TokenKey};
 use troupe_actors::ids::{BucketId, Partition, PartitionKey};
-use troupe_actors::replication::local_replica::read_items;
-use troupe_actors::replication::range_read::core::{Filter, ItemsReader, Progress};
+use troupe_actors::replication::range_read::core::{ItemFilter, ItemsReader, ReadProgress};
 use troupe_actors::replication::range_read::cursor::{PageBudget, PageLimits, Selection};
-use troupe_actors::replication::replicas::Replicas;
-use troupe_actors::shard::Shards;
+use troupe_actors::replication::{ReadError, Replicas};
 use troupe_actors::store::range::KeyRange;
 
 pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     let queries = parse_read_batch(request.body, request.grant.bucket)?;
     for query in &queries {
         request.count(Some(&query.partition));
-        service.route(request.control, query.partition.shard())?;
     }
     let tokens = request.control.token_key.clone();
-    let pages = ReadBatchPages::new(service.shards.clone(), service.replicas.clone(), tokens, queries);
-    Outcome::later(json_response(pages, service.room(request)))
+    let pages = ReadBatchPages::new(service.replicas.clone(), tokens, queries);
+    Outcome::later(json_response(pages, service.response_budget(request)))
 }
 
 range_query! {
@@ -82,10 +78,10 @@ impl ReadQuery {
     }
 
     fn reader(&self) -> ItemsReader {
-        let filter = Filter {
+        let filter = ItemFilter {
             with_tombstones: self.with_tombstones,
             conflicts_only: self.conflicts_only,
-            ..Filter::default()
+            ..ItemFilter::default()
         };
         let limit = if self.is_single_item { None } else { self.listing.limit };
         ItemsReader::new(Selection::Range(self.range.clone()), filter, limit)
@@ -94,82 +90,61 @@ impl ReadQuery {
 
 /// The answers to the queries of a ReadBatch.
 struct ReadBatchPages {
-    shards: Shards,
     replicas: Replicas,
     tokens: TokenKey,
     queries: std::vec::IntoIter<ReadQuery>,
-    current: Option<Current>,
+    current: Option<CurrentQuery>,
     is_begun: bool,
 }
 
 /// The query that is being answered.
-struct Current {
+struct CurrentQuery {
     query: ReadQuery,
     reader: ItemsReader,
     has_items: bool,
 }
 
 impl ReadBatchPages {
-    fn new(shards: Shards, replicas: Replicas, tokens: TokenKey, queries: Vec<ReadQuery>) -> ReadBatchPages {
+    fn new(replicas: Replicas, tokens: TokenKey, queries: Vec<ReadQuery>) -> ReadBatchPages {
         let queries = queries.into_iter();
-        ReadBatchPages { shards, replicas, tokens, queries, current: None, is_begun: false }
+        ReadBatchPages { replicas, tokens, queries, current: None, is_begun: false }
     }
 
     /// Begins the answer to the next query; `None` after the last.
-    fn begin_next(&mut self, out: &mut Vec<u8>) -> Option<Current> {
+    fn begin_next(&mut self, out: &mut Vec<u8>) -> Option<CurrentQuery> {
         let query = self.queries.next()?;
         out.push(if self.is_begun { b',' } else { b'[' });
         self.is_begun = true;
         push_head(out, &query);
         let reader = query.reader();
-        Some(Current { query, reader, has_items: false })
+        Some(CurrentQuery { query, reader, has_items: false })
     }
 }
 
 impl Pages for ReadBatchPages {
-    fn waits(&self) -> bool {
-        Sources::now(&self.replicas).wait()
-    }
-
-    async fn next_page(&mut self, out: &mut Vec<u8>, item_bytes_max: usize) -> Result<PageEnd, ApiError> {
-        let mut budget = PageBudget::new(PageLimits::default());
-        let sources = Sources::now(&self.replicas);
+    async fn next_page(&mut self, out: &mut Vec<u8>, item_bytes_max: usize) -> Result<PageEnd, ReadError> {
+        let limits = PageLimits { item_bytes_max, ..PageLimits::default() };
+        let mut budget = PageBudget::new(limits);
         loop {
-            let current = self.current.take().or_else(|| self.begin_next(out));
-            let Some(mut current) = current else {
+            if self.current.is_none() {
+                self.current = self.begin_next(out);
+            }
+            let Some(CurrentQuery { query, reader, has_items }) = &mut self.current else {
                 out.extend_from_slice(if self.is_begun { b"]" } else { b"[]" });
                 return Ok(PageEnd::Last);
             };
-            let Current { query, reader, has_items } = &mut current;
-            let mut show = |sort_key: &str, item: &Item<'_>| {
+            let mut emit = |sort_key: &str, item: &Item<'_>| {
                 if std::mem::replace(has_items, true) {
                     out.push(b',');
                 }
                 push_item(out, query.partition.hash, sort_key, item, &self.tokens);
             };
-            let partition = &query.partition;
-            let progress = if sources.is_sole(partition) {
-                let snapshot = self.shards.store(partition.shard()).snapshot()?;
-                read_items(&snapshot, partition.hash, reader, &mut budget, &mut show)?
-            } else {
-                let read =
-                    sources.read_items(partition, reader, item_bytes_max, &mut budget, &mut show).await;
-                match read {
-                    Ok(progress) => progress,
-                    Err(error) => {
-                        self.current = Some(current);
-                        return Err(error);
-                    }
-                }
-            };
-            match progress {
-                Progress::More => {
-                    self.current = Some(current);
-                    return Ok(PageEnd::More);
-                }
-                Progress::End => push_tail(out, None),
-                Progress::Limit(next_start) => push_tail(out, Some(&next_start)),
+            match self.replicas.read_range(&query.partition, reader, limits, &mut budget, &mut emit).await? {
+                ReadProgress::More => return Ok(PageEnd::More),
+                ReadProgress::End => push_tail(out, None),
+                ReadProgress::Limit(next_start) => push_tail(out, Some(&next_start)),
             }
+            self.current = None;
             budget.take(QUERY_WEIGHT);
             if budget.is_spent() {
                 return Ok(PageEnd::More);

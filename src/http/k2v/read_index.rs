@@ -3,27 +3,20 @@
 use super::listing::{Listing, push_bounds, push_tail};
 use super::pages::{PageEnd, Pages, json_response};
 use super::service::{Admitted, Outcome, Service};
-use super::sources::Sources;
 use crate::http::error::ApiError;
 use crate::http::json::{push_bool, push_number, push_optional_number, push_string};
 use crate::http::query::Query;
-use std::sync::Arc;
-use troupe_actors::ids::BucketId;
-use troupe_actors::replication::index::lanes::{IndexReader, Next};
-use troupe_actors::replication::index::shell::{IndexPages, Listed};
-use troupe_actors::replication::local_replica::index_page;
+use troupe_actors::replication::ReadError;
+use troupe_actors::replication::index::shell::{IndexEntry, IndexPages};
 use troupe_actors::replication::range_read::cursor::{PageBudget, PageLimits};
-use troupe_actors::replication::replicas::Replicas;
-use troupe_actors::replication::write::plan::PlanError;
-use troupe_actors::store::Store;
 use troupe_actors::store::counters::PartitionCounters;
-use troupe_actors::store::range::KeyRange;
 
 pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     request.count(None);
     let listing = parse_read_index(&request.query)?;
-    let pages = ReadIndexPages::new(service, request, listing)?;
-    Outcome::later(json_response(pages, service.room(request)))
+    let index = service.replicas.index(request.grant.bucket, listing.range()?, listing.limit);
+    let pages = ReadIndexPages { head: Some(listing), index, has_rows: false };
+    Outcome::later(json_response(pages, service.response_budget(request)))
 }
 
 /// Reads the parameters of the listing from the query string.
@@ -54,92 +47,36 @@ fn non_negative(digits: &str) -> Option<u64> {
     digits.bytes().all(|byte| byte.is_ascii_digit()).then(|| digits.parse().ok())?
 }
 
-/// The listing while it is sent.
+/// The response body.
 struct ReadIndexPages {
-    listing: Listing,
-    replicas: Replicas,
-    source: Source,
-    is_begun: bool,
-    rows: u64,
-}
-
-/// Where the partitions are counted.
-enum Source {
-    /// This node holds every shard alone: each of its stores is a source of the index.
-    Own { reader: IndexReader, stores: Vec<Arc<dyn Store>>, bucket: BucketId, rest: KeyRange },
-    /// As many replicas as the layout asks for.
-    Replicas(Box<IndexPages>),
-}
-
-impl ReadIndexPages {
-    fn new(service: &Service, request: &Admitted<'_>, listing: Listing) -> Result<ReadIndexPages, ApiError> {
-        let (bucket, range) = (request.grant.bucket, listing.range()?);
-        if !request.control.layout.is_assigned() {
-            return Err(PlanError::NoLayout.into());
-        }
-        let stores = service.shards.stores().to_vec();
-        let reader = IndexReader::new(stores.len(), &range, listing.limit);
-        let source = Source::Own { reader, stores, bucket, rest: range };
-        Ok(ReadIndexPages { listing, replicas: service.replicas.clone(), source, is_begun: false, rows: 0 })
-    }
+    /// The parameters to echo, until the first page has done so.
+    head: Option<Listing>,
+    index: IndexPages,
+    has_rows: bool,
 }
 
 impl Pages for ReadIndexPages {
-    fn waits(&self) -> bool {
-        matches!(self.source, Source::Replicas(_)) || Sources::now(&self.replicas).wait()
-    }
-
-    async fn next_page(&mut self, out: &mut Vec<u8>, _: usize) -> Result<PageEnd, ApiError> {
-        if !std::mem::replace(&mut self.is_begun, true) {
-            push_head(out, &self.listing);
+    async fn next_page(&mut self, out: &mut Vec<u8>, _: usize) -> Result<PageEnd, ReadError> {
+        if let Some(listing) = self.head.take() {
+            push_head(out, &listing);
         }
-        let sources = Sources::now(&self.replicas);
-        if let Source::Own { bucket, rest, .. } = &self.source
-            && sources.wait()
-        {
-            let limit = self.listing.limit.map(|limit| limit - self.rows);
-            self.source = Source::Replicas(Box::new(self.replicas.index(*bucket, rest.clone(), limit)));
-        }
-        let rows = &mut self.rows;
-        let mut show = |out: &mut Vec<u8>, key: &str, counters| {
-            if *rows > 0 {
-                out.push(b',');
-            }
-            *rows += 1;
-            push_row(out, key, counters);
-        };
         let mut budget = PageBudget::new(PageLimits::default());
-        let next_start = match &mut self.source {
-            Source::Own { reader, stores, bucket, rest } => loop {
-                match reader.proceed() {
-                    Next::Ask { .. } if budget.is_spent() => return Ok(PageEnd::More),
-                    Next::Ask { source, range } => {
-                        let snapshot = stores[source].snapshot()?;
-                        let rows_max = PageLimits::default().index_rows_max;
-                        reader.page(source, index_page(&snapshot, *bucket, &range, rows_max, &mut budget)?);
+        while !budget.is_spent() {
+            match self.index.next().await? {
+                IndexEntry::Partition(key, counters) => {
+                    if std::mem::replace(&mut self.has_rows, true) {
+                        out.push(b',');
                     }
-                    Next::Show(key, state) => {
-                        rest.pass(&key);
-                        show(out, &key, state.counters);
-                    }
-                    Next::End(next_start) => break next_start,
+                    budget.take(key.len());
+                    push_row(out, &key, counters);
                 }
-            },
-            Source::Replicas(pages) => loop {
-                if budget.is_spent() {
-                    return Ok(PageEnd::More);
+                IndexEntry::End(next_start) => {
+                    push_tail(out, next_start.as_deref());
+                    return Ok(PageEnd::Last);
                 }
-                match pages.next().await? {
-                    Listed::Partition(key, counters) => {
-                        budget.take(key.len());
-                        show(out, &key, counters);
-                    }
-                    Listed::End(next_start) => break next_start,
-                }
-            },
-        };
-        push_tail(out, next_start.as_deref());
-        Ok(PageEnd::Last)
+            }
+        }
+        Ok(PageEnd::More)
     }
 }
 

@@ -2,74 +2,63 @@
 
 use super::accept::Accept;
 use super::item_json::push_values;
-use super::service::{Admitted, JSON, Outcome, Route, Service, TOKEN_HEADER};
+use super::service::{Admitted, JSON, Outcome, Service, TOKEN_HEADER};
 use crate::budget::limits::UNCOUNTED_BYTES_MAX;
 use crate::http::error::ApiError;
-use crate::http::held::{Room, settle, settle_any};
+use crate::http::response_budget::{ResponseBudget, settle_any};
 use actix_web::http::StatusCode;
 use actix_web::http::header::{CONTENT_TYPE, HeaderValue};
 use actix_web::{HttpResponse, HttpResponseBuilder};
-use std::sync::Arc;
 use troupe_actors::causality::{Item, TokenKey, Value};
 use troupe_actors::ids::{ItemKey, Partition};
-use troupe_actors::replication::replicas::Replicas;
-use troupe_actors::store::Snapshot;
+use troupe_actors::replication::Replicas;
 
 const OCTETS: HeaderValue = HeaderValue::from_static("application/octet-stream");
 
-/// Answers with the item as it is now.
+/// Responds with the item's current state.
 pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
-    let accept = Accept::of(request.head)?;
-    let (partition, sort_key) = request.item()?;
-    let shard = partition.shard();
-    let route = service.route(request.control, shard)?;
-    let key = ItemKey { partition: partition.hash, sort_key };
-    if let Route::Replicas = route {
-        let (replicas, room) = (service.replicas.clone(), service.room(request));
-        let tokens = request.control.token_key.clone();
-        return Outcome::later(read_at_replicas(replicas, partition, key, accept, tokens, room));
-    }
-    let store = service.shards.store(shard);
-    let tokens = &request.control.token_key;
-    let bytes = match store.snapshot()?.item(&key)? {
-        Some(item) => match answer_bytes(&item) {
-            ..=UNCOUNTED_BYTES_MAX => return Ok(Outcome::Now(answer(&key, &item, accept, tokens))),
-            bytes => bytes,
-        },
-        None => return Err(ApiError::NoSuchKey),
-    };
-    // A large one is read again when there is room for it: a snapshot would not wait so long.
-    let (store, tokens, room) = (Arc::clone(store), tokens.clone(), service.room(request));
-    let layout = request.control.layout.clone();
-    Outcome::later(async move {
-        // The shard stays here as long as the layout is held.
-        let _layout = layout;
-        let share = room.estimate(bytes).await?;
-        let snapshot = store.snapshot()?;
-        let item = snapshot.item(&key)?.ok_or(ApiError::NoSuchKey)?;
-        Ok(settle(answer(&key, &item, accept, &tokens), share))
-    })
+    let item = RequestedItem::new(service, request)?;
+    // An item without siblings was never written, or its tombstone was collected.
+    Outcome::later(
+        async move { item.read_if(|item| item.sibling_count() > 0).await?.ok_or(ApiError::NoSuchKey) },
+    )
 }
 
-/// Answers with the item as a quorum of its replicas holds it.
-async fn read_at_replicas(
-    replicas: Replicas,
+/// The item that a ReadItem or PollItem names, with everything needed to respond.
+pub(super) struct RequestedItem {
+    pub(super) key: ItemKey,
     partition: Partition,
-    key: ItemKey,
     accept: Accept,
+    replicas: Replicas,
     tokens: TokenKey,
-    room: Room,
-) -> Result<HttpResponse, ApiError> {
-    let (item, share) = room
-        .read(UNCOUNTED_BYTES_MAX, async |bytes_max| {
-            Ok(replicas.item(&replicas.layout(), &partition, &key.sort_key, bytes_max).await?)
+    memory: ResponseBudget,
+}
+
+impl RequestedItem {
+    pub(super) fn new(service: &Service, request: &Admitted<'_>) -> Result<RequestedItem, ApiError> {
+        let accept = Accept::of(request.head)?;
+        let (partition, sort_key) = request.item()?;
+        Ok(RequestedItem {
+            key: ItemKey { partition: partition.hash, sort_key },
+            partition,
+            accept,
+            replicas: service.replicas.clone(),
+            tokens: request.control.token_key.clone(),
+            memory: service.response_budget(request),
         })
-        .await?;
-    // An item without a live value is one that was never written, or whose tombstone was forgotten.
-    if item.sibling_count() == 0 {
-        return Err(ApiError::NoSuchKey);
     }
-    Ok(settle_any(answer(&key, &item, accept, &tokens), share))
+
+    /// Reads the item, and makes its response if it `is_wanted`.
+    pub(super) async fn read_if(
+        &self,
+        is_wanted: impl Fn(&Item<'_>) -> bool,
+    ) -> Result<Option<HttpResponse>, ApiError> {
+        let RequestedItem { key, partition, accept, replicas, tokens, memory } = self;
+        let render = |item: &Item<'_>| is_wanted(item).then(|| answer(key, item, *accept, tokens));
+        let read = async |bytes_max| replicas.read_item(partition, key, bytes_max, &render).await;
+        let (response, share) = memory.read(UNCOUNTED_BYTES_MAX, read).await?;
+        Ok(response.map(|response| settle_any(response, share)))
+    }
 }
 
 /// The most that an answer with the item takes.
@@ -79,7 +68,7 @@ fn answer_bytes(item: &Item<'_>) -> usize {
 }
 
 /// The answer for an item, by the table of the protocol: what the client accepts against how many values there are.
-pub(super) fn answer(key: &ItemKey, item: &Item<'_>, accept: Accept, tokens: &TokenKey) -> HttpResponse {
+fn answer(key: &ItemKey, item: &Item<'_>, accept: Accept, tokens: &TokenKey) -> HttpResponse {
     let mut siblings = item.siblings();
     let first = siblings.next().map(|(_, value)| value);
     let is_single = match (first, siblings.next()) {

@@ -1,10 +1,10 @@
-//! What every call stands on, and what it is given of its request.
+//! What every K2V call receives: the node's services and the admitted request.
 
 use crate::budget::Budget;
 use crate::http::error::ApiError;
 use crate::http::grant::Grant;
-use crate::http::held::Room;
 use crate::http::query::Query;
+use crate::http::response_budget::ResponseBudget;
 use crate::http::route::{Call, Target};
 use crate::http::stop::Stopping;
 use crate::metrics::Top;
@@ -15,10 +15,9 @@ use std::cell::OnceCell;
 use std::sync::Arc;
 use troupe_actors::causality::{Context, Value};
 use troupe_actors::control::{Control, ControlSnapshot};
-use troupe_actors::ids::{Partition, PartitionKey, ShardIndex, SortKey};
-use troupe_actors::replication::replicas::Replicas;
-use troupe_actors::replication::write::plan::PlanError;
-use troupe_actors::shard::{ItemWrite, Shards};
+use troupe_actors::ids::{Partition, PartitionKey, SortKey};
+use troupe_actors::replication::Replicas;
+use troupe_actors::shard::ItemWrite;
 
 /// Carries a causality token in either direction.
 pub(crate) const TOKEN_HEADER: HeaderName = HeaderName::from_static("x-garage-causality-token");
@@ -29,8 +28,6 @@ pub(super) const JSON: HeaderValue = HeaderValue::from_static("application/json"
 /// What calls are served with.
 #[derive(Clone)]
 pub(crate) struct Service {
-    /// The shards of this node.
-    pub(crate) shards: Shards,
     /// The replicas of all shards.
     pub(crate) replicas: Replicas,
     /// Longest value in bytes.
@@ -41,15 +38,6 @@ pub(crate) struct Service {
     pub(crate) stopping: Stopping,
     /// Memory for answers.
     pub(crate) answers: Arc<Budget>,
-}
-
-/// Who is asked about a shard.
-#[derive(Clone)]
-pub(super) enum Route {
-    /// This node alone: its store is read directly.
-    Own,
-    /// As many replicas as the layout asks for.
-    Replicas,
 }
 
 /// A request that may be served: signed by a key with the permission, its body read and compared with its digest.
@@ -76,9 +64,9 @@ pub(crate) struct Admitted<'r> {
 
 /// What became of a request whose body was read.
 pub(crate) enum Outcome {
-    /// It was answered from a snapshot.
+    /// It needs no replica.
     Now(HttpResponse),
-    /// It waits for a shard. It holds nothing of the request that it does not need: polls wait long.
+    /// It waits for replicas. It holds nothing of the request that it does not need: polls wait long.
     Later(LocalBoxFuture<'static, Result<HttpResponse, ApiError>>),
 }
 
@@ -133,18 +121,9 @@ impl Admitted<'_> {
 }
 
 impl Service {
-    /// Who is asked about a shard.
-    pub(super) fn route(&self, control: &ControlSnapshot, shard: ShardIndex) -> Result<Route, PlanError> {
-        let layout = &control.layout;
-        if !layout.is_assigned() {
-            return Err(PlanError::NoLayout);
-        }
-        Ok(if self.replicas.is_sole(layout, shard) { Route::Own } else { Route::Replicas })
-    }
-
     /// Where answers to the request find room.
-    pub(super) fn room(&self, request: &Admitted<'_>) -> Room {
-        Room::new(&self.answers, request.grant.key)
+    pub(super) fn response_budget(&self, request: &Admitted<'_>) -> ResponseBudget {
+        ResponseBudget::new(&self.answers, request.grant.key)
     }
 
     /// Writes the item that the request names: what InsertItem and DeleteItem have in common.
@@ -161,7 +140,6 @@ impl Service {
             None => Context::empty(),
         };
         let shard = partition.shard();
-        self.route(request.control, shard)?;
         let (replicas, layout) = (self.replicas.clone(), request.control.layout.clone());
         let write = ItemWrite { partition, sort_key, context, value };
         Outcome::later(async move {

@@ -19,9 +19,9 @@ impl Run<'_> {
         store: &NodeStore,
         partition: PartitionHash,
     ) -> Result<ControlFlow<()>, String> {
-        let Shared { alone, parts: Parts { runtime, replicas, .. }, .. } = self.shared;
+        let Shared { alone, parts: Parts { runtime, shards, .. }, .. } = self.shared;
         let _alone = alone.lock().unwrap_or_else(PoisonError::into_inner);
-        runtime.block_on(replicas.look_through(partition.shard()));
+        runtime.block_on(shards.look_through(partition.shard()));
         let mut is_healed = false;
         loop {
             let audit = match self.audit(store, partition)? {
@@ -77,10 +77,9 @@ impl Run<'_> {
 
     /// Whether the item is intact now.
     fn heal(&self, kind: Kind, partition: &Partition, sort_key: &SortKey) -> bool {
-        let layout = self.shared.parts.control.snapshot().layout.clone();
         let outcome = match kind {
             Kind::Scrub => {
-                let healed = self.shared.parts.replicas.heal(&layout, partition, sort_key);
+                let healed = self.shared.parts.replicas.replace_damaged_row(partition, sort_key);
                 self.shared.parts.runtime.block_on(healed).map_err(|error| error.to_string())
             }
             Kind::Recount | Kind::Compact => Err("a scrub replaces it".to_owned()),
@@ -106,13 +105,13 @@ impl Run<'_> {
 
     /// Rows may be gone of which the shard's clock says that they were stored here: other replicas would take them for deleted.
     fn distrust(&mut self, shard: ShardIndex) -> Result<(), String> {
-        let Parts { control, replicas, runtime, .. } = &self.shared.parts;
+        let Parts { control, shards, runtime, .. } = &self.shared.parts;
         if self.distrusted == Some(shard) || control.snapshot().layout.holders(shard).len() <= 1 {
             return Ok(());
         }
         self.distrusted = Some(shard);
         log::warn!("shard {} lacks rows: it is compared with its other replicas", shard.index());
-        runtime.block_on(replicas.distrust(shard)).map_err(|error| error.to_string())
+        runtime.block_on(shards.distrust(shard)).map_err(|error| error.to_string())
     }
 
     fn correct(&self, shard: ShardIndex, write: Write) -> Result<(), PersistError> {

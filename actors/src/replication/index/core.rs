@@ -1,43 +1,43 @@
-//! Reading a bucket's partitions at several nodes: of every shard, as many replicas as a quorum asks for.
+//! Lists a bucket's partitions from several nodes, so that a read quorum of every shard takes part.
 //!
-//! Replicas that show the same digest for a partition hold the same live values of it, and so the same counters. Where
-//! they differ, the partition is counted over merged keys ([`crate::replication::index::outline`]). A replica does not show a partition that
-//! holds no value; if none does, their join holds none either.
+//! Replicas with the same digest for a partition hold the same live values, and so the same counters. Where digests
+//! differ, the partition is counted over merged keys ([`super::outline`]). A replica omits a partition without values.
+//! If all replicas omit it, their join has no values either.
 
 use crate::ids::{BucketId, NodeId, PartitionHash, PartitionKey, ShardIndex};
 use crate::mutation::{Mutation, is_on};
-use crate::replication::range_read::cursor::Limit;
+use crate::replication::range_read::cursor::ResultLimit;
 use crate::replication::range_read::merge::order;
 use crate::store::counters::PartitionCounters;
 use crate::store::range::KeyRange;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// A partition as one node shows it.
+/// One node's entry for a partition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CountedPartition {
     /// Its key.
     pub key: String,
-    /// What it holds there.
+    /// Its counters on that node.
     pub counters: PartitionCounters,
-    /// What is alive in it there.
+    /// The digest of its live dots on that node.
     pub digest: u64,
 }
 
-/// What a node answers: the partitions that it shows of a range, up to some key.
+/// One node's partitions of a range, up to some key.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct PartitionsPage {
     /// In the order of the range.
     pub rows: Vec<CountedPartition>,
-    /// The last key up to which the node looked, itself included; `None` if it looked at the whole range.
+    /// The last key that the node scanned; `None` if it scanned the whole range.
     pub upto: Option<String>,
-    /// Shards of which the node's rows count towards no quorum.
+    /// Shards in which the node may not vote.
     pub voteless: BTreeSet<ShardIndex>,
 }
 
-/// Who may be read: shards with the same replicas together.
+/// The read sets of all shards. Shards with the same replicas share one.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReadSets {
-    /// Each with how many of its replicas a read takes.
+    /// Each set with its read quorum.
     pub sets: Vec<(Vec<NodeId>, usize)>,
     /// By shard, which of `sets`.
     pub by_shard: Vec<u16>,
@@ -49,18 +49,18 @@ impl ReadSets {
     }
 }
 
-/// What a reader wants done next.
+/// What the shell must do next.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Next {
+pub enum IndexStep {
     /// Ask each of these nodes for a page of its range, and report [`IndexRead::page`] or [`IndexRead::failed`].
     Ask(Vec<(NodeId, KeyRange)>),
     /// Count a partition over the merged keys of these replicas, and report [`IndexRead::counted`].
     Count(String, Vec<NodeId>),
-    /// Show a partition.
-    Show(String, PartitionCounters),
-    /// Nothing is left, or the limit is reached: then this is the first key that was not shown.
+    /// Return a partition to the client.
+    Emit(String, PartitionCounters),
+    /// The end of the listing. If the limit ended it, this is the first key that was left out.
     End(Option<String>),
-    /// Of some shard too few replicas answer.
+    /// Too few replicas of some shard answered.
     Unavailable,
 }
 
@@ -69,18 +69,18 @@ pub enum Next {
 pub struct IndexRead {
     bucket: BucketId,
     sets: ReadSets,
-    /// Who is read, and has not failed.
+    /// The nodes that are read and have not failed.
     sources: BTreeMap<NodeId, Source>,
-    /// Who can be read instead, the nearest first.
+    /// Nodes that can replace a failed one, the nearest first.
     spare: VecDeque<NodeId>,
-    /// What no source was read beyond.
+    /// The part of the range that has not been emitted.
     rest: KeyRange,
-    limit: Limit,
-    /// A partition that was counted and not yet shown.
+    limit: ResultLimit,
+    /// A partition that was recounted and not yet emitted.
     counted: Option<(String, PartitionCounters)>,
 }
 
-/// What one node has still to contribute.
+/// One node's buffered rows and cursor.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Source {
     rows: VecDeque<CountedPartition>,
@@ -90,7 +90,7 @@ struct Source {
 }
 
 impl IndexRead {
-    /// A reader of `range` that shows at most `limit` partitions. `nodes` can be asked, the nearest first.
+    /// A reader of at most `limit` partitions of `range`. `nodes` are the reachable nodes, the nearest first.
     pub fn new(
         bucket: BucketId,
         sets: ReadSets,
@@ -99,17 +99,17 @@ impl IndexRead {
         limit: Option<u64>,
     ) -> IndexRead {
         let (sources, spare) = (BTreeMap::new(), nodes.into());
-        IndexRead { bucket, sets, sources, spare, rest: range, limit: Limit(limit), counted: None }
+        IndexRead { bucket, sets, sources, spare, rest: range, limit: ResultLimit(limit), counted: None }
     }
 
-    /// Goes on at the replicas of another layout version, from where the listing stands.
+    /// Continues at the replicas of another layout version.
     pub fn move_to(&mut self, sets: ReadSets, nodes: Vec<NodeId>) {
         (self.sets, self.sources, self.spare) = (sets, BTreeMap::new(), nodes.into());
     }
 
-    /// What to do next. A partition is only shown once every source has shown its next one, or that it has none.
-    pub fn proceed(&mut self) -> Next {
-        // Partitions that are not shown are passed one after the other, however many there are.
+    /// The next step. A partition is emitted only when every source has returned its next partition or its end.
+    pub fn proceed(&mut self) -> IndexStep {
+        // A loop, not recursion: any number of partitions may be skipped.
         loop {
             if let Some(next) = self.step() {
                 return next;
@@ -117,29 +117,29 @@ impl IndexRead {
         }
     }
 
-    /// The next thing to do, if the next partition leads to one.
-    fn step(&mut self) -> Option<Next> {
+    /// The step for the next partition; `None` if it is skipped.
+    fn step(&mut self) -> Option<IndexStep> {
         if let Some((key, counters)) = self.counted.take() {
-            return self.show(key, counters);
+            return self.emit(key, counters);
         }
         if !self.cover() {
-            return Some(Next::Unavailable);
+            return Some(IndexStep::Unavailable);
         }
         let unknown = |source: &Source| if source.rows.is_empty() { source.rest.clone() } else { None };
         let asks = self.sources.iter().filter_map(|(node, source)| Some((*node, unknown(source)?)));
         let asks: Vec<_> = asks.collect();
         if !asks.is_empty() {
-            return Some(Next::Ask(asks));
+            return Some(IndexStep::Ask(asks));
         }
         let is_descending = self.rest.descending;
         let heads = self.sources.values().filter_map(|source| Some(source.rows.front()?.key.as_str()));
         let Some(key) = heads.min_by(|a, b| order(a, b, is_descending)).map(str::to_owned) else {
-            return Some(Next::End(None));
+            return Some(IndexStep::End(None));
         };
         self.judge(key)
     }
 
-    /// Takes what a node answered.
+    /// Buffers a node's page.
     pub fn page(&mut self, node: NodeId, page: PartitionsPage) {
         let Some(source) = self.sources.get_mut(&node) else { return };
         source.rows.extend(page.rows);
@@ -151,7 +151,7 @@ impl IndexRead {
         source.rest = source.rest.take().filter(|rest| !rest.is_void());
     }
 
-    /// A node does not answer: others take its place, from where the listing stands.
+    /// A node did not answer. Spare nodes replace it from the current key on.
     pub fn failed(&mut self, node: NodeId) {
         self.sources.remove(&node);
     }
@@ -162,8 +162,8 @@ impl IndexRead {
         self.counted = Some((key, counters));
     }
 
-    /// Shows the next partition if its replicas agree on it.
-    fn judge(&mut self, key: String) -> Option<Next> {
+    /// Emits the partition if its replicas agree on it, and has it recounted otherwise.
+    fn judge(&mut self, key: String) -> Option<IndexStep> {
         let Ok(partition) = PartitionKey::new(&key) else {
             self.pass(&key);
             return None;
@@ -172,30 +172,30 @@ impl IndexRead {
         let (replicas, quorum) = self.sets.of(shard);
         let voters: Vec<NodeId> = self.voters(replicas, shard).collect();
         if voters.len() < *quorum {
-            return Some(Next::Unavailable);
+            return Some(IndexStep::Unavailable);
         }
         let rows: Vec<Option<&CountedPartition>> =
             voters.iter().map(|node| self.sources[node].rows.front().filter(|row| row.key == key)).collect();
         let first = rows.iter().copied().flatten().next().cloned();
         let Some(first) = first else {
-            // Only nodes that no longer hold the shard show it.
+            // Only former replicas of the shard list it.
             self.pass(&key);
             return None;
         };
         let agrees = |row: &Option<&CountedPartition>| row.is_some_and(|row| *row == first);
         if rows.iter().all(agrees) || is_on(Mutation::IndexFromOneReplica) {
             self.pass(&key);
-            self.show(key, first.counters)
+            self.emit(key, first.counters)
         } else {
-            Some(Next::Count(key, voters))
+            Some(IndexStep::Count(key, voters))
         }
     }
 
-    fn show(&mut self, key: String, counters: PartitionCounters) -> Option<Next> {
+    fn emit(&mut self, key: String, counters: PartitionCounters) -> Option<IndexStep> {
         if counters.entries == 0 {
             return None;
         }
-        Some(if self.limit.admits() { Next::Show(key, counters) } else { Next::End(Some(key)) })
+        Some(if self.limit.admits() { IndexStep::Emit(key, counters) } else { IndexStep::End(Some(key)) })
     }
 
     fn pass(&mut self, key: &str) {
@@ -214,7 +214,7 @@ impl IndexRead {
         replicas.iter().filter(votes).copied()
     }
 
-    /// Takes in spare nodes until a quorum of each shard's replicas is read. `false`: there are too few of them.
+    /// Adds spare nodes until a quorum of each shard's replicas is read. Returns `false` if there are too few.
     fn cover(&mut self) -> bool {
         let voteless: BTreeSet<(NodeId, u16)> = self
             .sources

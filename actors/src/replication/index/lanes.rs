@@ -1,74 +1,78 @@
-//! Reading a bucket's partitions from several sources, in key order.
+//! Merges the partitions of one node's lanes in key order. Each lane is a *source*.
 
 use crate::mutation::{Mutation, is_on};
-use crate::replication::range_read::cursor::Limit;
+use crate::replication::range_read::cursor::ResultLimit;
 use crate::store::partition::PartitionState;
 use crate::store::range::KeyRange;
 use std::collections::VecDeque;
 
-/// What a source answers: the partitions that it holds of a range, up to some key.
+/// One lane's partitions of a range, up to some key.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct IndexPage {
     /// In the order of the range.
     pub rows: Vec<(String, PartitionState)>,
-    /// The last key up to which the source looked, itself included; `None` if it looked at the whole range.
+    /// The last key that was scanned; `None` if the whole range was.
     pub upto: Option<String>,
 }
 
-/// What a reader of the index wants done next.
+/// What the caller must do next.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Next {
-    /// Ask a source for a page of this range, and give it to [`IndexReader::page`].
+pub enum LaneStep {
+    /// Ask a source for a page of this range, and give it to [`LaneIndexReader::page`].
     Ask {
         /// Which source.
         source: usize,
         /// What is left of the range there.
         range: KeyRange,
     },
-    /// Show a partition.
-    Show(String, PartitionState),
-    /// Nothing is left, or the limit is reached: then this is the first key that was not shown.
+    /// Return a partition.
+    Emit(String, PartitionState),
+    /// The end of the listing. If the limit ended it, this is the first key that was left out.
     End(Option<String>),
 }
 
-/// A reader of the index. A partition lies in one of its sources: the sources are a node's stores.
+/// A reader of one node's index. Each partition lies in exactly one lane.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct IndexReader {
+pub struct LaneIndexReader {
     sources: Vec<Source>,
-    limit: Limit,
+    limit: ResultLimit,
     is_descending: bool,
 }
 
-/// What one source has still to contribute.
+/// One lane's buffered rows and cursor.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Source {
-    /// Read and not yet shown.
+    /// Read and not yet emitted.
     rows: VecDeque<(String, PartitionState)>,
     /// Not yet read; `None` once the source holds nothing more.
     rest: Option<KeyRange>,
 }
 
-impl IndexReader {
-    /// A reader of `range` in so many sources that shows at most `limit` partitions.
-    pub fn new(sources: usize, range: &KeyRange, limit: Option<u64>) -> IndexReader {
+impl LaneIndexReader {
+    /// A reader of at most `limit` partitions of `range`, from `sources` lanes.
+    pub fn new(sources: usize, range: &KeyRange, limit: Option<u64>) -> LaneIndexReader {
         let rest = (!range.is_void()).then_some(range);
         let sources = (0..sources).map(|_| Source { rows: VecDeque::new(), rest: rest.cloned() });
-        IndexReader { sources: sources.collect(), limit: Limit(limit), is_descending: range.descending }
+        LaneIndexReader {
+            sources: sources.collect(),
+            limit: ResultLimit(limit),
+            is_descending: range.descending,
+        }
     }
 
-    /// What to do next. A partition is only shown once every source has shown its next one, or that it has none.
-    pub fn proceed(&mut self) -> Next {
+    /// The next step. A partition is emitted only when every lane has returned its next partition or its end.
+    pub fn proceed(&mut self) -> LaneStep {
         let unknown = |source: &Source| if source.rows.is_empty() { source.rest.clone() } else { None };
         if let Some((source, range)) =
             self.sources.iter().enumerate().find_map(|(at, source)| Some((at, unknown(source)?)))
         {
-            return Next::Ask { source, range };
+            return LaneStep::Ask { source, range };
         }
-        let Some((key, state)) = self.pop() else { return Next::End(None) };
-        if self.limit.admits() { Next::Show(key, state) } else { Next::End(Some(key)) }
+        let Some((key, state)) = self.pop() else { return LaneStep::End(None) };
+        if self.limit.admits() { LaneStep::Emit(key, state) } else { LaneStep::End(Some(key)) }
     }
 
-    /// Takes what a source answered. Partitions that hold nothing any more are not shown.
+    /// Buffers a lane's page, without the partitions that have no entries.
     pub fn page(&mut self, source: usize, page: IndexPage) {
         let source = &mut self.sources[source];
         source.rows.extend(page.rows.into_iter().filter(|(_, state)| state.counters.entries > 0));

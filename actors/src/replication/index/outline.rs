@@ -1,6 +1,6 @@
 //! Counting a partition over the merged keys of several replicas, without their values.
 //!
-//! Each value is replaced by its *outline*, by which equal values are told from different ones:
+//! Each value is replaced by its *outline*, which is enough to tell equal values from different ones:
 //!
 //! ```text
 //! outline   length u64 LE ‖ first 16 bytes of SHA-256 of the value

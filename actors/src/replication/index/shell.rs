@@ -1,182 +1,206 @@
-//! The index of a bucket over all nodes that hold parts of it: what asks, for [`crate::replication::index::core`], which decides.
+//! Runs an [`IndexRead`]: fetches pages of partitions, and recounts the partitions on which replicas differ.
 
-use crate::ids::{BucketId, NodeId, Partition, PartitionKey, ShardIndex, SortKey};
+use super::core::{CountedPartition, IndexRead, IndexStep, PartitionsPage, ReadSets};
+use super::lanes::{LaneIndexReader, LaneStep};
+use super::outline::counters_of_outline;
+use crate::ids::{BucketId, ItemKey, NodeId, Partition, PartitionKey, ShardIndex, SortKey};
 use crate::layout::Layout;
 use crate::limits::{COUNT_REPAIRS_MAX, INDEX_PAGE_ROWS_MAX};
-use crate::replication::index::core::{CountedPartition, IndexRead, Next, PartitionsPage, ReadSets};
-use crate::replication::index::outline::counters_of_outline;
-use crate::replication::message::{Form, Message, PartitionsAnswer, WireRange};
+use crate::replication::error::ReadError;
+use crate::replication::item_read;
+use crate::replication::local_replica::{self, PageRequest};
+use crate::replication::message::{Message, PageForm, PartitionRow, PartitionsAnswer, WireRange};
 use crate::replication::range_read::cursor::{PageLimits, Selection};
 use crate::replication::range_read::merge::{ReplicaPage, merge_pages};
-use crate::replication::range_read::shell::{Question, Shown};
-use crate::replication::replicas::{ReadError, Replicas};
-use crate::replication::serve;
+use crate::replication::range_read::shell::{PageFailure, state_pages};
+use crate::replication::router::Router;
 use crate::store::counters::PartitionCounters;
 use crate::store::range::KeyRange;
-use bytes::Bytes;
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::join_all;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
-impl Replicas {
-    /// A reader of the index over all nodes that hold parts of it.
-    pub fn index(&self, bucket: BucketId, range: KeyRange, limit: Option<u64>) -> IndexPages {
-        let layout = self.layout();
-        let (sets, nodes) = self.read_sets(&layout);
-        let read = IndexRead::new(bucket, sets, nodes, range, limit);
-        IndexPages { replicas: self.clone(), reads_by: layout.reads_by(), bucket, read }
-    }
-
-    /// The replicas that are read, and all their nodes, the nearest first.
-    fn read_sets(&self, layout: &Layout) -> (ReadSets, Vec<NodeId>) {
-        let mut sets = ReadSets { sets: Vec::new(), by_shard: Vec::new() };
-        for shard in ShardIndex::all() {
-            let set = layout.read_set(shard);
-            let set = (set.nodes.to_vec(), set.read_quorum);
-            let known = sets.sets.iter().rposition(|known| *known == set);
-            let at = known.unwrap_or_else(|| {
-                sets.sets.push(set);
-                sets.sets.len() - 1
-            });
-            // No more sets than shards.
-            sets.by_shard.push(u16::try_from(at).unwrap_or(u16::MAX));
-        }
-        let nodes: BTreeSet<NodeId> = sets.sets.iter().flat_map(|(nodes, _)| nodes.iter().copied()).collect();
-        (sets, self.nearest(&Vec::from_iter(nodes)))
-    }
-}
-
-/// The index while it is read.
+/// A listing of a bucket's partitions. It holds no layout between two entries, and follows layout changes.
 pub struct IndexPages {
-    replicas: Replicas,
-    /// The layout version whose replicas `read` asks.
-    reads_by: u64,
+    router: Arc<Router>,
     bucket: BucketId,
-    read: IndexRead,
+    state: State,
 }
 
-/// What comes next in an index.
+enum State {
+    /// The shortcut while this node is the only replica of all shards. A quorum read continues with `rest` and `limit`.
+    Sole { reader: LaneIndexReader, rest: KeyRange, limit: Option<u64> },
+    /// `reads_by` is the layout version whose replicas `read` asks.
+    Quorum { read: Box<IndexRead>, reads_by: u64 },
+}
+
+/// The next entry of an index.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Listed {
+pub enum IndexEntry {
     /// A partition.
     Partition(String, PartitionCounters),
-    /// Nothing is left, or the limit is reached: then this is the first key that was not shown.
+    /// The end of the listing. If the limit ended it, this is the first key that was left out.
     End(Option<String>),
 }
 
 impl IndexPages {
-    /// The next partition.
+    pub(crate) fn new(
+        router: Arc<Router>,
+        bucket: BucketId,
+        rest: KeyRange,
+        limit: Option<u64>,
+    ) -> IndexPages {
+        let reader = LaneIndexReader::new(router.shards().stores().len(), &rest, limit);
+        IndexPages { router, bucket, state: State::Sole { reader, rest, limit } }
+    }
+
+    /// The next entry.
     ///
     /// # Errors
-    /// [`ReadError`].
-    pub async fn next(&mut self) -> Result<Listed, ReadError> {
+    /// [`ReadError::Unavailable`] or [`ReadError::Store`].
+    pub async fn next(&mut self) -> Result<IndexEntry, ReadError> {
+        let IndexPages { router, bucket, state } = self;
         loop {
-            // Held for one step.
-            let layout = self.replicas.layout();
-            if std::mem::replace(&mut self.reads_by, layout.reads_by()) != layout.reads_by() {
-                let (sets, nodes) = self.replicas.read_sets(&layout);
-                self.read.move_to(sets, nodes);
-            }
-            match self.read.proceed() {
-                Next::Ask(asks) => self.ask(asks).await,
-                Next::Count(key, nodes) => self.count(key, &nodes).await,
-                Next::Show(key, counters) => return Ok(Listed::Partition(key, counters)),
-                Next::End(next) => return Ok(Listed::End(next)),
-                Next::Unavailable => return Err(ReadError::Unavailable),
-            }
-        }
-    }
-
-    async fn ask(&mut self, asks: Vec<(NodeId, KeyRange)>) {
-        let nodes: Vec<NodeId> = asks.iter().map(|(node, _)| *node).collect();
-        let asks = asks.iter().map(|(node, range)| self.partitions_at(*node, range));
-        for (node, page) in nodes.into_iter().zip(join_all(asks).await) {
-            match page {
-                Some(page) => self.read.page(node, page),
-                None => self.read.failed(node),
-            }
-        }
-    }
-
-    fn partitions_at(&self, node: NodeId, range: &KeyRange) -> BoxFuture<'static, Option<PartitionsPage>> {
-        let inner = &self.replicas.inner;
-        if node == inner.node {
-            let page = serve::partitions(&inner.shards, self.bucket, range, INDEX_PAGE_ROWS_MAX);
-            let page = page.inspect_err(|error| log::error!("the index is read at other nodes: {error}"));
-            return Box::pin(std::future::ready(page.ok().map(partitions_page)));
-        }
-        let rows_max = u32::try_from(INDEX_PAGE_ROWS_MAX).unwrap_or(u32::MAX);
-        let question = Message::PartitionsPage { bucket: self.bucket, range: WireRange::of(range), rows_max };
-        let answer = self.replicas.ask(node, &question);
-        Box::pin(async move {
-            let body: Bytes = answer.await.ok()?;
-            PartitionsAnswer::decode(&body).ok().map(partitions_page)
-        })
-    }
-
-    /// Counts a partition over the merged keys of its replicas, and has those repaired that differ.
-    async fn count(&mut self, key: String, nodes: &[NodeId]) {
-        let Ok(name) = PartitionKey::new(&key) else {
-            return self.read.counted(key, PartitionCounters::default());
-        };
-        let partition = Partition::new(self.bucket, name);
-        let mut selection = Selection::Range(KeyRange::all());
-        let (mut counters, mut differing) = (PartitionCounters::default(), Vec::new());
-        loop {
-            let question = Question {
-                partition: &partition,
-                selection: &selection,
-                limits: PageLimits::default(),
-                wants_hashes: false,
-            };
-            let forms = std::iter::repeat(Form::Outlines);
-            let mut pages = Vec::new();
-            for shown in self.replicas.ask_all(nodes, forms, question).await {
-                match shown {
-                    Ok(Shown::States(page)) => pages.push(page),
-                    Ok(Shown::Hashes(_) | Shown::Larger(_)) => return self.read.failed(nodes[pages.len()]),
-                    Err(node) => return self.read.failed(node),
+            match state {
+                State::Sole { reader, rest, limit } => match reader.proceed() {
+                    LaneStep::Ask { source, range } => {
+                        let layout = router.layout();
+                        if ShardIndex::all().all(|shard| router.is_sole(&layout, shard)) {
+                            let (shards, rows_max) = (router.shards(), INDEX_PAGE_ROWS_MAX);
+                            let page = local_replica::lane_page(shards, source, *bucket, &range, rows_max)?;
+                            reader.page(source, page);
+                        } else {
+                            let (sets, nodes) = read_sets(router, &layout);
+                            let read = Box::new(IndexRead::new(*bucket, sets, nodes, rest.clone(), *limit));
+                            *state = State::Quorum { read, reads_by: layout.reads_by() };
+                        }
+                    }
+                    LaneStep::Emit(key, partition) => {
+                        rest.pass(&key);
+                        *limit = limit.map(|limit| limit.saturating_sub(1));
+                        return Ok(IndexEntry::Partition(key, partition.counters));
+                    }
+                    LaneStep::End(next) => return Ok(IndexEntry::End(next)),
+                },
+                State::Quorum { read, reads_by } => {
+                    // Held for one step.
+                    let layout = router.layout();
+                    if std::mem::replace(reads_by, layout.reads_by()) != layout.reads_by() {
+                        let (sets, nodes) = read_sets(router, &layout);
+                        read.move_to(sets, nodes);
+                    }
+                    match read.proceed() {
+                        IndexStep::Ask(asks) => Box::pin(ask_all(router, *bucket, read, asks)).await,
+                        IndexStep::Count(key, nodes) => {
+                            match Box::pin(recount(router, *bucket, &key, &nodes)).await {
+                                Ok(counters) => read.counted(key, counters),
+                                Err(PageFailure::Replica(node)) => read.failed(node),
+                                // Outlines have no size limit.
+                                Err(PageFailure::TooLarge(_)) => return Err(ReadError::Unavailable),
+                            }
+                        }
+                        IndexStep::Emit(key, counters) => return Ok(IndexEntry::Partition(key, counters)),
+                        IndexStep::End(next) => return Ok(IndexEntry::End(next)),
+                        IndexStep::Unavailable => return Err(ReadError::Unavailable),
+                    }
                 }
             }
-            let hashes: Vec<BTreeSet<(String, u64)>> = pages.iter().map(ReplicaPage::hashes).collect();
-            let merged = merge_pages(pages, false);
-            for (key, item) in &merged.items {
-                counters = counters.and(counters_of_outline(item));
-                let held = (key.to_string(), item.state_hash());
-                if hashes.iter().any(|hashes| !hashes.contains(&held)) && differing.len() < COUNT_REPAIRS_MAX
-                {
-                    differing.extend(SortKey::new(key));
-                }
-            }
-            match merged.upto {
-                Some(upto) => selection.pass(&upto),
-                None => break,
-            }
         }
-        self.repair_later(partition, differing);
-        self.read.counted(key, counters);
-    }
-
-    /// A read repairs what it finds to differ.
-    fn repair_later(&self, partition: Partition, keys: Vec<SortKey>) {
-        let replicas = self.replicas.clone();
-        self.replicas.inner.runtime.spawn(async move {
-            for key in keys {
-                let _ = replicas.item(&replicas.layout(), &partition, &key, usize::MAX).await;
-            }
-        });
     }
 }
 
-fn partitions_page(answer: PartitionsAnswer<'_>) -> PartitionsPage {
-    let row = |row: crate::replication::message::PartitionRow<'_>| CountedPartition {
+/// The replica sets that are read, and their reachable nodes, the nearest first.
+fn read_sets(router: &Router, layout: &Layout) -> (ReadSets, Vec<NodeId>) {
+    let mut sets = ReadSets { sets: Vec::new(), by_shard: Vec::new() };
+    for shard in ShardIndex::all() {
+        let set = layout.read_set(shard);
+        let set = (set.nodes.to_vec(), set.read_quorum);
+        let known = sets.sets.iter().rposition(|known| *known == set);
+        let at = known.unwrap_or_else(|| {
+            sets.sets.push(set);
+            sets.sets.len() - 1
+        });
+        // There are no more sets than shards.
+        sets.by_shard.push(u16::try_from(at).unwrap_or(u16::MAX));
+    }
+    let nodes: BTreeSet<NodeId> = sets.sets.iter().flat_map(|(nodes, _)| nodes.iter().copied()).collect();
+    (sets, router.nearest(&Vec::from_iter(nodes)))
+}
+
+async fn ask_all(router: &Router, bucket: BucketId, read: &mut IndexRead, asks: Vec<(NodeId, KeyRange)>) {
+    let pages = join_all(asks.iter().map(|(node, range)| partitions_at(router, *node, bucket, range))).await;
+    for ((node, _), page) in asks.into_iter().zip(pages) {
+        match page {
+            Some(page) => read.page(node, page),
+            None => read.failed(node),
+        }
+    }
+}
+
+async fn partitions_at(
+    router: &Router,
+    node: NodeId,
+    bucket: BucketId,
+    range: &KeyRange,
+) -> Option<PartitionsPage> {
+    if node == router.node() {
+        let page = local_replica::partitions(router.shards(), bucket, range, INDEX_PAGE_ROWS_MAX);
+        return local_replica::or_log(page);
+    }
+    let rows_max = u32::try_from(INDEX_PAGE_ROWS_MAX).unwrap_or(u32::MAX);
+    let message = Message::PartitionsPage { bucket, range: WireRange::of(range), rows_max };
+    let body = router.ask(node, &message).await.ok()?;
+    let answer = PartitionsAnswer::decode(&body).ok()?;
+    let row = |row: PartitionRow<'_>| CountedPartition {
         key: row.key.into_owned(),
         counters: row.counters,
         digest: row.digest.0,
     };
-    PartitionsPage {
+    Some(PartitionsPage {
         rows: answer.rows.into_iter().map(row).collect(),
         upto: answer.upto.map(Cow::into_owned),
         voteless: answer.voteless.iter().filter_map(|shard| ShardIndex::new(usize::from(*shard))).collect(),
+    })
+}
+
+/// Counts a partition over the merged outlines of `nodes`, and starts read repair of the items that differ.
+async fn recount(
+    router: &Arc<Router>,
+    bucket: BucketId,
+    key: &str,
+    nodes: &[NodeId],
+) -> Result<PartitionCounters, PageFailure> {
+    let Ok(key) = PartitionKey::new(key) else { return Ok(PartitionCounters::default()) };
+    let partition = Partition::new(bucket, key);
+    let mut selection = Selection::Range(KeyRange::all());
+    let (mut counters, mut differing) = (PartitionCounters::default(), Vec::new());
+    loop {
+        let limits = PageLimits::default();
+        let request = PageRequest { partition: partition.hash, selection: &selection, limits };
+        let pages = state_pages(router, nodes, PageForm::Outlines, request).await?;
+        let hashes: Vec<BTreeSet<(String, u64)>> = pages.iter().map(ReplicaPage::hashes).collect();
+        let merged = merge_pages(pages, false);
+        for (key, item) in &merged.items {
+            counters = counters.and(counters_of_outline(item));
+            let state = (key.to_string(), item.state_hash());
+            if hashes.iter().any(|hashes| !hashes.contains(&state)) && differing.len() < COUNT_REPAIRS_MAX {
+                differing.extend(SortKey::new(key));
+            }
+        }
+        match merged.upto {
+            Some(upto) => selection.pass(&upto),
+            None => break,
+        }
+    }
+    router.spawn(repair(Arc::clone(router), partition, differing));
+    Ok(counters)
+}
+
+/// Reads each item, which repairs the replicas that lack it.
+async fn repair(router: Arc<Router>, partition: Partition, sort_keys: Vec<SortKey>) {
+    for sort_key in sort_keys {
+        let key = ItemKey { partition: partition.hash, sort_key };
+        let _ = item_read::shell::read(&router, &partition, &key, usize::MAX, |_| ()).await;
     }
 }

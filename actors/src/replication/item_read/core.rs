@@ -1,27 +1,27 @@
-//! Reading one item at a quorum: one replica shows its state, others say by a hash whether they hold the same.
+//! Reads one item at a quorum. One replica sends its state; the others send a hash of theirs.
 //!
 //! ```text
 //! nearest ── state ──┐                 equal: answer
 //! second  ── hash  ──┴─▶ compare ──▶ ─┤
-//! third   ── hash, if one is late      differ: state of the other ─▶ merge ─▶ repair who is behind ─▶ answer
+//! third   ── hash, if one is late      differ: state of the other ─▶ merge ─▶ read repair ─▶ answer
 //! ```
 //!
-//! The states are filled with their clocks before they are merged, and a replica without a row holds the empty state:
-//! what it lacks and its clock covers is dead. A replica that may not vote is passed over as if it had not answered.
+//! States are filled with their shard clocks before the merge. A replica without a row has the empty state, so dots
+//! that its clock covers count as deleted. A replica that may not vote is treated as if it had not answered.
 //!
-//! **How many are asked.** A read quorum shows every write that was acknowledged. What a read shows need not have been
-//! acknowledged, though: its writer may still wait, or have been refused. So that every later read shows it as well, a *write*
-//! quorum has to hold it, and as many replicas are asked, and repaired where they are behind, before the answer. For an odd
-//! number of replicas the two quorums are the same. For an even one the read goes on with a read quorum if no more can be reached:
-//! what was acknowledged is then still in every read, while a write that was answered with an error may be in one and not in the
-//! next, until the replicas reach each other again.
+//! **How many replicas are asked.** A read quorum contains every acknowledged write. A read may also find a write that
+//! was not acknowledged: its client may still be waiting, or may have received an error. Later reads must return that
+//! write too, so a *write* quorum must hold it. The read therefore asks that many replicas, and repairs the stale ones
+//! before it answers. For an odd number of replicas both quorums are equal. For an even number the read continues with
+//! a read quorum if no more can be reached. Acknowledged writes are then still in every read, but an unacknowledged one
+//! may be in one read and not in the next, until the replicas reach each other again.
 //!
-//! A replica that does not merge the state, or not soon, is stood in for by another one. If then fewer than a read quorum hold
-//! the state, nothing is shown. Where enough hold it, the answer does not wait for the repair of the others.
+//! A replica that fails or is slow to store a repair is replaced by another. If fewer than a read quorum hold the state
+//! after that, the read fails. If enough replicas hold it, the answer does not wait for the repair of the others.
 //!
-//! While the layout changes, the same is asked of every live version: a later read may be of the next one's replicas. They may have
-//! compared themselves before the value came to the replicas that are read now. A version that is not complete is asked and not
-//! needed ([`crate::layout::Layout::other_sets`]): new nodes that die take no data offline.
+//! During a layout change the same rule applies to every live version. A later read may use the next version's
+//! replicas, which may have synced before the value reached the current ones. An incomplete version is asked but not
+//! required ([`crate::layout::Layout::other_sets`]), so the death of new nodes takes no data offline.
 
 use crate::causality::Item;
 use crate::ids::NodeId;
@@ -30,36 +30,36 @@ use crate::mutation::{Mutation, is_on};
 use crate::replication::item_read::state::ReplicaItem;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// What a read wants done.
+/// What the shell must do.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect {
     /// Ask a replica for its state, and report [`Event::State`] or [`Event::Failed`].
     AskState(NodeId),
     /// Ask a replica for the hash of its state, and report [`Event::Hash`] or [`Event::Failed`].
     AskHash(NodeId),
-    /// Report [`Event::Late`] once an answer takes longer than usual. At most one is under way.
+    /// Report [`Event::Late`] after the hedge delay. At most one timer runs.
     Hedge,
-    /// Have these replicas merge the state, and report [`Event::Repaired`] for each: the answer waits for as many as it needs.
-    /// There may be more of them while it waits.
+    /// Send the state to these replicas, and report [`Event::Repaired`] for each. The answer waits for as many as it
+    /// needs. More `Repair` effects may follow.
     Repair(Vec<NodeId>, Item<'static>),
-    /// Have these replicas merge the state, and do not wait for it.
+    /// Send the state to these replicas without waiting.
     RepairLater(Vec<NodeId>, Item<'static>),
-    /// Answer with this item; one without a live value does not exist. Nothing comes after it.
+    /// Answer with this item. An item without siblings does not exist. This is the last effect.
     Answer(Item<'static>),
-    /// Too few replicas answer. Nothing comes after it.
+    /// Too few replicas answered. This is the last effect.
     Unavailable,
 }
 
-/// What happens to a read.
+/// What the shell reports.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
-    /// A replica that may vote showed its state.
+    /// A voting replica returned its state.
     State(NodeId, ReplicaItem),
-    /// A replica that may vote told the hash of its state.
+    /// A voting replica returned its state hash.
     Hash(NodeId, u64),
     /// A replica cannot be asked, did not answer, or may not vote.
     Failed(NodeId),
-    /// An answer takes longer than usual.
+    /// The hedge delay has passed.
     Late,
     /// Whether a replica holds the state now, durably.
     Repaired(NodeId, bool),
@@ -76,9 +76,9 @@ enum Known {
 /// One read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ItemRead {
-    /// So many replicas have to answer.
+    /// How many replicas must answer.
     needed: usize,
-    /// So many are to hold what is shown, if they can be reached.
+    /// How many replicas should hold the result, if they can be reached.
     wanted: usize,
     /// The replicas of the other live layout versions.
     others: Vec<ReplicaSet>,
@@ -95,7 +95,7 @@ struct Repairing {
     holders: BTreeSet<NodeId>,
     /// Replicas that were asked to merge it.
     asked: BTreeSet<NodeId>,
-    /// Those of them that have not said what became of it.
+    /// Those of them that have not answered.
     awaited: BTreeSet<NodeId>,
 }
 
@@ -160,7 +160,7 @@ impl ItemRead {
                 repairing.awaited.is_empty()
             }
             Event::Late => !std::mem::replace(&mut self.is_hedged, true),
-            // Whatever else comes late changes nothing any more.
+            // Other late events have no effect.
             _ => false,
         };
         let another = if needs_another { self.stand_in(&mut repairing) } else { None };
@@ -173,7 +173,7 @@ impl ItemRead {
         effects.into_iter().collect()
     }
 
-    /// A replica of the read set that was not asked to merge the state yet, unless enough of them hold it.
+    /// Picks a replica of the read set that has not been sent the repair yet, unless enough replicas hold the state.
     fn stand_in(&mut self, repairing: &mut Repairing) -> Option<NodeId> {
         if self.holding(&repairing.holders) >= self.wanted {
             return None;
@@ -223,7 +223,7 @@ impl ItemRead {
         let holders = self.replicas.iter().filter(|(_, known)| holds(known)).map(|(node, _)| *node);
         let holders: BTreeSet<NodeId> = holders.collect();
         let merged = merged.into_owned();
-        // What does not exist cannot step back behind a value.
+        // A missing item needs no repair in other versions: no later read can return something older.
         if merged.sibling_count() == 0 {
             self.others.clear();
         }
@@ -241,7 +241,7 @@ impl ItemRead {
         effects.push(Effect::Answer(merged));
     }
 
-    /// How many replicas have to show the merged state: as many as are wanted, or all that can be reached.
+    /// How many replicas must agree on the merged state: `wanted`, or all reachable ones if there are fewer.
     fn expected(&self) -> usize {
         if self.candidates.is_empty() { self.wanted.min(self.replicas.len()) } else { self.wanted }
     }
@@ -251,18 +251,18 @@ impl ItemRead {
         self.replicas.keys().filter(|node| holders.contains(node)).count()
     }
 
-    /// Whether every later read shows what these replicas hold, as far as can be seen to, whichever layout version it goes by.
+    /// Whether these holders are enough for every later read to return the state, in any live layout version.
     fn is_safe(&self, holders: &BTreeSet<NodeId>) -> bool {
         self.holding(holders) >= self.expected() && self.others.iter().all(|set| is_held(set, holders))
     }
 
-    /// Whether so many replicas hold it that it may be shown although no more of them take it.
+    /// Whether these holders are enough to answer when no further repair succeeds.
     fn is_readable(&self, holders: &BTreeSet<NodeId>) -> bool {
         let is_enough = |set: &ReplicaSet| set.count(holders) >= set.read_quorum;
         self.holding(holders) >= self.needed && self.others.iter().all(is_enough)
     }
 
-    /// Asks for the states of those that hold another one, or of the first if nobody has shown any.
+    /// Fetches the states whose hash differs from `merged`, or one state if there is none yet.
     fn ask_missing_state(&mut self, merged: Option<u64>, effects: &mut Vec<Effect>) {
         let missing = |known: &Known| matches!(known, Known::Hash(hash) if Some(*hash) != merged);
         let mut missing: Vec<NodeId> =
@@ -276,7 +276,7 @@ impl ItemRead {
         }
     }
 
-    /// Has as many replicas asked as are wanted and can be reached; the first of all for its state.
+    /// Asks replicas until `wanted` are in use or none is left. The first is asked for its state.
     fn fill_up(&mut self, effects: &mut Vec<Effect>) {
         while self.replicas.len() < self.wanted && self.ask_next(effects) {}
         if self.replicas.len() < self.needed {

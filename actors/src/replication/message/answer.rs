@@ -1,13 +1,14 @@
-//! What replicas answer to questions about what they hold.
+//! The answers of replicas to reads.
 //!
 //! ```text
 //! every answer   may vote bool ‖ …: whether it counts towards a quorum of reads
 //! digest         0 | 1 hash u64 LE of what is alive
 //! state          clock ‖ 0 | 1 item | 2 bytes
-//! page           clock ‖ upto 0 | 1 key ‖ 0 [(key, item)] | 1 [(key, hash u64 LE)] | 2 [(key, item)] | 3 bytes
+//! page           clock ‖ upto 0 | 1 key ‖ 0 [(key, item)] | 1 [(key, hash u64 LE)] | 2 bytes
 //! partitions     shards that may not vote [varint] instead of one bool ‖ upto 0 | 1 key ‖ [(key, counters, digest u64 LE)]
 //! subscribe      0 subscribed | 1 too many | 2 stopping
 //! changes        marker's pair 0 | 1 (actor, time) ‖ 0 everything | 1 [key] | 2 as the rows say | 3 marker expired
+//! changed keys   no vote ‖ upto 0 | 1 key ‖ [key]
 //! ```
 
 use super::{MessageError, decode, encode};
@@ -43,10 +44,44 @@ pub struct StateAnswer<'a> {
 pub enum WireState<'a> {
     /// No row.
     Missing,
-    /// This.
+    /// The stripped state.
     Item(#[serde(borrow)] WireItem<'a>),
-    /// More than was asked for: so many bytes of values.
-    Larger(u64),
+    /// The state has this many bytes of values, which exceeds the request's limit.
+    TooLarge(u64),
+}
+
+impl WireState<'_> {
+    /// Encodes an item, which is empty if it has no row, or the size of one that is too large.
+    pub fn of(item: &Result<Item<'_>, usize>) -> WireState<'static> {
+        match item {
+            Ok(item) if item.is_empty() => WireState::Missing,
+            Ok(item) => WireState::Item(WireItem::of(item)),
+            Err(bytes) => WireState::TooLarge(*bytes as u64),
+        }
+    }
+
+    /// The inverse of [`WireState::of`].
+    ///
+    /// # Errors
+    /// [`MessageError::Malformed`].
+    pub fn open(&self) -> Result<Result<Item<'static>, usize>, MessageError> {
+        Ok(match self {
+            WireState::Missing => Ok(Item::empty()),
+            WireState::Item(item) => Ok(item.open()?.into_owned()),
+            WireState::TooLarge(bytes) => Err(usize::try_from(*bytes).unwrap_or(usize::MAX)),
+        })
+    }
+}
+
+/// The answer to [`super::Message::ChangedKeys`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ChangedKeysAnswer<'a> {
+    /// The last key that the replica scanned; `None` if it scanned the whole selection.
+    #[serde(borrow)]
+    pub upto: Option<&'a str>,
+    /// The changed keys, ascending.
+    #[serde(borrow)]
+    pub keys: Vec<&'a str>,
 }
 
 /// The answer to [`super::Message::ItemsPage`].
@@ -56,7 +91,7 @@ pub struct PageAnswer<'a> {
     pub may_vote: bool,
     /// The shard clock that the items were stripped by.
     pub clock: WireClock,
-    /// The last key up to which the replica looked, itself included; `None` if it looked at the whole selection.
+    /// The last key that the replica scanned; `None` if it scanned the whole selection.
     #[serde(borrow)]
     pub upto: Option<Cow<'a, str>>,
     /// The items, in the order of the selection.
@@ -67,22 +102,20 @@ pub struct PageAnswer<'a> {
 /// The items of a page, in the form that was asked for.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum PageRows<'a> {
-    /// [`super::Form::States`]
+    /// [`super::PageForm::States`] or [`super::PageForm::Outlines`]
     States(#[serde(borrow)] Vec<(&'a str, WireItem<'a>)>),
-    /// [`super::Form::Hashes`]
+    /// [`super::PageForm::Hashes`]
     Hashes(#[serde(borrow)] Vec<(&'a str, WireHash)>),
-    /// [`super::Form::Outlines`]
-    Outlines(#[serde(borrow)] Vec<(&'a str, WireItem<'a>)>),
-    /// None: the first item alone is larger than was asked for, and has so many bytes.
-    Larger(u64),
+    /// The first item has this many bytes, which exceeds the request's limit.
+    TooLarge(u64),
 }
 
 /// The answer to [`super::Message::PartitionsPage`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PartitionsAnswer<'a> {
-    /// Shards of which the replica's rows count towards no quorum.
+    /// Shards in which the replica may not vote.
     pub voteless: Vec<u16>,
-    /// The last key up to which the replica looked, itself included; `None` if it looked at the whole range.
+    /// The last key that the replica scanned; `None` if it scanned the whole range.
     #[serde(borrow)]
     pub upto: Option<Cow<'a, str>>,
     /// The partitions, in the order of the range.
@@ -95,9 +128,9 @@ pub struct PartitionsAnswer<'a> {
 pub struct PartitionRow<'a> {
     /// The partition's key.
     pub key: Cow<'a, str>,
-    /// What it holds.
+    /// Its counters.
     pub counters: PartitionCounters,
-    /// What is alive in it: see [`crate::store::counters`].
+    /// The digest of its live dots.
     pub digest: WireHash,
 }
 
@@ -109,7 +142,7 @@ pub enum SubscribeAnswer {
         /// Whether the replica counts towards a quorum.
         may_vote: bool,
     },
-    /// The shard carries as many polls as it may.
+    /// The shard has reached its limit of polls.
     TooMany,
     /// The replica is stopping.
     Stopping,
@@ -120,7 +153,7 @@ pub enum SubscribeAnswer {
 pub struct ChangesAnswer<'a> {
     /// Whether the answer counts towards a quorum.
     pub may_vote: bool,
-    /// How far what the replica shows from now on reaches: its pair of the next marker.
+    /// The replica's pair of the next marker. Snapshots taken from now on contain everything up to it.
     pub reach: Option<(ActorId, u64)>,
     /// Where the changes are.
     #[serde(borrow)]
@@ -130,13 +163,13 @@ pub struct ChangesAnswer<'a> {
 /// Where the changes since a marker are.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum WireSince<'a> {
-    /// The replica does not know the marker.
+    /// The replica does not recognise the marker.
     Everything,
     /// In these items of the range, ascending, and no other.
     Recent(#[serde(borrow)] Vec<Cow<'a, str>>),
-    /// In the items of the range whose rows say that they changed.
+    /// In the rows of the range whose position is above the marker's.
     Unseen,
-    /// A tombstone that the marker's owner has not seen was dropped since.
+    /// A tombstone that the client has not seen was collected.
     Expired,
 }
 
@@ -168,7 +201,7 @@ impl WireClock {
 pub struct WireItem<'a>(#[serde(borrow, with = "serde_bytes")] Cow<'a, [u8]>);
 
 impl<'a> WireItem<'a> {
-    /// What is sent of an item.
+    /// Encodes an item.
     pub fn of(item: &Item<'_>) -> WireItem<'static> {
         WireItem(Cow::Owned(item.encode()))
     }
@@ -200,7 +233,7 @@ macro_rules! answers {
         }
     )*};
 }
-answers!(StateAnswer, PageAnswer, PartitionsAnswer, ChangesAnswer);
+answers!(ChangedKeysAnswer, StateAnswer, PageAnswer, PartitionsAnswer, ChangesAnswer);
 
 impl DigestAnswer {
     /// The bytes that are sent.

@@ -107,7 +107,7 @@ impl<'a> WireSelection<'a> {
     /// The selection that was sent.
     ///
     /// # Errors
-    /// [`MessageError`] if a key or a bound is none, or the keys are in no order.
+    /// [`MessageError`] if a key or a bound is invalid, or the keys are not sorted.
     pub fn open(self) -> Result<Selection, MessageError> {
         match self {
             WireSelection::Range(range) => Ok(Selection::Range(range.open()?)),

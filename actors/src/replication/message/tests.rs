@@ -48,10 +48,9 @@ fn the_bytes_of_entropy_requests_never_change() {
             items_max: 2,
             bytes_max: 128,
             item_bytes_max: 300,
-            form: Form::Hashes,
-            changed_since: Some(vec![(ActorId(1), 2)]),
+            form: PageForm::Hashes,
         },
-        &format!("04{place}0000016101016201028001ac0201010101{}", "02"),
+        &format!("04{place}0000016101016201028001ac0201"),
     );
     let keys = Selection::Keys(vec![SortKey::new("a").unwrap(), SortKey::new("b").unwrap()]);
     check(
@@ -61,10 +60,9 @@ fn the_bytes_of_entropy_requests_never_change() {
             items_max: 1,
             bytes_max: 0,
             item_bytes_max: 0,
-            form: Form::Outlines,
-            changed_since: None,
+            form: PageForm::Outlines,
         },
-        &format!("04{place}010201610162{}", "0100000200"),
+        &format!("04{place}01020161016201000002"),
     );
     let all = KeyRange::all();
     check(
@@ -81,6 +79,8 @@ fn the_bytes_of_entropy_requests_never_change() {
         &Message::Changes { partition, range: WireRange::of(&all), marker: vec![(ActorId(1), 2)] },
         &format!("09{place}020200010102"),
     );
+    let (selection, marker) = (WireSelection::of(&keys), vec![(ActorId(1), 2)]);
+    check(&Message::ChangedKeys { partition, selection, marker }, &format!("0a{place}010201610162010102"));
 }
 
 #[test]
@@ -106,16 +106,14 @@ fn the_bytes_of_answers_never_change() {
     assert_eq!(hex::encode(state.encode()), format!("0001010201{length}{bytes}"));
     let state = |item| StateAnswer { may_vote: true, clock: WireClock::default(), item };
     assert_eq!(hex::encode(state(WireState::Missing).encode()), "010000");
-    assert_eq!(hex::encode(state(WireState::Larger(300)).encode()), "010002ac02");
+    assert_eq!(hex::encode(state(WireState::TooLarge(300)).encode()), "010002ac02");
     let page = |rows| PageAnswer { may_vote: true, clock: clock(), upto: Some("k".into()), rows };
     let states = page(PageRows::States(vec![("k", item())]));
     assert_eq!(hex::encode(states.encode()), format!("0101010201016b0001016b{length}{bytes}"));
     let hashes = page(PageRows::Hashes(vec![("k", hash)]));
     assert_eq!(hex::encode(hashes.encode()), "0101010201016b0101016b0500000000000000");
-    let outlines = page(PageRows::Outlines(vec![]));
-    assert_eq!(hex::encode(outlines.encode()), "0101010201016b0200");
-    let larger = page(PageRows::Larger(300));
-    assert_eq!(hex::encode(larger.encode()), "0101010201016b03ac02");
+    let larger = page(PageRows::TooLarge(300));
+    assert_eq!(hex::encode(larger.encode()), "0101010201016b02ac02");
     let counters = PartitionCounters { entries: 1, conflicts: 2, values: 3, bytes: 4 };
     let rows = vec![PartitionRow { key: "k".into(), counters, digest: hash }];
     let partitions = PartitionsAnswer { voteless: vec![300], upto: None, rows };
@@ -127,16 +125,16 @@ fn the_bytes_of_answers_never_change() {
     assert_eq!(hex::encode(changes(WireSince::Recent(vec!["k".into()])).encode()), "010101020101016b");
     assert_eq!(hex::encode(changes(WireSince::Unseen).encode()), "0101010202");
     assert_eq!(hex::encode(changes(WireSince::Expired).encode()), "0101010203");
+    assert_eq!(hex::encode(ChangedKeysAnswer { upto: Some("k"), keys: vec!["a"] }.encode()), "01016b010161");
 }
 
 #[test]
 fn a_message_beyond_its_bounds_is_refused() {
     let page = |items_max, bytes_max| {
         let selection = WireSelection::Keys(vec![]);
-        let (form, changed_since) = (Form::States, None);
+        let form = PageForm::States;
         let (partition, item_bytes_max) = ([1; 16], 0);
-        Message::ItemsPage { partition, selection, items_max, bytes_max, item_bytes_max, form, changed_since }
-            .encode()
+        Message::ItemsPage { partition, selection, items_max, bytes_max, item_bytes_max, form }.encode()
     };
     assert!(Message::decode(&page(1, 0)).is_ok());
     assert_eq!(Message::decode(&page(0, 0)), Err(MessageError::Bound("items")));
@@ -196,6 +194,7 @@ proptest! {
             prop_assert!(Message::decode(&message.encode()).is_ok());
         }
         let _ = PageAnswer::decode(&bytes).and_then(|page| page.clock.clone().open());
+        let _ = ChangedKeysAnswer::decode(&bytes);
         let _ = (PartitionsAnswer::decode(&bytes), ChangesAnswer::decode(&bytes), StateAnswer::decode(&bytes));
     }
 }

@@ -1,4 +1,4 @@
-//! The pollers of this node that wait for other replicas: the table of subscriptions, and how each poller is woken.
+//! The shell around [`Subscriptions`]: subscribes at other nodes, and wakes this node's pollers.
 
 use crate::ids::NodeId;
 use crate::limits::SUBSCRIBE_TIMEOUT_MS;
@@ -12,9 +12,9 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
-/// The pollers of one node. Clones are the same.
+/// One node's subscriptions at other nodes. Clones share their state.
 #[derive(Clone)]
-pub(crate) struct Watches {
+pub(crate) struct RemoteSubscriptions {
     table: Arc<Mutex<Table>>,
     peers: Peers,
     runtime: Handle,
@@ -23,50 +23,54 @@ pub(crate) struct Watches {
 #[derive(Default)]
 struct Table {
     subscriptions: Subscriptions,
-    waiters: BTreeMap<Waiter, Arc<Ears>>,
+    waiters: BTreeMap<Waiter, Arc<SubscriberState>>,
 }
 
-/// What one poller hears of one replica.
+/// The state of one poller's subscription at one replica.
 #[derive(Debug, Default)]
-struct Ears {
-    heard: Mutex<Heard>,
-    /// One for all replicas that the poller waits for.
-    bell: Arc<Notify>,
+struct SubscriberState {
+    flags: Mutex<Flags>,
+    /// Shared by all subscriptions of the poller.
+    notify: Arc<Notify>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Heard {
+struct Flags {
     is_subscribed: bool,
     is_signalled: bool,
     is_lost: bool,
 }
 
-/// One poller's place at one replica; dropping it frees the place.
-pub(crate) struct Place {
+/// One poller's part in a subscription at one replica. Dropping it unsubscribes.
+pub(crate) struct Subscriber {
     waiter: Waiter,
-    ears: Arc<Ears>,
-    watches: Watches,
+    state: Arc<SubscriberState>,
+    owner: RemoteSubscriptions,
 }
 
-impl Watches {
-    /// Pollers that reach other replicas over `peers`.
-    pub(crate) fn new(peers: Peers, runtime: Handle) -> Watches {
-        Watches { table: Arc::default(), peers, runtime }
+impl RemoteSubscriptions {
+    pub(crate) fn new(peers: Peers, runtime: Handle) -> RemoteSubscriptions {
+        RemoteSubscriptions { table: Arc::default(), peers, runtime }
     }
 
-    /// Asks `peer` to ring `bell` at each commit. Whether it does is heard later.
-    pub(crate) fn join(&self, peer: NodeId, watched: WireWatched<'static>, bell: &Arc<Notify>) -> Place {
-        let ears = Arc::new(Ears { heard: Mutex::default(), bell: Arc::clone(bell) });
+    /// Subscribes at `peer`. `notify` fires when the replica confirms or refuses, and at each commit.
+    pub(crate) fn join(
+        &self,
+        peer: NodeId,
+        watched: WireWatched<'static>,
+        notify: &Arc<Notify>,
+    ) -> Subscriber {
+        let state = Arc::new(SubscriberState { flags: Mutex::default(), notify: Arc::clone(notify) });
         let mut table = self.lock();
         let (waiter, effect) = table.subscriptions.join(peer, watched.clone());
-        table.waiters.insert(waiter, Arc::clone(&ears));
+        table.waiters.insert(waiter, Arc::clone(&state));
         drop(table);
         match effect {
             Some(Effect::Subscribe { peer, poll }) => self.subscribe(peer, poll, watched),
             Some(effect) => self.run([effect]),
             None => {}
         }
-        Place { waiter, ears, watches: self.clone() }
+        Subscriber { waiter, state, owner: self.clone() }
     }
 
     /// A replica signalled a commit.
@@ -81,48 +85,48 @@ impl Watches {
         self.run(effects);
     }
 
-    /// A task of its own: other pollers may share the subscription by the time that this one hangs up.
+    /// Runs as its own task, because other pollers may share the subscription after the first one has gone.
     fn subscribe(&self, peer: NodeId, poll: u64, watched: WireWatched<'static>) {
         let body = Bytes::from(Message::Subscribe { poll, watched }.encode());
         let deadline = Duration::from_millis(SUBSCRIBE_TIMEOUT_MS);
         let answer = self.peers.request(peer, Link::Request, Subsystem::Replication, body, deadline);
-        let watches = self.clone();
+        let owner = self.clone();
         self.runtime.spawn(async move {
             let answer = answer.await.ok().and_then(|body| SubscribeAnswer::decode(&body).ok());
-            // A replica without a vote may miss what was acknowledged without it.
+            // A replica that may not vote may miss acknowledged writes.
             let is_subscribed = answer == Some(SubscribeAnswer::Subscribed { may_vote: true });
-            let effects = watches.lock().subscriptions.answered(poll, is_subscribed);
+            let effects = owner.lock().subscriptions.answered(poll, is_subscribed);
             if effects.is_empty() || !is_subscribed {
-                watches.unsubscribe(peer, poll);
+                owner.unsubscribe(peer, poll);
             }
-            watches.run(effects);
+            owner.run(effects);
         });
     }
 
     fn unsubscribe(&self, peer: NodeId, poll: u64) {
         let body = Bytes::from(Message::Unsubscribe { poll }.encode());
-        // Where it does not arrive the replica signals in vain, until the link ends.
+        // If this is lost, the replica sends useless signals until the link ends.
         let _ = self.peers.tell(peer, Subsystem::Replication, body);
     }
 
     fn run(&self, effects: impl IntoIterator<Item = Effect>) {
         for effect in effects {
             match effect {
-                Effect::Subscribed(waiter) => self.tell(waiter, |heard| heard.is_subscribed = true),
-                Effect::Wake(waiter) => self.tell(waiter, |heard| heard.is_signalled = true),
-                Effect::Lost(waiter) => self.tell(waiter, |heard| heard.is_lost = true),
+                Effect::Subscribed(waiter) => self.update(waiter, |flags| flags.is_subscribed = true),
+                Effect::Wake(waiter) => self.update(waiter, |flags| flags.is_signalled = true),
+                Effect::Lost(waiter) => self.update(waiter, |flags| flags.is_lost = true),
                 Effect::Unsubscribe { peer, poll } => self.unsubscribe(peer, poll),
-                // Only joining asks for it, and sees to it.
+                // Only `join` produces this effect, and handles it itself.
                 Effect::Subscribe { .. } => {}
             }
         }
     }
 
-    fn tell(&self, waiter: Waiter, change: impl FnOnce(&mut Heard)) {
-        let ears = self.lock().waiters.get(&waiter).cloned();
-        if let Some(ears) = ears {
-            change(&mut ears.heard.lock().unwrap_or_else(PoisonError::into_inner));
-            ears.bell.notify_one();
+    fn update(&self, waiter: Waiter, change: impl FnOnce(&mut Flags)) {
+        let state = self.lock().waiters.get(&waiter).cloned();
+        if let Some(state) = state {
+            change(&mut state.flags.lock().unwrap_or_else(PoisonError::into_inner));
+            state.notify.notify_one();
         }
     }
 
@@ -131,35 +135,35 @@ impl Watches {
     }
 }
 
-impl Place {
-    /// Whether the replica rings at each commit.
+impl Subscriber {
+    /// Whether the replica signals each commit.
     pub(crate) fn is_subscribed(&self) -> bool {
-        let heard = self.heard();
-        heard.is_subscribed && !heard.is_lost
+        let flags = self.flags();
+        flags.is_subscribed && !flags.is_lost
     }
 
-    /// Whether the replica rings no more, or never did.
+    /// Whether the subscription ended or was refused.
     pub(crate) fn is_lost(&self) -> bool {
-        self.heard().is_lost
+        self.flags().is_lost
     }
 
-    /// Whether it rang since the last call.
+    /// Whether a commit was signalled since the last call.
     pub(crate) fn take_signal(&self) -> bool {
-        let mut heard = self.ears.heard.lock().unwrap_or_else(PoisonError::into_inner);
-        std::mem::take(&mut heard.is_signalled)
+        let mut flags = self.state.flags.lock().unwrap_or_else(PoisonError::into_inner);
+        std::mem::take(&mut flags.is_signalled)
     }
 
-    fn heard(&self) -> Heard {
-        *self.ears.heard.lock().unwrap_or_else(PoisonError::into_inner)
+    fn flags(&self) -> Flags {
+        *self.state.flags.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Drop for Place {
+impl Drop for Subscriber {
     fn drop(&mut self) {
-        let mut table = self.watches.lock();
+        let mut table = self.owner.lock();
         table.waiters.remove(&self.waiter);
         let effect = table.subscriptions.leave(self.waiter);
         drop(table);
-        self.watches.run(effect);
+        self.owner.run(effect);
     }
 }

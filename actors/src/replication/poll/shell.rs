@@ -1,111 +1,97 @@
-//! Waiting for commits at as many replicas as a read asks.
+//! Subscribing to commits at a read quorum.
 
+use super::remote::Subscriber;
+use crate::ids::ShardIndex;
 use crate::layout::Layout;
 use crate::limits::SUBSCRIBE_TIMEOUT_MS;
+use crate::replication::error::ReadError;
 use crate::replication::message::WireWatched;
-use crate::replication::poll::remote::Place;
-use crate::replication::replicas::Replicas;
-use crate::shard::{PollError, Subscription, Watched};
+use crate::replication::router::Router;
+use crate::shard::{Subscription, Watched};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// A poll does not wait at the replicas.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum WatchError {
-    /// This node's shard refuses.
-    #[error(transparent)]
-    Poll(#[from] PollError),
-    /// Too few replicas take it.
-    #[error("too few replicas can be reached: try again")]
-    Unavailable,
+/// A poller's subscriptions at the replicas of a read quorum. Dropping it ends them.
+#[derive(Default)]
+pub struct QuorumSubscription {
+    local: Option<Subscription>,
+    remote: Vec<Subscriber>,
+    /// Shared by all of `remote`.
+    notify: Arc<Notify>,
 }
 
-impl Replicas {
-    /// Waits for commits to what is watched at as many replicas as a read asks.
-    ///
-    /// # Errors
-    /// [`WatchError`].
-    pub async fn watch(&self, layout: &Layout, watched: Watched) -> Result<Watch, WatchError> {
-        let shard = match &watched {
-            Watched::Item(key) => key.partition.shard(),
-            Watched::Range(partition, _) => partition.shard(),
-        };
-        let (candidates, quorum) = self.readers(layout, shard);
-        let mut candidates = candidates.into_iter();
-        let mut watch = Watch { own: None, places: Vec::new(), bell: Arc::new(Notify::new()) };
-        let deadline = tokio::time::sleep(Duration::from_millis(SUBSCRIBE_TIMEOUT_MS));
-        let mut deadline = std::pin::pin!(deadline);
-        loop {
-            watch.places.retain(|place| !place.is_lost());
-            while watch.count() < quorum {
-                let node = candidates.next().ok_or(WatchError::Unavailable)?;
-                if node == self.inner.node {
-                    if self.inner.shards.may_vote(shard) {
-                        watch.own = Some(self.watch_here(watched.clone()).await?);
-                    }
-                } else {
-                    let place = self.inner.watches.join(node, WireWatched::of(&watched), &watch.bell);
-                    watch.places.push(place);
-                }
-            }
-            if watch.places.iter().all(Place::is_subscribed) {
-                return Ok(watch);
-            }
-            tokio::select! {
-                () = watch.bell.notified() => {}
-                () = &mut deadline => return Err(WatchError::Unavailable),
-            }
-        }
-    }
-
-    async fn watch_here(&self, watched: Watched) -> Result<Subscription, PollError> {
-        match watched {
-            Watched::Item(key) => self.inner.shards.subscribe_item(key).await,
-            Watched::Range(partition, range) => self.inner.shards.subscribe_range(partition, range).await,
-        }
-    }
-}
-
-/// A poller's places at the replicas; dropping it frees them.
-pub struct Watch {
-    own: Option<Subscription>,
-    places: Vec<Place>,
-    bell: Arc<Notify>,
-}
-
-/// Why a poller is woken.
+/// Why a poller woke up.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Rung {
-    /// There was a commit since the last return, or since subscribing.
+pub enum WakeReason {
+    /// A replica committed a write since the last wake-up.
     Signalled,
-    /// A replica signals no more: subscribe again.
+    /// A subscription ended: the poller must subscribe and read again.
     Lost,
 }
 
-impl Watch {
-    /// Returns at once if there is a reason already, else with the next one.
-    pub async fn rung(&self) -> Rung {
+impl QuorumSubscription {
+    pub(crate) async fn new(router: &Router, watched: Watched) -> Result<QuorumSubscription, ReadError> {
+        let (layout, shard) = (router.layout(), watched.shard());
+        let mut subscription = QuorumSubscription::default();
+        if router.is_sole(&layout, shard) {
+            subscription.local = Some(router.shards().subscribe(watched).await?);
+        } else {
+            // Boxed, so that a waiting poll does not carry the memory for it.
+            Box::pin(subscription.join_quorum(router, &layout, shard, watched)).await?;
+        }
+        Ok(subscription)
+    }
+
+    /// Waits for the next reason to read again. Returns at once if there has been one since the last call.
+    pub async fn wait(&self) -> WakeReason {
         loop {
-            if self.places.iter().any(Place::is_lost) {
-                return Rung::Lost;
+            if self.remote.iter().any(Subscriber::is_lost) {
+                return WakeReason::Lost;
             }
-            let signals = self.places.iter().map(Place::take_signal);
-            // Every place's signal is taken.
-            if signals.fold(false, |any, signal| any | signal) {
-                return Rung::Signalled;
+            // No short circuit: every signal is consumed.
+            if self.remote.iter().map(Subscriber::take_signal).fold(false, |any, signal| any | signal) {
+                return WakeReason::Signalled;
             }
-            match &self.own {
-                Some(own) => tokio::select! {
-                    () = own.changed() => return Rung::Signalled,
-                    () = self.bell.notified() => {}
+            match &self.local {
+                Some(local) => tokio::select! {
+                    () = local.changed() => return WakeReason::Signalled,
+                    () = self.notify.notified() => {}
                 },
-                None => self.bell.notified().await,
+                None => self.notify.notified().await,
             }
         }
     }
 
-    fn count(&self) -> usize {
-        usize::from(self.own.is_some()) + self.places.len()
+    /// Subscribes at the nearest replicas, and replaces each one that fails by the next.
+    async fn join_quorum(
+        &mut self,
+        router: &Router,
+        layout: &Layout,
+        shard: ShardIndex,
+        watched: Watched,
+    ) -> Result<(), ReadError> {
+        let (candidates, quorum) = router.readers(layout, shard);
+        let mut candidates = candidates.into_iter();
+        let mut deadline = std::pin::pin!(tokio::time::sleep(Duration::from_millis(SUBSCRIBE_TIMEOUT_MS)));
+        loop {
+            self.remote.retain(|subscriber| !subscriber.is_lost());
+            while usize::from(self.local.is_some()) + self.remote.len() < quorum {
+                let node = candidates.next().ok_or(ReadError::Unavailable)?;
+                if node != router.node() {
+                    let watched = WireWatched::of(&watched);
+                    self.remote.push(router.subscriptions().join(node, watched, &self.notify));
+                } else if router.shards().may_vote(shard) {
+                    self.local = Some(router.shards().subscribe(watched.clone()).await?);
+                }
+            }
+            if self.remote.iter().all(Subscriber::is_subscribed) {
+                return Ok(());
+            }
+            tokio::select! {
+                () = self.notify.notified() => {}
+                () = &mut deadline => return Err(ReadError::Unavailable),
+            }
+        }
     }
 }

@@ -1,5 +1,4 @@
-//! Which pollers of this node wait for commits at which other replicas: one subscription for each replica and key, shared
-//! by all who wait for the same.
+//! The table of this node's subscriptions at other nodes. Pollers of the same key share one subscription per replica.
 
 use crate::ids::NodeId;
 use crate::replication::message::WireWatched;
@@ -9,17 +8,17 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Waiter(pub u64);
 
-/// What to do.
+/// What the shell must do.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect {
-    /// Subscribe at a replica, then report [`Subscriptions::answered`]. The waiter that asked is told with the others.
+    /// Subscribe at a replica, then report [`Subscriptions::answered`], which notifies all waiters.
     Subscribe {
         /// Which replica.
         peer: NodeId,
-        /// Under which number: never used again.
+        /// The subscription's number, which is never reused.
         poll: u64,
     },
-    /// Nobody waits there any more.
+    /// The last waiter has left.
     Unsubscribe {
         /// Which replica.
         peer: NodeId,
@@ -30,16 +29,16 @@ pub enum Effect {
     Subscribed(Waiter),
     /// There was a commit.
     Wake(Waiter),
-    /// The replica signals no more, or never did.
+    /// The subscription ended or was refused.
     Lost(Waiter),
 }
 
-/// What is waited for at one replica.
-type Place = (NodeId, WireWatched<'static>);
+/// A replica, and the item or range that is watched there.
+type Target = (NodeId, WireWatched<'static>);
 
 #[derive(Debug)]
 struct Shared {
-    place: Place,
+    target: Target,
     is_subscribed: bool,
     waiters: BTreeSet<Waiter>,
 }
@@ -50,17 +49,17 @@ pub struct Subscriptions {
     next_poll: u64,
     next_waiter: u64,
     shared: BTreeMap<u64, Shared>,
-    by_place: BTreeMap<Place, u64>,
+    by_target: BTreeMap<Target, u64>,
     of_waiter: BTreeMap<Waiter, u64>,
 }
 
 impl Subscriptions {
-    /// A poller wants to be woken by commits at `peer`.
+    /// Adds a poller that waits for commits at `peer`.
     pub fn join(&mut self, peer: NodeId, watched: WireWatched<'static>) -> (Waiter, Option<Effect>) {
         let waiter = Waiter(self.next_waiter);
         self.next_waiter += 1;
-        let place = (peer, watched);
-        let known = self.by_place.get(&place).copied();
+        let target = (peer, watched);
+        let known = self.by_target.get(&target).copied();
         let poll = known.unwrap_or(self.next_poll);
         self.of_waiter.insert(waiter, poll);
         if let Some(shared) = self.shared.get_mut(&poll) {
@@ -68,13 +67,13 @@ impl Subscriptions {
             return (waiter, shared.is_subscribed.then_some(Effect::Subscribed(waiter)));
         }
         self.next_poll += 1;
-        self.by_place.insert(place.clone(), poll);
+        self.by_target.insert(target.clone(), poll);
         let waiters = BTreeSet::from([waiter]);
-        self.shared.insert(poll, Shared { place, is_subscribed: false, waiters });
+        self.shared.insert(poll, Shared { target, is_subscribed: false, waiters });
         (waiter, Some(Effect::Subscribe { peer, poll }))
     }
 
-    /// A replica answered to [`Effect::Subscribe`], or did not.
+    /// The outcome of [`Effect::Subscribe`].
     pub fn answered(&mut self, poll: u64, is_subscribed: bool) -> Vec<Effect> {
         if !is_subscribed {
             return self.end(poll);
@@ -86,18 +85,18 @@ impl Subscriptions {
 
     /// A replica signalled a commit.
     pub fn signalled(&self, peer: NodeId, poll: u64) -> Vec<Effect> {
-        let shared = self.shared.get(&poll).filter(|shared| shared.place.0 == peer);
+        let shared = self.shared.get(&poll).filter(|shared| shared.target.0 == peer);
         shared.into_iter().flat_map(|shared| &shared.waiters).copied().map(Effect::Wake).collect()
     }
 
-    /// The link to a replica is lost, and with it what the replica was to signal.
+    /// The link to a replica was lost, which ends all subscriptions there.
     pub fn link_lost(&mut self, peer: NodeId) -> Vec<Effect> {
-        let lost = self.shared.iter().filter(|(_, shared)| shared.place.0 == peer);
+        let lost = self.shared.iter().filter(|(_, shared)| shared.target.0 == peer);
         let lost: Vec<u64> = lost.map(|(poll, _)| *poll).collect();
         lost.into_iter().flat_map(|poll| self.end(poll)).collect()
     }
 
-    /// A poller waits no more.
+    /// Removes a poller.
     pub fn leave(&mut self, waiter: Waiter) -> Option<Effect> {
         let poll = self.of_waiter.remove(&waiter)?;
         let shared = self.shared.get_mut(&poll)?;
@@ -105,14 +104,14 @@ impl Subscriptions {
         if !shared.waiters.is_empty() {
             return None;
         }
-        let peer = shared.place.0;
+        let peer = shared.target.0;
         self.end(poll);
         Some(Effect::Unsubscribe { peer, poll })
     }
 
     fn end(&mut self, poll: u64) -> Vec<Effect> {
         let Some(shared) = self.shared.remove(&poll) else { return Vec::new() };
-        self.by_place.remove(&shared.place);
+        self.by_target.remove(&shared.target);
         shared.waiters.iter().for_each(|waiter| _ = self.of_waiter.remove(waiter));
         shared.waiters.into_iter().map(Effect::Lost).collect()
     }

@@ -1,19 +1,20 @@
-//! A poll of a range at several replicas: which of them are asked for what, and what the client is shown.
+//! Reads the changes of a range from several replicas, and decides which items the client receives.
 //!
 //! ```text
-//! tellers ── keys that changed ──▶ union ── read at every teller ──▶ merge ─▶ leave out what was seen ─▶ store ─▶ show
+//! replicas ── keys that changed ──▶ union ── read at every replica ──▶ merge ─▶ drop what was seen ─▶ repair ─▶ emit
 //! ```
 //!
-//! The answer's marker says of each replica: whatever it held at this position, the client was shown that or something newer.
-//! The next poll takes a replica at its word, and leaves out items that did not change there. So:
+//! For each replica, the response's marker promises that the client has received that replica's state at the given
+//! position, or a newer one. The next poll relies on this and skips items that did not change there. It follows that:
 //!
-//! * **Items are read at every replica that the marker covers.** A quorum of them may lack what another one has committed
-//!   and told. Once all hold it, that replica would say that the client has seen it.
-//! * **What is shown is stored at a write quorum of every live layout version before**, as if it had been acknowledged. Otherwise a
-//!   later poll could go back to an older state, while the pair of a replica that did not take part covers the newer one.
-//! * **Where fewer than a write quorum can be reached**, which leaves a read quorum only of an even number of replicas, all of them
-//!   hold what is shown, and the marker has pairs of no others: a later poll that goes back to an older state, at replicas that did
-//!   not take part, has the newer one shown again when it comes back to these.
+//! * **Items are read at every replica that the marker covers.** A quorum may lack a write that another replica has
+//!   committed and reported. Once all replicas hold that write, the marker would count it as seen.
+//! * **Items are stored at a write quorum of every live layout version before they are emitted**, as if they had been
+//!   acknowledged. Otherwise a later poll could return an older state, while the pair of an absent replica covers the
+//!   newer one.
+//! * **If fewer than a write quorum can be reached** (a read quorum of an even number of replicas), all reachable
+//!   replicas store the items, and the marker holds only their pairs. A later poll at other replicas may return an
+//!   older state. The newer one is then emitted again when a poll comes back to these replicas.
 
 use crate::causality::{Context, Item, SeenMarker};
 use crate::ids::{ActorId, NodeId, ShardIndex, SortKey};
@@ -21,59 +22,59 @@ use crate::layout::{Layout, ReplicaSet};
 use crate::mutation::{Mutation, is_on};
 use crate::replication::item_read::state::filled;
 use crate::replication::range_poll::marker::{
-    ChangedKeys, RowsSince, Teller, Witness, changed_anywhere, is_news, next_marker,
+    ChangedKeys, ReplicaChanges, ReplicaEvidence, RowsSince, changed_anywhere, is_unseen, next_marker,
 };
-use crate::replication::range_read::core::Row;
+use crate::replication::range_read::core::ItemEntry;
 use crate::replication::range_read::cursor::Selection;
 use crate::store::range::KeyRange;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// States that one replica is to merge.
-pub type Repair = (NodeId, Vec<(SortKey, Item<'static>)>);
+pub type ReplicaRepair = (NodeId, Vec<(SortKey, Item<'static>)>);
 
-/// What a read of changes wants done, in this order.
+/// What the shell must do, in order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect {
-    /// Ask each of these replicas which items of the selection changed in its rows since its pairs, without pairs for all items.
-    /// Then report [`Event::Listed`].
+    /// Ask each replica which keys of the selection changed since the given pairs; without pairs, for all keys. Then
+    /// report [`Event::Listed`].
     List(Selection, Vec<(NodeId, Vec<(ActorId, u64)>)>),
-    /// Read these items at all of these replicas, the first of which shows its states. Then report [`Event::Read`].
+    /// Read these items at all of these replicas. The first one sends states. Then report [`Event::Read`].
     Read(Vec<NodeId>, Vec<SortKey>),
-    /// Have the replicas merge these states, then report [`Event::Repaired`]: the answer waits for it.
-    Repair(Vec<Repair>),
-    /// Have the replicas merge these states, and do not wait for it.
-    RepairLater(Vec<Repair>),
-    /// Show this page. [`ChangesRead::next_page`] goes on behind it.
-    Show(ChangedPage),
-    /// An item that changed is gone, with the deletion that the client has not seen: it has to begin again. Nothing comes after it.
+    /// Send these repairs, then report [`Event::Repaired`]. The response waits for it.
+    Repair(Vec<ReplicaRepair>),
+    /// Send these repairs without waiting.
+    RepairLater(Vec<ReplicaRepair>),
+    /// Return this page. [`ChangesRead::next_page`] continues after it.
+    Emit(ChangedPage),
+    /// A tombstone that the client has not seen was collected, so the client must start again. This is the last effect.
     Expired,
-    /// Too few replicas answer. Nothing comes after it.
+    /// Too few replicas answered. This is the last effect.
     Unavailable,
 }
 
-/// What happens to a read of changes.
+/// What the shell reports.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
     /// The answers to [`Effect::List`], in its order; `None` for a replica that did not answer.
     Listed(Vec<Option<ChangedKeys>>),
-    /// The items, or the replica that did not show them.
+    /// The items, or the replica that failed.
     Read(Result<ItemsRead, NodeId>),
     /// These replicas merged what they were sent, durably.
     Repaired(BTreeSet<NodeId>),
 }
 
-/// Items as the replicas that were read hold them together.
+/// The merged items of the replicas that were read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ItemsRead {
-    /// Those that hold a live value.
-    pub items: Vec<Row<'static>>,
-    /// The last key up to which all replicas looked; `None` if they looked at all keys.
+    /// The items that have siblings.
+    pub items: Vec<ItemEntry<'static>>,
+    /// The last key that all replicas scanned; `None` if they scanned all keys.
     pub upto: Option<String>,
     /// The items on which the replicas did not agree, filled.
-    pub differing: Vec<Row<'static>>,
-    /// What the others were stripped by.
+    pub differing: Vec<ItemEntry<'static>>,
+    /// The clock that the remaining items are stripped by.
     pub clock: Context,
-    /// By replica and key, the hash of the state that the replica showed.
+    /// Each replica's state hashes, by key.
     pub hashes: Vec<(NodeId, BTreeMap<String, u64>)>,
 }
 
@@ -81,44 +82,44 @@ pub struct ItemsRead {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ChangedPage {
     /// The items that the client has not seen, tombstones included, ascending by key.
-    pub items: Vec<Row<'static>>,
-    /// Whether nothing is left behind them.
+    pub items: Vec<ItemEntry<'static>>,
+    /// Whether this is the last page.
     pub is_last: bool,
 }
 
 /// The replicas that a read of changes is about.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Quorums {
-    /// Those that are read.
+pub struct PollQuorums {
+    /// The read set.
     pub read: ReplicaSet,
-    /// Those of the other live layout versions, which have to hold what is shown as well.
+    /// The sets of the other live layout versions, which must also hold what is emitted.
     pub others: Vec<ReplicaSet>,
 }
 
-impl Quorums {
-    /// Of a shard, as the layout says.
-    pub fn of(layout: &Layout, shard: ShardIndex) -> Quorums {
-        Quorums { read: layout.read_set(shard).clone(), others: layout.other_sets(shard) }
+impl PollQuorums {
+    /// The sets of a shard.
+    pub fn of(layout: &Layout, shard: ShardIndex) -> PollQuorums {
+        PollQuorums { read: layout.read_set(shard).clone(), others: layout.other_sets(shard) }
     }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Phase {
     Idle,
-    /// Waits for what changed.
+    /// Waiting for the changed keys.
     Listing,
-    /// Waits for the items.
+    /// Waiting for the items.
     Reading {
         lists: Vec<ChangedKeys>,
         upto: Option<String>,
     },
-    /// Waits for what changed since the items were read.
-    Doubting {
+    /// Waiting for the keys that changed since the items were read.
+    Rechecking {
         lists: Vec<ChangedKeys>,
         read: ItemsRead,
-        quiet: Vec<SortKey>,
+        candidates: Vec<SortKey>,
     },
-    /// Waits until enough replicas hold the page: per item, who held it before.
+    /// Waiting until enough replicas hold the page. `holders` lists, per item, the replicas that held it before.
     Storing {
         page: ChangedPage,
         holders: Vec<BTreeSet<NodeId>>,
@@ -130,40 +131,45 @@ enum Phase {
 pub struct ChangesRead {
     seen: SeenMarker,
     rest: KeyRange,
-    tellers: Vec<Teller>,
-    quorums: Quorums,
-    /// The marker is the client's: nobody may drop out any more.
+    replicas: Vec<ReplicaChanges>,
+    quorums: PollQuorums,
+    /// The marker has been emitted, so no replica that it covers may drop out.
     is_begun: bool,
     phase: Phase,
 }
 
 impl ChangesRead {
-    /// A read of `range` for a client that has `seen`. At least a read quorum told what changed.
-    pub fn new(range: KeyRange, seen: SeenMarker, tellers: Vec<Teller>, quorums: Quorums) -> ChangesRead {
-        ChangesRead { seen, rest: range, tellers, quorums, is_begun: false, phase: Phase::Idle }
+    /// A read of `range` for a client with the marker `seen`. `replicas` are at least a read quorum.
+    pub fn new(
+        range: KeyRange,
+        seen: SeenMarker,
+        replicas: Vec<ReplicaChanges>,
+        quorums: PollQuorums,
+    ) -> ChangesRead {
+        ChangesRead { seen, rest: range, replicas, quorums, is_begun: false, phase: Phase::Idle }
     }
 
-    /// For the client to come back with: final once the first page is shown.
+    /// The client's next marker. It is final once the first page is emitted.
     pub fn marker(&self) -> SeenMarker {
-        // A replica that is new to the client may show an older state than a silent replica's pair covers.
+        // A replica that is new to the client may return an older state than a silent replica's pair covers.
         let is_settled =
-            self.readers() >= self.quorums.read.write_quorum && self.tellers.iter().all(knows_marker);
+            self.readers() >= self.quorums.read.write_quorum && self.replicas.iter().all(knows_marker);
         let known = if is_settled { self.quorums.read.nodes.len() } else { 0 };
-        next_marker(&self.seen, &self.tellers, known)
+        next_marker(&self.seen, &self.replicas, known)
     }
 
-    /// Goes on by the present layout, between two pages. Replicas that are read from now on show the whole rest of the range, and the
-    /// marker says nothing about them.
-    pub fn move_to(&mut self, quorums: Quorums) {
+    /// Switches to the current layout between two pages. Newly read replicas return the whole rest of the range, and
+    /// get no pair in the marker.
+    pub fn move_to(&mut self, quorums: PollQuorums) {
         if quorums.read != self.quorums.read {
             for &node in quorums.read.nodes.iter() {
-                if self.tellers.iter().all(|teller| teller.node != node) {
-                    self.tellers.push(Teller { node, reach: None, since: RowsSince::Everything });
+                if self.replicas.iter().all(|replica| replica.node != node) {
+                    self.replicas.push(ReplicaChanges { node, reach: None, since: RowsSince::Everything });
                 }
             }
         }
         let sets = || quorums.others.iter().chain([&quorums.read]);
-        self.tellers.retain(|teller| sets().any(|set| set.nodes.contains(&teller.node)));
+        self.replicas.retain(|replica| sets().any(|set| set.nodes.contains(&replica.node)));
         self.quorums = quorums;
     }
 
@@ -171,13 +177,13 @@ impl ChangesRead {
     pub fn next_page(&mut self) -> Vec<Effect> {
         if self.rest.is_void() {
             self.is_begun = true;
-            return vec![Effect::Show(ChangedPage { items: Vec::new(), is_last: true })];
+            return vec![Effect::Emit(ChangedPage { items: Vec::new(), is_last: true })];
         }
         self.phase = Phase::Listing;
-        let unlisted = self.tellers.iter().filter_map(|teller| match &teller.since {
+        let unlisted = self.replicas.iter().filter_map(|replica| match &replica.since {
             RowsSince::Recent(_) => None,
-            RowsSince::Everything => Some((teller.node, Vec::new())),
-            RowsSince::Unseen => Some((teller.node, self.seen.seen.clone())),
+            RowsSince::Everything => Some((replica.node, Vec::new())),
+            RowsSince::Unseen => Some((replica.node, self.seen.seen.clone())),
         });
         let unlisted: Vec<_> = unlisted.collect();
         if unlisted.is_empty() {
@@ -186,7 +192,7 @@ impl ChangesRead {
         vec![Effect::List(Selection::Range(self.rest.clone()), unlisted)]
     }
 
-    /// Handles one event; what comes late changes nothing.
+    /// Handles one event. Late events have no effect.
     pub fn step(&mut self, event: Event) -> Vec<Effect> {
         match (std::mem::replace(&mut self.phase, Phase::Idle), event) {
             (Phase::Listing, Event::Listed(answers)) => self.listed(answers),
@@ -196,28 +202,29 @@ impl ChangesRead {
                 if self.has_missed(&read, &lists) {
                     return vec![Effect::Expired];
                 }
-                let quiet = self.seen_of(&read, &lists);
-                if quiet.is_empty() {
+                let candidates = self.seen_of(&read, &lists);
+                if candidates.is_empty() {
                     return self.decide(&lists, read);
                 }
-                // What a replica showed may have come to it after it told what changed there: then it is no witness that the
-                // client has seen it.
-                let witnesses = self.witnesses().map(|teller| (teller.node, self.seen.seen.clone()));
-                let again = Effect::List(Selection::Keys(quiet.clone()), witnesses.collect());
-                self.phase = Phase::Doubting { lists, read, quiet };
+                // A replica may have received its state after it listed its changes. Then it is no evidence that the
+                // client has seen the state, so the replicas are asked again.
+                let witnesses = self.witnesses().map(|replica| (replica.node, self.seen.seen.clone()));
+                let again = Effect::List(Selection::Keys(candidates.clone()), witnesses.collect());
+                self.phase = Phase::Rechecking { lists, read, candidates };
                 vec![again]
             }
-            (Phase::Doubting { mut lists, read, quiet }, Event::Listed(answers)) => {
+            (Phase::Rechecking { mut lists, read, candidates }, Event::Listed(answers)) => {
                 let witnesses =
-                    self.tellers.iter().zip(&mut lists).filter(|(teller, _)| knows_marker(teller));
+                    self.replicas.iter().zip(&mut lists).filter(|(replica, _)| knows_marker(replica));
                 for ((_, list), later) in witnesses.zip(answers) {
-                    // What a replica does not tell counts as changed.
-                    let is_told = |key: &SortKey| {
+                    // A key that a replica did not cover counts as changed.
+                    let is_listed = |key: &SortKey| {
                         let upto = later.as_ref().map(|later| later.upto.as_deref());
                         upto.is_some_and(|upto| upto.is_none_or(|upto| key.as_str() <= upto))
                     };
-                    let untold = quiet.iter().filter(|key| !is_told(key)).map(|key| key.as_str().to_owned());
-                    list.keys.extend(untold);
+                    let unlisted =
+                        candidates.iter().filter(|key| !is_listed(key)).map(|key| key.as_str().to_owned());
+                    list.keys.extend(unlisted);
                     list.keys.extend(later.into_iter().flat_map(|later| later.keys));
                 }
                 self.decide(&lists, read)
@@ -226,7 +233,7 @@ impl ChangesRead {
                 let is_stored =
                     |held: &BTreeSet<NodeId>| self.is_readable(&held.union(&stored).copied().collect());
                 if holders.iter().all(is_stored) {
-                    return vec![self.show(page)];
+                    return vec![self.emit(page)];
                 }
                 vec![Effect::Unavailable]
             }
@@ -240,22 +247,22 @@ impl ChangesRead {
     fn listed(&mut self, answers: Vec<Option<ChangedKeys>>) -> Vec<Effect> {
         let mut answers = answers.into_iter();
         let mut lists = Vec::new();
-        for teller in &self.tellers {
-            let list = match &teller.since {
+        for replica in &self.replicas {
+            let list = match &replica.since {
                 RowsSince::Recent(keys) => {
                     let keys = keys.iter().filter(|key| self.rest.contains(key)).cloned().collect();
                     Some(ChangedKeys { keys, upto: None })
                 }
                 RowsSince::Everything | RowsSince::Unseen => answers.next().flatten(),
             };
-            let Some(list) = list else { return self.lost(teller.node) };
+            let Some(list) = list else { return self.lost(replica.node) };
             lists.push(list);
         }
         let (keys, upto) = changed_anywhere(&lists);
         if keys.is_empty() {
-            return vec![self.show_upto(Vec::new(), upto)];
+            return vec![self.emit_upto(Vec::new(), upto)];
         }
-        let mut nodes: Vec<NodeId> = self.tellers.iter().map(|teller| teller.node).collect();
+        let mut nodes: Vec<NodeId> = self.replicas.iter().map(|replica| replica.node).collect();
         if is_on(Mutation::MarkerOfReplicasNotRead) {
             nodes.truncate(self.quorums.read.read_quorum);
         }
@@ -263,23 +270,24 @@ impl ChangesRead {
         vec![Effect::Read(nodes, keys)]
     }
 
-    /// A replica that told what changed does not answer any more: the others do without it, unless the marker covers it.
+    /// A replica stopped answering. The read continues without it, unless the emitted marker covers it.
     fn lost(&mut self, node: NodeId) -> Vec<Effect> {
-        let has_pair = self.tellers.iter().any(|teller| teller.node == node && teller.reach.is_some());
+        let has_pair = self.replicas.iter().any(|replica| replica.node == node && replica.reach.is_some());
         let is_covered = self.is_begun && has_pair && self.quorums.read.nodes.contains(&node);
-        self.tellers.retain(|teller| teller.node != node);
+        self.replicas.retain(|replica| replica.node != node);
         if is_covered || self.readers() < self.quorums.read.read_quorum {
             return vec![Effect::Unavailable];
         }
         self.next_page()
     }
 
-    /// Leaves out what the client has seen, and has enough replicas hold the rest.
+    /// Drops the items that the client has seen, and repairs the rest until enough replicas hold them.
     fn decide(&mut self, lists: &[ChangedKeys], read: ItemsRead) -> Vec<Effect> {
         let seen: BTreeSet<SortKey> = self.seen_of(&read, lists).into_iter().collect();
-        let is_news = |(key, _): &&Row<'static>| SortKey::new(key).is_ok_and(|key| !seen.contains(&key));
-        let news: Vec<Row<'static>> = read.items.iter().filter(is_news).cloned().collect();
-        let holders = |(key, item): &Row<'static>| -> BTreeSet<NodeId> {
+        let is_unseen =
+            |(key, _): &&ItemEntry<'static>| SortKey::new(key).is_ok_and(|key| !seen.contains(&key));
+        let unseen: Vec<ItemEntry<'static>> = read.items.iter().filter(is_unseen).cloned().collect();
+        let holders = |(key, item): &ItemEntry<'static>| -> BTreeSet<NodeId> {
             let hash = item.state_hash();
             let holds =
                 |hashes: &BTreeMap<String, u64>| hashes.get(key.as_ref()).copied().unwrap_or(0) == hash;
@@ -289,10 +297,10 @@ impl ChangesRead {
         let (mut awaited, mut unsafe_keys) = (Vec::new(), BTreeSet::new());
         let mut now: BTreeMap<NodeId, Vec<(SortKey, Item<'static>)>> = BTreeMap::new();
         let mut later = now.clone();
-        for row in news.iter().filter(|_| !is_on(Mutation::ChangesReturnedBeforeTheRepair)) {
+        for row in unseen.iter().filter(|_| !is_on(Mutation::ChangesReturnedBeforeTheRepair)) {
             let held = holders(row);
             if !self.is_safe(&held) {
-                add(&mut now, self.storers().difference(&held), row, &read.clock);
+                add(&mut now, self.repair_targets().difference(&held), row, &read.clock);
                 unsafe_keys.insert(row.0.as_ref());
                 awaited.push(held);
             }
@@ -306,54 +314,54 @@ impl ChangesRead {
         }
         let upto = read.upto;
         if awaited.is_empty() {
-            effects.push(self.show_upto(news, upto));
+            effects.push(self.emit_upto(unseen, upto));
             return effects;
         }
         effects.push(Effect::Repair(now.into_iter().collect()));
-        let page = self.page(news, upto);
+        let page = self.page(unseen, upto);
         self.phase = Phase::Storing { page, holders: awaited };
         effects
     }
 
-    /// How many of the replicas that are read have to hold what is shown.
+    /// How many replicas of the read set must hold an emitted item.
     fn wanted(&self) -> usize {
         self.quorums.read.repair_quorum.min(self.readers())
     }
 
-    /// How many of the replicas that are read take part.
+    /// How many replicas of the read set take part.
     fn readers(&self) -> usize {
-        self.tellers.iter().filter(|teller| self.quorums.read.nodes.contains(&teller.node)).count()
+        self.replicas.iter().filter(|replica| self.quorums.read.nodes.contains(&replica.node)).count()
     }
 
-    /// Whether every later read shows what these replicas hold, whichever layout version it goes by.
+    /// Whether these holders are enough for every later read to return the state, in any live layout version.
     fn is_safe(&self, holders: &BTreeSet<NodeId>) -> bool {
         let is_held = |set: &ReplicaSet| set.count(holders) >= set.repair_quorum;
         self.quorums.read.count(holders) >= self.wanted() && self.quorums.others.iter().all(is_held)
     }
 
-    /// Whether it may be shown although no more replicas of the other layout versions take it.
+    /// Whether these holders are enough to emit the state when no further repair succeeds.
     fn is_readable(&self, holders: &BTreeSet<NodeId>) -> bool {
         let is_enough = |set: &ReplicaSet| set.count(holders) >= set.read_quorum;
         self.quorums.read.count(holders) >= self.wanted() && self.quorums.others.iter().all(is_enough)
     }
 
-    /// Who is to hold what is shown: those that answered just now, and all of a version of which these are too few.
-    fn storers(&self) -> BTreeSet<NodeId> {
-        let mut storers: BTreeSet<NodeId> = self.tellers.iter().map(|teller| teller.node).collect();
+    /// The replicas that answered, plus all replicas of any version in which those are too few.
+    fn repair_targets(&self) -> BTreeSet<NodeId> {
+        let mut repair_targets: BTreeSet<NodeId> = self.replicas.iter().map(|replica| replica.node).collect();
         for set in &self.quorums.others {
-            if set.count(&storers) < set.repair_quorum {
-                storers.extend(set.nodes.iter());
+            if set.count(&repair_targets) < set.repair_quorum {
+                repair_targets.extend(set.nodes.iter());
             }
         }
-        storers
+        repair_targets
     }
 
-    fn show_upto(&mut self, items: Vec<Row<'static>>, upto: Option<String>) -> Effect {
+    fn emit_upto(&mut self, items: Vec<ItemEntry<'static>>, upto: Option<String>) -> Effect {
         let page = self.page(items, upto);
-        self.show(page)
+        self.emit(page)
     }
 
-    fn page(&mut self, items: Vec<Row<'static>>, upto: Option<String>) -> ChangedPage {
+    fn page(&mut self, items: Vec<ItemEntry<'static>>, upto: Option<String>) -> ChangedPage {
         let is_last = upto.is_none();
         if let Some(upto) = upto {
             self.rest.pass(&upto);
@@ -361,45 +369,45 @@ impl ChangesRead {
         ChangedPage { items, is_last }
     }
 
-    fn show(&mut self, page: ChangedPage) -> Effect {
+    fn emit(&mut self, page: ChangedPage) -> Effect {
         self.is_begun = true;
-        Effect::Show(page)
+        Effect::Emit(page)
     }
 
-    /// The replicas that know what the client has seen there.
-    fn witnesses(&self) -> impl Iterator<Item = &Teller> {
-        self.tellers.iter().filter(|teller| knows_marker(teller))
+    /// The replicas that recognise their pair in the client's marker.
+    fn witnesses(&self) -> impl Iterator<Item = &ReplicaChanges> {
+        self.replicas.iter().filter(|replica| knows_marker(replica))
     }
 
-    /// Whether a deletion was forgotten after a replica had told of it, and before it was read.
+    /// Whether a tombstone was collected after a replica had listed it and before it was read.
     fn has_missed(&self, read: &ItemsRead, lists: &[ChangedKeys]) -> bool {
         let is_read = |key: &&String| read.upto.as_ref().is_none_or(|upto| *key <= upto);
         let is_gone =
             |key: &String| read.items.binary_search_by(|(shown, _)| shown.as_ref().cmp(key)).is_err();
-        let lists = self.tellers.iter().zip(lists).filter(|(teller, _)| knows_marker(teller));
+        let lists = self.replicas.iter().zip(lists).filter(|(replica, _)| knows_marker(replica));
         lists.flat_map(|(_, list)| &list.keys).filter(is_read).any(is_gone)
     }
 
     /// The items that the client has seen.
     fn seen_of(&self, read: &ItemsRead, lists: &[ChangedKeys]) -> Vec<SortKey> {
-        let of = |(teller, changed): (&Teller, _)| {
-            let (_, hashes) = read.hashes.iter().find(|(node, _)| *node == teller.node)?;
-            Some(Witness { knows_marker: knows_marker(teller), changed, hashes })
+        let of = |(replica, changed): (&ReplicaChanges, _)| {
+            let (_, hashes) = read.hashes.iter().find(|(node, _)| *node == replica.node)?;
+            Some(ReplicaEvidence { knows_marker: knows_marker(replica), changed, hashes })
         };
-        let witnesses: Vec<Witness<'_>> = self.tellers.iter().zip(lists).filter_map(of).collect();
-        let is_seen = |(key, item): &&Row<'_>| !is_news(key, item.state_hash(), &witnesses);
+        let witnesses: Vec<ReplicaEvidence<'_>> = self.replicas.iter().zip(lists).filter_map(of).collect();
+        let is_seen = |(key, item): &&ItemEntry<'_>| !is_unseen(key, item.state_hash(), &witnesses);
         read.items.iter().filter(is_seen).filter_map(|(key, _)| SortKey::new(key).ok()).collect()
     }
 }
 
-fn knows_marker(teller: &Teller) -> bool {
-    teller.since != RowsSince::Everything
+fn knows_marker(replica: &ReplicaChanges) -> bool {
+    replica.since != RowsSince::Everything
 }
 
 fn add<'n>(
     repairs: &mut BTreeMap<NodeId, Vec<(SortKey, Item<'static>)>>,
     nodes: impl Iterator<Item = &'n NodeId>,
-    (key, item): &Row<'static>,
+    (key, item): &ItemEntry<'static>,
     clock: &Context,
 ) {
     let Ok(key) = SortKey::new(key) else { return };

@@ -1,9 +1,9 @@
-//! What changed in a range, told by several replicas.
+//! Seen markers over several replicas: which items are unseen, and what the next marker is.
 //!
-//! A seen marker holds a position of each replica that answered. Each says what changed in its own rows since its own
-//! position; the union of that is read at a quorum. A row that changed at one replica is not always news: a replica that
-//! is late takes in what the client was shown from another one. The client has seen an item if a replica shows the same
-//! values as the quorum, in a row that did not change since that replica's position.
+//! A seen marker holds a position for each replica that answered. Each replica lists the rows that changed since its
+//! position, and the union of those keys is read. A changed row is not always unseen: a lagging replica may have just
+//! received a state that the client got from another one. The client has seen an item if some replica has the merged
+//! state in a row that did not change since that replica's position.
 
 use crate::causality::SeenMarker;
 use crate::ids::{ActorId, NodeId, SortKey};
@@ -12,21 +12,21 @@ use crate::mutation::{Mutation, is_on};
 use crate::shard::{Changes, Since};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What a replica said of its rows since a marker.
+/// Where a replica's changes since a marker are.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RowsSince {
-    /// It does not know the marker.
+    /// The replica does not recognise the marker.
     Everything,
-    /// These changed, and no other.
+    /// Exactly these keys changed.
     Recent(BTreeSet<String>),
-    /// Its rows tell.
+    /// The rows must be scanned for their positions.
     Unseen,
 }
 
-/// A replica that answered.
+/// One replica's report of its changes.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Teller {
-    /// Which one.
+pub struct ReplicaChanges {
+    /// The replica.
     pub node: NodeId,
     /// Its pair of the next marker.
     pub reach: Option<(ActorId, u64)>,
@@ -34,9 +34,9 @@ pub struct Teller {
     pub since: RowsSince,
 }
 
-impl Teller {
-    /// What a shard says as the replica of `node`.
-    pub fn of(node: NodeId, changes: Changes) -> Teller {
+impl ReplicaChanges {
+    /// Converts the report of the local shard.
+    pub fn of(node: NodeId, changes: Changes) -> ReplicaChanges {
         let since = match changes.since {
             Since::Everything => RowsSince::Everything,
             Since::Recent(keys) => {
@@ -44,7 +44,7 @@ impl Teller {
             }
             Since::Unseen => RowsSince::Unseen,
         };
-        Teller { node, reach: changes.marker.seen.first().copied(), since }
+        ReplicaChanges { node, reach: changes.marker.seen.first().copied(), since }
     }
 }
 
@@ -53,11 +53,11 @@ impl Teller {
 pub struct ChangedKeys {
     /// The keys.
     pub keys: BTreeSet<String>,
-    /// The last key up to which the replica looked, itself included; `None` if it looked at the whole range.
+    /// The last key that the replica scanned; `None` if it scanned the whole range.
     pub upto: Option<String>,
 }
 
-/// The keys that changed at any of the replicas, and up to which key that is all of them; `None`: to the end.
+/// The keys that changed at any replica, and the key up to which that list is complete (`None`: to the end).
 pub fn changed_anywhere(lists: &[ChangedKeys]) -> (Vec<SortKey>, Option<String>) {
     let mut upto = lists.iter().filter_map(|list| list.upto.as_ref()).min().cloned();
     let all: BTreeSet<&String> = lists.iter().flat_map(|list| &list.keys).collect();
@@ -70,32 +70,32 @@ pub fn changed_anywhere(lists: &[ChangedKeys]) -> (Vec<SortKey>, Option<String>)
     (keys, upto)
 }
 
-/// What one replica shows of the items that are read.
+/// What one replica returned about the items that are read.
 #[derive(Clone, Copy, Debug)]
-pub struct Witness<'w> {
-    /// Whether it knows the marker.
+pub struct ReplicaEvidence<'w> {
+    /// Whether it recognises the marker.
     pub knows_marker: bool,
     /// What changed there.
     pub changed: &'w ChangedKeys,
-    /// The hashes of the states that it shows.
+    /// Its state hashes.
     pub hashes: &'w BTreeMap<String, u64>,
 }
 
-/// Whether the client has not seen what a quorum shows of an item.
-pub fn is_news(key: &str, merged_hash: u64, witnesses: &[Witness<'_>]) -> bool {
-    let has_shown = |witness: &Witness<'_>| {
+/// Whether the client has not seen the merged state of an item.
+pub fn is_unseen(key: &str, merged_hash: u64, witnesses: &[ReplicaEvidence<'_>]) -> bool {
+    let was_seen = |witness: &ReplicaEvidence<'_>| {
         let knows_marker = witness.knows_marker || is_on(Mutation::MarkerOfAnotherReplica);
         let is_unchanged = !witness.changed.keys.contains(key) || !witness.knows_marker;
         knows_marker && is_unchanged && witness.hashes.get(key) == Some(&merged_hash)
     };
-    !witnesses.iter().any(has_shown)
+    !witnesses.iter().any(was_seen)
 }
 
-/// The marker of the next poll: where those stand who answered, and, as far as there are other replicas, what the client
-/// brought along of them.
-pub fn next_marker(seen: &SeenMarker, tellers: &[Teller], replicas: usize) -> SeenMarker {
-    let mut pairs: BTreeMap<ActorId, u64> = tellers.iter().filter_map(|teller| teller.reach).collect();
-    let silent = replicas.saturating_sub(tellers.len());
+/// The next marker: the positions of the replicas that answered, plus as many of the client's other pairs as there are
+/// silent replicas.
+pub fn next_marker(seen: &SeenMarker, replicas: &[ReplicaChanges], replica_count: usize) -> SeenMarker {
+    let mut pairs: BTreeMap<ActorId, u64> = replicas.iter().filter_map(|replica| replica.reach).collect();
+    let silent = replica_count.saturating_sub(replicas.len());
     let others: Vec<_> =
         seen.seen.iter().filter(|(actor, _)| !pairs.contains_key(actor)).copied().take(silent).collect();
     pairs.extend(others);
@@ -125,31 +125,34 @@ mod tests {
     fn an_item_is_news_unless_a_replica_has_shown_the_same_values_before() {
         let (changed, unchanged) = (keys(&["k"], None), keys(&[], None));
         let (same, other) = (BTreeMap::from([("k".to_owned(), 5)]), BTreeMap::from([("k".to_owned(), 4)]));
-        let witness = |knows_marker, changed, hashes| Witness { knows_marker, changed, hashes };
-        // A late replica takes in what the client was shown from another one.
-        assert!(!is_news("k", 5, &[witness(true, &changed, &same), witness(true, &unchanged, &same)]));
+        let witness = |knows_marker, changed, hashes| ReplicaEvidence { knows_marker, changed, hashes };
+        // A lagging replica received a state that the client got from another one.
+        assert!(!is_unseen("k", 5, &[witness(true, &changed, &same), witness(true, &unchanged, &same)]));
         // It was written.
-        assert!(is_news("k", 5, &[witness(true, &changed, &same), witness(true, &unchanged, &other)]));
-        assert!(is_news("k", 5, &[witness(true, &changed, &same), witness(true, &changed, &same)]));
-        // A replica that does not know the marker shows everything.
+        assert!(is_unseen("k", 5, &[witness(true, &changed, &same), witness(true, &unchanged, &other)]));
+        assert!(is_unseen("k", 5, &[witness(true, &changed, &same), witness(true, &changed, &same)]));
+        // A replica that does not recognise the marker is no evidence.
         let stranger = [witness(true, &changed, &same), witness(false, &unchanged, &same)];
-        assert!(is_news("k", 5, &stranger));
+        assert!(is_unseen("k", 5, &stranger));
         turn_on(Some(Mutation::MarkerOfAnotherReplica));
-        let is_missed = !is_news("k", 5, &stranger);
+        let is_missed = !is_unseen("k", 5, &stranger);
         turn_on(None);
         assert!(is_missed);
     }
 
     #[test]
     fn a_marker_has_a_pair_for_each_replica_and_does_not_grow() {
-        let teller =
-            |number: u8, reach| Teller { node: NodeId([number; 32]), reach, since: RowsSince::Everything };
+        let replica = |number: u8, reach| ReplicaChanges {
+            node: NodeId([number; 32]),
+            reach,
+            since: RowsSince::Everything,
+        };
         let pair = |actor, time| (ActorId(actor), time);
         let seen = SeenMarker { seen: vec![pair(1, 1), pair(2, 2), pair(3, 3)] };
-        let two = [teller(1, Some(pair(1, 10))), teller(2, Some(pair(9, 20)))];
+        let two = [replica(1, Some(pair(1, 10))), replica(2, Some(pair(9, 20)))];
         assert_eq!(next_marker(&seen, &two, 3).seen, [pair(1, 10), pair(2, 2), pair(9, 20)]);
-        let three = [two[0].clone(), two[1].clone(), teller(3, Some(pair(3, 4)))];
+        let three = [two[0].clone(), two[1].clone(), replica(3, Some(pair(3, 4)))];
         assert_eq!(next_marker(&seen, &three, 3).seen, [pair(1, 10), pair(3, 4), pair(9, 20)]);
-        assert_eq!(next_marker(&SeenMarker::default(), &[teller(1, None)], 3).seen, []);
+        assert_eq!(next_marker(&SeenMarker::default(), &[replica(1, None)], 3).seen, []);
     }
 }

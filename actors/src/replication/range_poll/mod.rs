@@ -4,3 +4,26 @@ pub mod core;
 pub mod marker;
 pub mod shell;
 pub mod sole;
+
+/// What a poll of a range does after a page.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum PollVerdict {
+    /// Start the response: there is an unseen item, or the client needs its first marker.
+    Respond,
+    /// No unseen item so far: read the next page.
+    ReadMore,
+    /// The client has seen the whole range: keep waiting.
+    Unchanged,
+}
+
+impl PollVerdict {
+    /// `is_first`: the client sent no marker, and gets one without waiting.
+    pub fn of(has_items: bool, is_last: bool, is_first: bool) -> PollVerdict {
+        match (has_items, is_last) {
+            (true, _) => PollVerdict::Respond,
+            (false, false) => PollVerdict::ReadMore,
+            (false, true) if is_first => PollVerdict::Respond,
+            (false, true) => PollVerdict::Unchanged,
+        }
+    }
+}

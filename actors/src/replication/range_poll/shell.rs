@@ -1,216 +1,264 @@
-//! Polls of ranges over replicas: what asks, for [`crate::replication::range_poll::core`], which decides.
+//! Runs a [`ChangesRead`]: asks the replicas what changed, reads those items, and repairs before it emits them.
 
-use crate::causality::SeenMarker;
-use crate::ids::{ActorId, NodeId, Partition};
+use super::core::{ChangedPage, ChangesRead, Effect, Event, ItemsRead, PollQuorums, ReplicaRepair};
+use super::marker::{ChangedKeys, ReplicaChanges, RowsSince};
+use super::sole::ChangesReader;
+use crate::causality::{Item, SeenMarker};
+use crate::ids::{ActorId, NodeId, Partition, SortKey};
+use crate::layout::Layout;
+use crate::replication::error::ReadError;
+use crate::replication::local_replica::{self, PageRequest};
 use crate::replication::message::{
-    ChangesAnswer, Form, Message, PageAnswer, PageRows, WireRange, WireSelection, WireSince,
+    ChangedKeysAnswer, ChangesAnswer, Message, WireRange, WireSelection, WireSince,
 };
-use crate::replication::range_poll::core::{ChangedPage, ChangesRead, Effect, Event, Quorums, Repair};
-use crate::replication::range_poll::marker::{ChangedKeys, RowsSince, Teller};
-use crate::replication::range_read::cursor::{PageLimits, Selection};
-use crate::replication::range_read::shell::Missing;
-use crate::replication::replicas::{ReadError, Replicas};
-use crate::replication::serve::changed_rows;
+use crate::replication::range_read::core::ReadProgress;
+use crate::replication::range_read::cursor::{PageBudget, PageLimits, Selection};
+use crate::replication::range_read::merge::MergedPage;
+use crate::replication::range_read::shell::{PageFailure, merged_page};
+use crate::replication::repair::read_repair::read_repair;
+use crate::replication::router::Router;
 use crate::shard::PollError;
 use crate::store::range::KeyRange;
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// A poll of a range cannot tell what changed.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ChangesError {
-    /// A shard refuses.
-    #[error(transparent)]
-    Poll(#[from] PollError),
-    /// Too few replicas answer.
-    #[error(transparent)]
-    Read(#[from] ReadError),
-}
-
-/// What changed in a range, while it is read.
+/// A read of what changed in a range. It holds no layout between two pages, and follows layout changes.
 pub struct RangeChanges {
-    replicas: Replicas,
+    router: Arc<Router>,
     partition: Partition,
-    read: ChangesRead,
+    state: State,
+    has_emitted_marker: bool,
 }
 
-impl Replicas {
-    /// Asks every replica what changed in a range since `seen`, and goes on when a write quorum has answered: what is late
-    /// is waited for only as long as answers usually take. A read quorum is enough if no more can be reached.
-    ///
-    /// # Errors
-    /// [`ChangesError`].
-    pub async fn changes(
-        &self,
-        partition: &Partition,
-        range: KeyRange,
+enum State {
+    /// The shortcut while this node is the only replica. A quorum read continues with `rest` and `seen`.
+    Sole {
+        reader: Box<ChangesReader>,
+        rest: KeyRange,
         seen: SeenMarker,
-    ) -> Result<RangeChanges, ChangesError> {
-        let layout = self.layout();
-        let (nodes, _) = self.readers(&layout, partition.shard());
-        let quorums = Quorums::of(&layout, partition.shard());
-        let (needed, wanted) = (quorums.read.read_quorum, quorums.read.repair_quorum);
-        let mut pending: FuturesUnordered<_> = nodes
-            .iter()
-            .filter(|node| **node != self.inner.node)
-            .map(|node| self.changes_at(*node, partition, &range, &seen))
-            .collect();
-        let mut tellers = Vec::new();
-        let is_replica = nodes.contains(&self.inner.node);
-        if is_replica && self.inner.shards.may_vote(partition.shard()) {
-            tellers.push(self.changes_here(partition, &range, &seen).await?);
-        }
-        let grace = tokio::time::sleep(self.hedge(&nodes));
-        let mut grace = std::pin::pin!(grace);
-        let mut is_patient = true;
-        while !pending.is_empty() && (is_patient || tellers.len() < wanted) {
-            tokio::select! {
-                biased;
-                answer = pending.next() => match answer {
-                    Some(Ok(Some(teller))) => tellers.push(teller),
-                    Some(Err(error @ PollError::MarkerExpired)) => return Err(error.into()),
-                    Some(Ok(None) | Err(PollError::TooMany | PollError::Stopping)) | None => {}
-                },
-                () = &mut grace, if is_patient => is_patient = false,
-            }
-        }
-        if tellers.len() < needed {
-            return Err(ReadError::Unavailable.into());
-        }
-        let read = ChangesRead::new(range, seen, tellers, quorums);
-        Ok(RangeChanges { replicas: self.clone(), partition: partition.clone(), read })
-    }
+    },
+    Quorum(Box<ChangesRead>),
+}
 
-    async fn changes_here(
-        &self,
-        partition: &Partition,
-        range: &KeyRange,
-        seen: &SeenMarker,
-    ) -> Result<Teller, PollError> {
-        let changes = self.inner.shards.changes(partition.hash, range.clone(), seen.clone()).await?;
-        Ok(Teller::of(self.inner.node, changes))
-    }
-
-    fn changes_at(
-        &self,
-        node: NodeId,
-        partition: &Partition,
-        range: &KeyRange,
-        seen: &SeenMarker,
-    ) -> BoxFuture<'static, Result<Option<Teller>, PollError>> {
-        let (partition, marker) = (partition.hash.0, seen.seen.clone());
-        let answer = self.ask(node, &Message::Changes { partition, range: WireRange::of(range), marker });
-        Box::pin(async move {
-            let Ok(body) = answer.await else { return Ok(None) };
-            let Ok(answer) = ChangesAnswer::decode(&body) else { return Ok(None) };
-            if !answer.may_vote {
-                return Ok(None);
-            }
-            let since = match answer.since {
-                WireSince::Everything => RowsSince::Everything,
-                WireSince::Recent(keys) => RowsSince::Recent(keys.into_iter().map(Into::into).collect()),
-                WireSince::Unseen => RowsSince::Unseen,
-                WireSince::Expired => return Err(PollError::MarkerExpired),
-            };
-            Ok(Some(Teller { node, reach: answer.reach, since }))
-        })
-    }
+/// What [`RangeChanges`] emits: first the marker, then the items.
+#[derive(Clone, Copy, Debug)]
+pub enum RangeChange<'a> {
+    /// The client's next seen marker. It is valid once the client has received all items.
+    Marker(&'a SeenMarker),
+    /// An item that the client has not seen, in key order. It may be a tombstone.
+    Item(&'a str, &'a Item<'a>),
 }
 
 impl RangeChanges {
-    /// For the client to come back with: final once there is a first page.
-    pub fn marker(&self) -> SeenMarker {
-        self.read.marker()
+    pub(crate) async fn new(
+        router: Arc<Router>,
+        partition: Partition,
+        rest: KeyRange,
+        seen: SeenMarker,
+    ) -> Result<RangeChanges, ReadError> {
+        let layout = router.layout();
+        let state = if router.is_sole(&layout, partition.shard()) {
+            let changes = router.shards().changes(partition.hash, rest.clone(), seen.clone()).await?;
+            State::Sole { reader: Box::new(ChangesReader::new(rest.clone(), changes)), rest, seen }
+        } else {
+            // Boxed, so that a waiting poll does not carry the memory for it.
+            State::Quorum(Box::pin(start(&router, &layout, &partition, rest, seen)).await?)
+        };
+        Ok(RangeChanges { router, partition, state, has_emitted_marker: false })
     }
 
-    /// The next page, whose items have at most so many bytes each. After [`ReadError::NeedsRoom`] it is asked for again.
+    /// Emits the next page, and returns whether it was the last one.
     ///
     /// # Errors
-    /// [`ChangesError`].
-    pub async fn next_page(&mut self, item_bytes_max: usize) -> Result<ChangedPage, ChangesError> {
-        let limits = PageLimits { item_bytes_max, ..PageLimits::default() };
+    /// [`ReadError::TooLarge`] if the next item would come from another node and exceeds `item_bytes_max`.
+    pub async fn next_page(
+        &mut self,
+        item_bytes_max: usize,
+        emit: &mut (dyn FnMut(RangeChange<'_>) + Send),
+    ) -> Result<bool, ReadError> {
+        let RangeChanges { router, partition, state, has_emitted_marker } = self;
         // Held until the page is read.
-        let layout = self.replicas.layout();
-        self.read.move_to(Quorums::of(&layout, self.partition.shard()));
-        let mut effects = self.read.next_page();
+        let layout = router.layout();
         loop {
-            let mut event = None;
-            for effect in effects {
-                event = Some(match effect {
-                    Effect::List(selection, since) => {
-                        let lists =
-                            since.into_iter().map(|(node, since)| self.rows_at(node, &selection, since));
-                        Event::Listed(join_all(lists).await)
+            match state {
+                State::Sole { reader, rest, .. } if router.is_sole(&layout, partition.shard()) => {
+                    let snapshot = router.shards().store(partition.shard()).snapshot()?;
+                    if !std::mem::replace(has_emitted_marker, true) {
+                        emit(RangeChange::Marker(&reader.marker));
                     }
-                    Effect::Read(nodes, keys) => {
-                        match self.replicas.items_at(&nodes, &self.partition, keys, limits).await {
-                            Ok(read) => Event::Read(Ok(read)),
-                            Err(Missing::Replica(node)) => Event::Read(Err(node)),
-                            Err(Missing::Larger(bytes)) => return Err(ReadError::NeedsRoom(bytes).into()),
-                        }
+                    let mut emit = |key: &str, item: &Item<'_>| {
+                        rest.pass(key);
+                        emit(RangeChange::Item(key, item));
+                    };
+                    let (items, budget) = (&mut reader.items, &mut PageBudget::new(PageLimits::default()));
+                    let progress =
+                        local_replica::read_items(&snapshot, partition.hash, items, budget, &mut emit)?;
+                    return Ok(progress != ReadProgress::More);
+                }
+                State::Sole { rest, seen, .. } => {
+                    let read =
+                        Box::pin(start(router, &layout, partition, rest.clone(), seen.clone())).await?;
+                    *state = State::Quorum(read);
+                }
+                State::Quorum(read) => {
+                    read.move_to(PollQuorums::of(&layout, partition.shard()));
+                    let page = Box::pin(quorum_page(router, partition, read, item_bytes_max)).await?;
+                    if !std::mem::replace(has_emitted_marker, true) {
+                        emit(RangeChange::Marker(&read.marker()));
                     }
-                    Effect::Repair(repairs) => Event::Repaired(self.repair(repairs).await),
-                    Effect::RepairLater(repairs) => {
-                        self.replicas.inner.runtime.spawn(self.repair(repairs));
-                        continue;
-                    }
-                    Effect::Show(page) => return Ok(page),
-                    Effect::Expired => return Err(PollError::MarkerExpired.into()),
-                    Effect::Unavailable => return Err(ReadError::Unavailable.into()),
-                });
+                    page.items.iter().for_each(|(key, item)| emit(RangeChange::Item(key, item)));
+                    return Ok(page.is_last);
+                }
             }
-            effects = self.read.step(event.ok_or(ReadError::Unavailable)?);
         }
     }
+}
 
-    /// Ends with those that hold what they were sent.
-    fn repair(&self, repairs: Vec<Repair>) -> BoxFuture<'static, BTreeSet<NodeId>> {
-        let mend = |(node, states): Repair| {
-            let stored = self.replicas.mend(node, &self.partition, &states);
-            async move { stored.await.then_some(node) }
-        };
-        let stored = join_all(repairs.into_iter().map(mend).collect::<Vec<_>>());
-        Box::pin(async move { stored.await.into_iter().flatten().collect() })
+/// Asks every replica what changed since `seen`. After the hedge delay, a write quorum of answers is enough. If no more
+/// replicas can be reached, a read quorum is.
+async fn start(
+    router: &Router,
+    layout: &Layout,
+    partition: &Partition,
+    range: KeyRange,
+    seen: SeenMarker,
+) -> Result<Box<ChangesRead>, ReadError> {
+    let (shard, own) = (partition.shard(), router.node());
+    let (nodes, _) = router.readers(layout, shard);
+    let quorums = PollQuorums::of(layout, shard);
+    let (needed, wanted) = (quorums.read.read_quorum, quorums.read.repair_quorum);
+    let remote = nodes.iter().filter(|node| **node != own);
+    let mut pending: FuturesUnordered<_> =
+        remote.map(|node| remote_changes(router, *node, partition, &range, &seen)).collect();
+    let mut replicas = Vec::new();
+    if nodes.contains(&own) && router.shards().may_vote(shard) {
+        let changes = router.shards().changes(partition.hash, range.clone(), seen.clone()).await?;
+        replicas.push(ReplicaChanges::of(own, changes));
     }
+    let mut hedge_delay = std::pin::pin!(tokio::time::sleep(router.hedge_delay(&nodes)));
+    let mut is_late = false;
+    while !pending.is_empty() && (!is_late || replicas.len() < wanted) {
+        tokio::select! {
+            biased;
+            answer = pending.next() => replicas.extend(answer.flatten().transpose()?),
+            () = &mut hedge_delay, if !is_late => is_late = true,
+        }
+    }
+    if replicas.len() < needed {
+        return Err(ReadError::Unavailable);
+    }
+    Ok(Box::new(ChangesRead::new(range, seen, replicas, quorums)))
+}
 
-    fn rows_at(
-        &self,
-        node: NodeId,
-        selection: &Selection,
-        changed_since: Vec<(ActorId, u64)>,
-    ) -> BoxFuture<'static, Option<ChangedKeys>> {
-        let limits = PageLimits::default();
-        let inner = &self.replicas.inner;
-        if node == inner.node {
-            let inner = Arc::clone(inner);
-            let (partition, selection) = (self.partition.hash, selection.clone());
-            return Box::pin(async move {
-                let rows =
-                    changed_rows(&inner.shards, partition, &selection, &changed_since, limits).await.ok()?;
-                let keys = rows.rows.into_iter().map(|(key, _)| key).collect();
-                Some(ChangedKeys { keys, upto: rows.upto })
+/// `None` if the replica fails or may not vote.
+fn remote_changes(
+    router: &Router,
+    node: NodeId,
+    partition: &Partition,
+    range: &KeyRange,
+    seen: &SeenMarker,
+) -> impl Future<Output = Option<Result<ReplicaChanges, PollError>>> + use<> {
+    let (partition, marker) = (partition.hash.0, seen.seen.clone());
+    let answer = router.ask(node, &Message::Changes { partition, range: WireRange::of(range), marker });
+    async move {
+        let body = answer.await.ok()?;
+        let answer = ChangesAnswer::decode(&body).ok().filter(|answer| answer.may_vote)?;
+        let since = match answer.since {
+            WireSince::Everything => RowsSince::Everything,
+            WireSince::Recent(keys) => RowsSince::Recent(keys.into_iter().map(Into::into).collect()),
+            WireSince::Unseen => RowsSince::Unseen,
+            WireSince::Expired => return Some(Err(PollError::MarkerExpired)),
+        };
+        Some(Ok(ReplicaChanges { node, reach: answer.reach, since }))
+    }
+}
+
+async fn quorum_page(
+    router: &Router,
+    partition: &Partition,
+    read: &mut ChangesRead,
+    item_bytes_max: usize,
+) -> Result<ChangedPage, ReadError> {
+    let mut effects = read.next_page();
+    loop {
+        let mut event = None;
+        for effect in effects {
+            event = Some(match effect {
+                Effect::List(selection, since) => {
+                    let list = |(node, seen)| changed_keys(router, node, partition, &selection, seen);
+                    Event::Listed(join_all(since.into_iter().map(list)).await)
+                }
+                Effect::Read(nodes, keys) => {
+                    match read_items(router, &nodes, partition, keys, item_bytes_max).await {
+                        Ok(items) => Event::Read(Ok(items)),
+                        Err(PageFailure::Replica(node)) => Event::Read(Err(node)),
+                        Err(PageFailure::TooLarge(bytes)) => return Err(ReadError::TooLarge(bytes)),
+                    }
+                }
+                Effect::Repair(repairs) => Event::Repaired(repair(router, partition, &repairs).await),
+                Effect::RepairLater(repairs) => {
+                    router.spawn(repair(router, partition, &repairs));
+                    continue;
+                }
+                Effect::Emit(page) => return Ok(page),
+                Effect::Expired => return Err(PollError::MarkerExpired.into()),
+                Effect::Unavailable => return Err(ReadError::Unavailable),
             });
         }
-        let answer = self.replicas.ask(
-            node,
-            &Message::ItemsPage {
-                partition: self.partition.hash.0,
-                selection: WireSelection::of(selection),
-                items_max: u32::try_from(limits.items_max).unwrap_or(u32::MAX),
-                bytes_max: u32::try_from(limits.bytes_max).unwrap_or(u32::MAX),
-                item_bytes_max: u64::MAX,
-                form: Form::Hashes,
-                changed_since: Some(changed_since),
-            },
-        );
-        Box::pin(async move {
-            let body = answer.await.ok()?;
-            let answer = PageAnswer::decode(&body).ok()?;
-            let PageRows::Hashes(rows) = answer.rows else { return None };
-            let keys = rows.into_iter().map(|(key, _)| key.to_owned()).collect();
-            Some(ChangedKeys { keys, upto: answer.upto.map(Into::into) })
-        })
+        effects = read.step(event.ok_or(ReadError::Unavailable)?);
+    }
+}
+
+async fn changed_keys(
+    router: &Router,
+    node: NodeId,
+    partition: &Partition,
+    selection: &Selection,
+    seen: Vec<(ActorId, u64)>,
+) -> Option<ChangedKeys> {
+    if node == router.node() {
+        return local_replica::changed_keys(router.shards(), partition.hash, selection, seen).await.ok();
+    }
+    let (partition, selection) = (partition.hash.0, WireSelection::of(selection));
+    let body = router.ask(node, &Message::ChangedKeys { partition, selection, marker: seen }).await.ok()?;
+    let answer = ChangedKeysAnswer::decode(&body).ok()?;
+    let keys = answer.keys.into_iter().map(str::to_owned).collect();
+    Some(ChangedKeys { keys, upto: answer.upto.map(str::to_owned) })
+}
+
+async fn read_items(
+    router: &Router,
+    nodes: &[NodeId],
+    partition: &Partition,
+    keys: Vec<SortKey>,
+    item_bytes_max: usize,
+) -> Result<ItemsRead, PageFailure> {
+    let limits = PageLimits { item_bytes_max, ..PageLimits::default() };
+    let request = PageRequest { partition: partition.hash, selection: &Selection::Keys(keys), limits };
+    let (MergedPage { page, repairs, clock }, hashes) = merged_page(router, nodes, request, true).await?;
+    let upto = page.upto.map(Cow::into_owned);
+    Ok(ItemsRead { items: page.items, upto, differing: repairs, clock, hashes })
+}
+
+/// Resolves to the replicas that stored their repair.
+fn repair(
+    router: &Router,
+    partition: &Partition,
+    repairs: &[ReplicaRepair],
+) -> impl Future<Output = BTreeSet<NodeId>> + use<> {
+    let nodes: Vec<NodeId> = repairs.iter().map(|(node, _)| *node).collect();
+    let send = |(node, states): &ReplicaRepair| {
+        read_repair(router, *node, partition, states.iter().map(|(key, item)| (key, item)))
+    };
+    let stored = join_all(repairs.iter().map(send));
+    async move {
+        nodes
+            .into_iter()
+            .zip(stored.await)
+            .filter_map(|(node, is_stored)| is_stored.then_some(node))
+            .collect()
     }
 }

@@ -1,40 +1,40 @@
-//! Reading a partition's items page by page: filter, then limit. Pages of several replicas are merged before
-//! ([`crate::replication::range_read::merge`]).
+//! Filters and limits a partition's items, page by page. The pages of several replicas are merged first
+//! ([`super::merge`]).
 
 use crate::causality::Item;
 use crate::mutation::{Mutation, is_on};
-use crate::replication::range_read::cursor::{Limit, PageBudget, Selection, weight};
+use crate::replication::range_read::cursor::{PageBudget, ResultLimit, Selection, weight};
 use crate::shard::Unseen;
 use std::borrow::Cow;
 
-/// What to ask of every source of the reader.
+/// The next page that a reader needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Ask<'c> {
+pub struct PageQuery<'c> {
     /// Which keys.
     pub selection: &'c Selection,
     /// How many items at most; at least one.
     pub items_max: usize,
-    /// Leave out what has not changed at this source since.
+    /// Skip rows that have not changed at this replica since a seen marker.
     pub unseen: Option<Unseen>,
 }
 
 /// An item under its sort key.
-pub type Row<'a> = (Cow<'a, str>, Item<'a>);
+pub type ItemEntry<'a> = (Cow<'a, str>, Item<'a>);
 
-/// What a source answers: every item that it holds of what it is asked for, up to some key.
+/// All items of a selection up to some key, from one replica or merged from several.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SourcePage<'a> {
     /// In the order of the selection.
-    pub items: Vec<Row<'a>>,
-    /// The last key up to which the source looked, itself included; `None` if it looked at the whole selection.
+    pub items: Vec<ItemEntry<'a>>,
+    /// The last key that was scanned; `None` if the whole selection was.
     pub upto: Option<Cow<'a, str>>,
 }
 
 impl SourcePage<'_> {
-    /// The page up to the first item that has more bytes than that.
+    /// Cuts the page before the first item that has more than `item_bytes_max` bytes.
     ///
     /// # Errors
-    /// It is the first of the page, and has so many.
+    /// The item's size, if it is the first of the page.
     pub(crate) fn within(mut self, item_bytes_max: usize) -> Result<Self, usize> {
         let weights = self.items.iter().map(|(key, item)| weight(key, item));
         let Some((at, bytes)) = weights.enumerate().find(|(_, bytes)| *bytes > item_bytes_max) else {
@@ -51,32 +51,33 @@ impl SourcePage<'_> {
     }
 }
 
-/// Which of the merged items are shown.
+/// Which of the merged items are returned.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Filter {
-    /// Items that hold nothing but tombstones, too.
+pub struct ItemFilter {
+    /// Include items that hold only tombstones.
     pub with_tombstones: bool,
     /// Only items with several distinct values, a tombstone counting as one.
     pub conflicts_only: bool,
-    /// Only items that changed since. The positions are of one source, which leaves out the others by its own rows.
+    /// Only items that changed since a seen marker. Positions are local to a replica, so this applies to one replica
+    /// only.
     pub unseen: Option<Unseen>,
 }
 
-impl Filter {
+impl ItemFilter {
     fn admits(&self, item: &Item<'_>) -> bool {
         (self.with_tombstones || !item.is_tombstone())
             && (!self.conflicts_only || (item.sibling_count() > 1 && item.values().len() > 1))
     }
 }
 
-/// How a reader goes on after a page.
+/// The state of a reader after a page.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Progress {
+pub enum ReadProgress {
     /// There is more to ask for.
     More,
     /// Nothing is left of the selection.
     End,
-    /// The limit is reached, and this is the first key that was not shown.
+    /// The limit is reached. This is the first key that was left out.
     Limit(String),
 }
 
@@ -84,48 +85,51 @@ pub enum Progress {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ItemsReader {
     rest: Selection,
-    filter: Filter,
-    limit: Limit,
-    /// Items to ask for next. A reader with a limit asks for few at first, and for twice as many whenever the filter
-    /// left too few of them.
+    filter: ItemFilter,
+    limit: ResultLimit,
+    /// How many items to request next. A reader with a limit starts with few, and doubles the number with each page.
     items_wanted: usize,
-    shown: u64,
+    emitted: u64,
 }
 
 impl ItemsReader {
-    /// A reader of `selection` that shows what `filter` lets through, at most `limit` items.
-    pub fn new(selection: Selection, filter: Filter, limit: Option<u64>) -> ItemsReader {
-        // One more than the limit tells where the next reader begins.
+    /// A reader of `selection` that emits at most `limit` items that pass `filter`.
+    pub fn new(selection: Selection, filter: ItemFilter, limit: Option<u64>) -> ItemsReader {
+        // One item beyond the limit gives the start of the next listing.
         let items_wanted =
             limit.map_or(usize::MAX, |limit| usize::try_from(limit).unwrap_or(usize::MAX).saturating_add(1));
-        ItemsReader { rest: selection, filter, limit: Limit(limit), items_wanted, shown: 0 }
+        ItemsReader { rest: selection, filter, limit: ResultLimit(limit), items_wanted, emitted: 0 }
     }
 
-    /// What to ask of every source now, within what is left of the page; `None` if no key can be left.
-    pub fn ask(&self, budget: &PageBudget) -> Option<Ask<'_>> {
+    /// The next query, within the page's budget; `None` if no key is left.
+    pub fn query(&self, budget: &PageBudget) -> Option<PageQuery<'_>> {
         let items_max = self.items_wanted.min(budget.items()).max(1);
-        (!self.rest.is_void()).then_some(Ask { selection: &self.rest, items_max, unseen: self.filter.unseen })
+        (!self.rest.is_void()).then_some(PageQuery {
+            selection: &self.rest,
+            items_max,
+            unseen: self.filter.unseen,
+        })
     }
 
-    /// Takes the next page. The items that the filter lets through count against the limit and are given to `show`, and
-    /// all count against the budget.
+    /// Consumes a page. Items that pass the filter count against the limit and go to `emit`. All items count against
+    /// the budget.
     ///
-    /// Items are handed on by reference instead of as effects, as a page holds up to a thousand of them.
+    /// Items are passed by reference instead of as effects, because a page holds up to a thousand of them.
     pub fn step<'a>(
         &mut self,
         page: SourcePage<'a>,
         budget: &mut PageBudget,
-        show: &mut dyn FnMut(&str, &Item<'a>),
-    ) -> Progress {
+        emit: &mut dyn FnMut(&str, &Item<'_>),
+    ) -> ReadProgress {
         for (key, item) in page.items {
-            let is_shown = self.filter.admits(&item);
-            let counts = is_shown || is_on(Mutation::LimitBeforeFilter);
+            let is_emitted = self.filter.admits(&item);
+            let counts = is_emitted || is_on(Mutation::LimitBeforeFilter);
             if counts && !self.limit.admits() {
-                return Progress::Limit(key.into_owned());
+                return ReadProgress::Limit(key.into_owned());
             }
-            if is_shown {
-                self.shown += 1;
-                show(&key, &item);
+            if is_emitted {
+                self.emitted += 1;
+                emit(&key, &item);
             }
             budget.take(weight(&key, &item));
         }
@@ -133,14 +137,14 @@ impl ItemsReader {
         match page.upto {
             Some(key) => {
                 self.rest.pass(&key);
-                Progress::More
+                ReadProgress::More
             }
-            None => Progress::End,
+            None => ReadProgress::End,
         }
     }
 
-    /// How many items were shown so far.
-    pub fn shown(&self) -> u64 {
-        self.shown
+    /// How many items were emitted so far.
+    pub fn emitted(&self) -> u64 {
+        self.emitted
     }
 }

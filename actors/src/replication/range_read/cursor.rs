@@ -1,4 +1,4 @@
-//! How far a reader has come, and how much one page may hold.
+//! The position of a reader, and the limits of one page.
 
 use crate::causality::Item;
 use crate::ids::SortKey;
@@ -6,15 +6,15 @@ use crate::limits::{INDEX_PAGE_ROWS_MAX, PAGE_BYTES_MAX, PAGE_ITEMS_MAX};
 use crate::mutation::{Mutation, is_on};
 use crate::store::range::KeyRange;
 
-/// The bounds of a page. The simulator sets them so low that they are met.
+/// The limits of a page. The simulator lowers them so that they are reached.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PageLimits {
-    /// Items that one page looks at, shown or not.
+    /// Items that one page scans, emitted or not.
     pub items_max: usize,
-    /// Bytes of keys and values that it looks at. The item that exceeds it is the last one.
+    /// Bytes of keys and values that it scans. The item that exceeds the limit is the last one.
     pub bytes_max: usize,
-    /// Bytes of one item that the reader has room for: a page of several replicas ends before one that has more. Not less
-    /// than `bytes_max`.
+    /// The largest item that the reader accepts from another node, in bytes. A page ends before a larger one. At least
+    /// `bytes_max`.
     pub item_bytes_max: usize,
     /// Partitions that one source contributes to a page of the index.
     pub index_rows_max: usize,
@@ -39,12 +39,12 @@ pub struct PageBudget {
 }
 
 impl PageBudget {
-    /// A page's worth.
+    /// The budget of a whole page.
     pub fn new(limits: PageLimits) -> PageBudget {
         PageBudget { items: limits.items_max, bytes: limits.bytes_max }
     }
 
-    /// Takes one item or row that was looked at, shown or not.
+    /// Charges one scanned item or row.
     pub fn take(&mut self, bytes: usize) {
         self.items = self.items.saturating_sub(1);
         self.bytes = self.bytes.saturating_sub(bytes);
@@ -55,7 +55,7 @@ impl PageBudget {
         self.items == 0 || self.bytes == 0
     }
 
-    /// Items that the page may still look at.
+    /// How many items the page may still scan.
     pub fn items(&self) -> usize {
         self.items
     }
@@ -77,7 +77,7 @@ pub enum Selection {
 }
 
 impl Selection {
-    /// Leaves everything up to and including `key` behind.
+    /// Skips all keys up to and including `key`.
     pub(crate) fn pass(&mut self, key: &str) {
         match self {
             Selection::Range(range) if is_on(Mutation::PageCursorOffByOne) => range.begin_at(key),
@@ -106,13 +106,12 @@ impl Selection {
     }
 }
 
-/// How many keys may still be shown, counted after every filter; `None` for all of them.
+/// How many keys may still be returned, counted after every filter; `None` for no limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Limit(pub(crate) Option<u64>);
+pub(crate) struct ResultLimit(pub(crate) Option<u64>);
 
-impl Limit {
-    /// Counts a key that the filters let through. `false`: the limit was reached before, so it is the first key that is
-    /// not shown.
+impl ResultLimit {
+    /// Counts a key that passed the filters. Returns `false` if the limit was already reached.
     pub(crate) fn admits(&mut self) -> bool {
         match &mut self.0 {
             None => true,

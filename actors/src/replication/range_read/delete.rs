@@ -3,7 +3,7 @@
 
 use crate::causality::{Item, Value};
 use crate::ids::{KeyError, Partition, SortKey};
-use crate::replication::range_read::core::{Filter, ItemsReader};
+use crate::replication::range_read::core::{ItemFilter, ItemsReader};
 use crate::replication::range_read::cursor::Selection;
 use crate::shard::ItemWrite;
 use crate::store::range::KeyRange;
@@ -11,7 +11,7 @@ use crate::store::range::KeyRange;
 /// A reader of the items that a deletion of `range` has to overwrite: those that hold a value. The tombstones of a page
 /// are written in one transaction before the next page is read.
 pub fn deletion(range: KeyRange) -> ItemsReader {
-    ItemsReader::new(Selection::Range(range), Filter::default(), None)
+    ItemsReader::new(Selection::Range(range), ItemFilter::default(), None)
 }
 
 /// The write that deletes an item as it was read.

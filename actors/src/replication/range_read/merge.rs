@@ -1,16 +1,16 @@
-//! The pages of several replicas as one.
+//! Merges the pages of several replicas.
 
 use crate::causality::{Context, Item};
 use crate::ids::SortKey;
 use crate::mutation::{Mutation, is_on};
 use crate::replication::item_read::state::filled;
-use crate::replication::range_read::core::{Row, SourcePage};
+use crate::replication::range_read::core::{ItemEntry, SourcePage};
 use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::Peekable;
 
-/// A page as one replica shows it, and the shard clock that its items were stripped by.
+/// One replica's page, and the shard clock that its items were stripped by.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReplicaPage<'a> {
     /// Read before the snapshot that the items come from.
@@ -26,26 +26,26 @@ impl ReplicaPage<'_> {
     }
 }
 
-/// A page as one replica shows it, with a hash in the place of each state.
+/// One replica's page, with a hash instead of each state.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct HashPage {
     /// In the order of the selection.
     pub rows: Vec<(String, u64)>,
-    /// The last key up to which the replica looked, itself included; `None` if it looked at the whole selection.
+    /// The last key that the replica scanned; `None` if it scanned the whole selection.
     pub upto: Option<String>,
 }
 
-/// Where replicas do not hold the same.
+/// The keys on which replicas differ.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Differences {
+pub struct PageDifferences {
     /// In the order of the range.
     pub keys: Vec<SortKey>,
-    /// The first key up to which every replica looked; `None` if all looked at everything.
+    /// The last key that every replica scanned; `None` if all scanned the whole selection.
     pub upto: Option<String>,
 }
 
-/// Compares the page of one replica with the hashes of others, up to where all of them looked.
-pub fn differences(states: &SourcePage<'_>, others: &[HashPage], is_descending: bool) -> Differences {
+/// Compares one replica's page with the hashes of the others, as far as all of them scanned.
+pub fn differences(states: &SourcePage<'_>, others: &[HashPage], is_descending: bool) -> PageDifferences {
     let ends = others.iter().filter_map(|other| other.upto.as_deref());
     let ends = ends.chain(states.upto.as_deref());
     let upto = ends.min_by(|a, b| order(a, b, is_descending != is_on(Mutation::PageMergedBeyondItsEnd)));
@@ -60,29 +60,29 @@ pub fn differences(states: &SourcePage<'_>, others: &[HashPage], is_descending: 
     let is_equal =
         |hashes: &[u64]| hashes.len() == others.len() + 1 && hashes.iter().all(|hash| *hash == hashes[0]);
     let differing = counted.iter().filter(|(_, hashes)| !is_equal(hashes));
-    // A key that no item can have is on no replica's disk.
+    // An invalid key cannot be on any replica's disk.
     let mut keys: Vec<SortKey> = differing.filter_map(|(key, _)| SortKey::new(key).ok()).collect();
     if is_descending {
         keys.reverse();
     }
-    Differences { keys, upto: upto.map(str::to_owned) }
+    PageDifferences { keys, upto: upto.map(str::to_owned) }
 }
 
-/// What several replicas hold together.
+/// The merge of several replicas' pages.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MergedPage<'a> {
-    /// The items that hold a live value, up to where every replica looked.
+    /// The items that have siblings, as far as every replica scanned.
     pub page: SourcePage<'a>,
-    /// Those of them on which the replicas did not agree, filled: what to have all of them merge.
-    pub repairs: Vec<Row<'a>>,
-    /// What the other ones are stripped by.
+    /// The filled states of the items on which the replicas differed, for read repair.
+    pub repairs: Vec<ItemEntry<'a>>,
+    /// The clock that the remaining items are stripped by.
     pub clock: Context,
 }
 
-/// One replica's page of states with the states that the others hold of what differs.
-pub fn complete<'a>(
+/// Merges into one replica's page the other replicas' states of the keys that differ.
+pub fn merge_differences<'a>(
     mut states: ReplicaPage<'a>,
-    differences: &Differences,
+    differences: &PageDifferences,
     others: Vec<ReplicaPage<'a>>,
     is_descending: bool,
 ) -> MergedPage<'a> {
@@ -101,8 +101,8 @@ pub fn complete<'a>(
     MergedPage { page: SourcePage { items: agreed, upto: merged.upto }, repairs, clock }
 }
 
-/// The join of what replicas hold of the same keys, up to where all of them looked. A key that a replica does not show is
-/// the empty item with its clock. Items without a live value are among the rows.
+/// The join of the pages, as far as all replicas scanned. A key that is missing from a page stands for the empty item
+/// with that page's clock. The result includes items without siblings.
 pub fn merge_pages<'a>(
     pages: impl IntoIterator<Item = ReplicaPage<'a>>,
     is_descending: bool,
@@ -125,13 +125,13 @@ pub fn merge_pages<'a>(
 }
 
 struct Merger<'a> {
-    sources: Vec<(Context, Peekable<std::vec::IntoIter<Row<'a>>>)>,
+    sources: Vec<(Context, Peekable<std::vec::IntoIter<ItemEntry<'a>>>)>,
     upto: Option<Cow<'a, str>>,
     is_descending: bool,
 }
 
 impl<'a> Merger<'a> {
-    fn next(&mut self) -> Option<Row<'a>> {
+    fn next(&mut self) -> Option<ItemEntry<'a>> {
         let (is_descending, upto) = (self.is_descending, self.upto.as_ref());
         let heads = self.sources.iter_mut().filter_map(|(_, rows)| rows.peek());
         let keys = heads.map(|(key, _)| key);

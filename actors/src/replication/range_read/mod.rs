@@ -1,4 +1,14 @@
 //! Reading the items of a partition at a quorum, page by page.
+//!
+//! ```text
+//! nearest replica ── states ──┐
+//! other replicas  ── hashes ──┴─▶ fetch what differs ─▶ merge ─▶ filter ─▶ limit ─▶ items, in key order
+//! ```
+//!
+//! Two laws, each with a test:
+//!
+//! * No filter, limit or count is applied to one replica's items before the merge.
+//! * Pages of any size, put together, contain every item of the range exactly once.
 
 pub mod core;
 pub mod cursor;

@@ -1,257 +1,203 @@
-//! Pages of items as a quorum of replicas holds them: what asks, for [`crate::replication::range_read::merge`], which decides.
+//! Fetches pages from replicas, merges them with [`super::merge`], and feeds an [`ItemsReader`].
 
+use super::core::{ItemEntry, ItemsReader, ReadProgress, SourcePage};
+use super::cursor::{PageBudget, PageLimits, Selection};
+use super::merge::{HashPage, MergedPage, ReplicaPage, differences, merge_differences};
 use crate::causality::Item;
 use crate::ids::{NodeId, Partition, SortKey};
 use crate::layout::Layout;
 use crate::limits::PAGE_ITEMS_MAX;
-use crate::replication::index::outline::outline;
-use crate::replication::local_replica::items_page;
-use crate::replication::message::{
-    Form, Message, MessageError, PageAnswer, PageRows, WireItem, WireSelection,
-};
-use crate::replication::range_poll::core::ItemsRead;
-use crate::replication::range_read::core::{Ask, Row, SourcePage};
-use crate::replication::range_read::cursor::{PageBudget, PageLimits, Selection};
-use crate::replication::range_read::merge::{HashPage, MergedPage, ReplicaPage, complete, differences};
-use crate::replication::replicas::{ReadError, Replicas};
-use crate::shard::View;
-use futures_util::future::{BoxFuture, join_all};
+use crate::replication::error::ReadError;
+use crate::replication::local_replica::{self, PageReply, PageRequest, Vote};
+use crate::replication::message::{Message, PageAnswer, PageForm, PageRows, WireItem, WireSelection};
+use crate::replication::repair::read_repair::read_repair;
+use crate::replication::router::Router;
+use futures_util::future::join_all;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::iter::{once, repeat};
 
-/// A page as one replica showed it.
-pub(crate) enum Shown {
-    States(ReplicaPage<'static>),
-    Hashes(HashPage),
-    /// The first item alone is larger than was asked for: so many bytes.
-    Larger(usize),
-}
-
-/// What is asked of every replica.
-#[derive(Clone, Copy)]
-pub(crate) struct Question<'q> {
-    pub(crate) partition: &'q Partition,
-    pub(crate) selection: &'q Selection,
-    pub(crate) limits: PageLimits,
-    pub(crate) wants_hashes: bool,
-}
-
-/// Why there is no page.
-pub(crate) enum Missing {
+/// Why replicas returned no merged page.
+pub(crate) enum PageFailure {
     /// This replica did not answer, or may not vote.
     Replica(NodeId),
-    /// [`Shown::Larger`]
-    Larger(usize),
+    /// See [`PageReply::TooLarge`].
+    TooLarge(usize),
 }
 
-/// By key, the hash of the state that a replica showed.
+/// One replica's state hashes, by sort key.
 type Hashes = BTreeMap<String, u64>;
 
-impl Replicas {
-    /// The items of a selection that hold a live value, up to some key, as a quorum of the shard's replicas holds them.
-    /// The nearest replica shows its states; the others show hashes, and the states of what differs.
-    ///
-    /// # Errors
-    /// [`ReadError`].
-    pub async fn page(
-        &self,
-        layout: &Layout,
-        partition: &Partition,
-        ask: Ask<'_>,
-        limits: PageLimits,
-    ) -> Result<SourcePage<'static>, ReadError> {
-        let limits = PageLimits { items_max: ask.items_max.min(PAGE_ITEMS_MAX), ..limits };
-        let question = Question { partition, selection: ask.selection, limits, wants_hashes: false };
-        let (mut nodes, quorum) = self.readers(layout, partition.shard());
-        loop {
-            let Some(asked) = nodes.get(..quorum).filter(|asked| !asked.is_empty()) else {
-                return Err(ReadError::Unavailable);
-            };
-            match self.page_of(asked, question).await {
-                Ok((merged, hashes)) => {
-                    let hashes: Vec<_> = asked.iter().copied().zip(hashes).collect();
-                    self.repair_page(&hashes, partition, &merged.repairs);
-                    return Ok(merged.page);
+/// See [`crate::replication::Replicas::read_range`].
+pub(crate) async fn read(
+    router: &Router,
+    partition: &Partition,
+    reader: &mut ItemsReader,
+    limits: PageLimits,
+    budget: &mut PageBudget,
+    emit: &mut (dyn FnMut(&str, &Item<'_>) + Send),
+) -> Result<ReadProgress, ReadError> {
+    let layout = router.layout();
+    if router.is_sole(&layout, partition.shard()) {
+        let snapshot = router.shards().store(partition.shard()).snapshot()?;
+        return Ok(local_replica::read_items(&snapshot, partition.hash, reader, budget, emit)?);
+    }
+    while let Some(query) = reader.query(budget) {
+        let limits = PageLimits { items_max: query.items_max.min(PAGE_ITEMS_MAX), ..limits };
+        let request = PageRequest { partition: partition.hash, selection: query.selection, limits };
+        let page = Box::pin(quorum_page(router, &layout, partition, request)).await?;
+        let progress = reader.step(page, budget, emit);
+        if progress != ReadProgress::More || budget.is_spent() {
+            return Ok(progress);
+        }
+    }
+    Ok(ReadProgress::End)
+}
+
+/// A page of the nearest read quorum. A replica that fails is replaced by the next one.
+async fn quorum_page(
+    router: &Router,
+    layout: &Layout,
+    partition: &Partition,
+    request: PageRequest<'_>,
+) -> Result<SourcePage<'static>, ReadError> {
+    let (mut nodes, quorum) = router.readers(layout, partition.shard());
+    loop {
+        let asked = nodes.get(..quorum).filter(|asked| !asked.is_empty()).ok_or(ReadError::Unavailable)?;
+        match merged_page(router, asked, request, false).await {
+            Ok((merged, hashes)) => {
+                for (node, hashes) in &hashes {
+                    repair_in_background(router, *node, hashes, partition, &merged.repairs);
                 }
-                Err(Missing::Replica(failed)) => nodes.retain(|node| *node != failed),
-                Err(Missing::Larger(bytes)) => return Err(ReadError::NeedsRoom(bytes)),
+                return Ok(merged.page);
             }
-        }
-    }
-
-    /// Items as all of these replicas hold them together, the first of which shows its states.
-    ///
-    /// # Errors
-    /// [`Missing`].
-    pub(crate) async fn items_at(
-        &self,
-        nodes: &[NodeId],
-        partition: &Partition,
-        keys: Vec<SortKey>,
-        limits: PageLimits,
-    ) -> Result<ItemsRead, Missing> {
-        let selection = Selection::Keys(keys);
-        let question = Question { partition, selection: &selection, limits, wants_hashes: true };
-        let (MergedPage { page, repairs, clock }, hashes) = self.page_of(nodes, question).await?;
-        let hashes = nodes.iter().copied().zip(hashes).collect();
-        let upto = page.upto.map(Cow::into_owned);
-        Ok(ItemsRead { items: page.items, upto, differing: repairs, clock, hashes })
-    }
-
-    async fn page_of(
-        &self,
-        nodes: &[NodeId],
-        question: Question<'_>,
-    ) -> Result<(MergedPage<'static>, Vec<Hashes>), Missing> {
-        let is_descending = question.selection.is_descending();
-        let forms = std::iter::once(Form::States).chain(std::iter::repeat(Form::Hashes));
-        let (mut states, mut hash_pages) = (None, Vec::new());
-        for shown in self.ask_all(nodes, forms, question).await {
-            match shown.map_err(Missing::Replica)? {
-                Shown::States(page) => states = Some(page),
-                Shown::Hashes(page) => hash_pages.push(page),
-                Shown::Larger(bytes) => return Err(Missing::Larger(bytes)),
-            }
-        }
-        let states = states.ok_or(Missing::Replica(nodes[0]))?;
-        let differences = differences(&states.page, &hash_pages, is_descending);
-        let mut hashes: Vec<Hashes> = Vec::new();
-        if question.wants_hashes || !differences.keys.is_empty() {
-            hashes.push(states.hashes().into_iter().collect());
-            hashes.extend(hash_pages.into_iter().map(|page| page.rows.into_iter().collect()));
-        }
-        let mut others = Vec::new();
-        if !differences.keys.is_empty() {
-            let selection = Selection::Keys(differences.keys.clone());
-            let limits = PageLimits { items_max: PAGE_ITEMS_MAX, ..question.limits };
-            let question = Question { selection: &selection, limits, ..question };
-            let forms = std::iter::repeat(Form::States);
-            for (node, shown) in nodes[1..].iter().zip(self.ask_all(&nodes[1..], forms, question).await) {
-                match shown.map_err(Missing::Replica)? {
-                    Shown::States(page) => others.push(page),
-                    Shown::Hashes(_) => return Err(Missing::Replica(*node)),
-                    Shown::Larger(bytes) => return Err(Missing::Larger(bytes)),
-                }
-            }
-        }
-        Ok((complete(states, &differences, others, is_descending), hashes))
-    }
-
-    /// Asks all of them at the same time, the remote ones first.
-    pub(crate) async fn ask_all(
-        &self,
-        nodes: &[NodeId],
-        forms: impl Iterator<Item = Form>,
-        question: Question<'_>,
-    ) -> Vec<Result<Shown, NodeId>> {
-        let is_own = |node: &NodeId| *node == self.inner.node;
-        let asked: Vec<(NodeId, Form)> = nodes.iter().copied().zip(forms).collect();
-        let remote = asked.iter().filter(|(node, _)| !is_own(node));
-        let remote: Vec<_> = remote.map(|(node, form)| self.page_at(*node, *form, question)).collect();
-        self.prepare_own(nodes, question.partition.shard()).await;
-        let own = asked.iter().find(|(node, _)| is_own(node)).map(|(_, form)| self.own_page(*form, question));
-        let mut remote = join_all(remote).await.into_iter();
-        let mut own = own;
-        let answer = |(node, _): (NodeId, Form)| {
-            let shown = if is_own(&node) { own.take() } else { remote.next() };
-            shown.flatten().ok_or(node)
-        };
-        asked.into_iter().map(answer).collect()
-    }
-
-    fn own_page(&self, form: Form, question: Question<'_>) -> Option<Shown> {
-        let shard = question.partition.shard();
-        let ask = Ask { selection: question.selection, items_max: question.limits.items_max, unseen: None };
-        let view = self.inner.shards.view(shard);
-        // Asked afterwards: a replica that loses its vote does so before it shows less.
-        if !self.inner.shards.may_vote(shard) || !self.inner.shards.is_looked_through(shard) {
-            return None;
-        }
-        let page = view.and_then(|View { snapshot, clock, .. }| {
-            let page =
-                items_page(&snapshot, question.partition.hash, ask, &mut PageBudget::new(question.limits))?;
-            let page = match form {
-                Form::States => match page.within(question.limits.item_bytes_max) {
-                    Ok(page) => page,
-                    Err(bytes) => return Ok(Shown::Larger(bytes)),
-                },
-                Form::Hashes | Form::Outlines => page,
-            };
-            let upto = page.upto.map(Cow::into_owned);
-            Ok(match form {
-                Form::Hashes => {
-                    let rows = page.items.iter().map(|(key, item)| (key.to_string(), item.state_hash()));
-                    Shown::Hashes(HashPage { rows: rows.collect(), upto })
-                }
-                Form::States | Form::Outlines => {
-                    let state = |item: Item<'_>| match form {
-                        Form::Outlines => outline(&item),
-                        Form::States | Form::Hashes => item.into_owned(),
-                    };
-                    let items = page.items.into_iter();
-                    let items =
-                        items.map(|(key, item)| (Cow::Owned(key.into_owned()), state(item))).collect();
-                    Shown::States(ReplicaPage {
-                        clock,
-                        page: SourcePage { items, upto: upto.map(Cow::Owned) },
-                    })
-                }
-            })
-        });
-        page.inspect_err(|error| log::error!("a page is read at other replicas: {error}")).ok()
-    }
-
-    fn page_at(&self, node: NodeId, form: Form, question: Question<'_>) -> BoxFuture<'static, Option<Shown>> {
-        let answer = self.ask(
-            node,
-            &Message::ItemsPage {
-                partition: question.partition.hash.0,
-                selection: WireSelection::of(question.selection),
-                items_max: u32::try_from(question.limits.items_max).unwrap_or(u32::MAX),
-                bytes_max: u32::try_from(question.limits.bytes_max).unwrap_or(u32::MAX),
-                item_bytes_max: question.limits.item_bytes_max as u64,
-                form,
-                changed_since: None,
-            },
-        );
-        Box::pin(async move { shown(&answer.await.ok()?).ok().flatten() })
-    }
-
-    /// In the background: a page is no moment of the partition, and the next one would not wait for it either.
-    fn repair_page(&self, shown: &[(NodeId, Hashes)], partition: &Partition, repairs: &[Row<'static>]) {
-        for (node, hashes) in shown {
-            let is_behind =
-                |key: &str, item: &Item<'_>| hashes.get(key).copied().unwrap_or(0) != item.state_hash();
-            let behind = repairs.iter().filter(|(key, item)| is_behind(key, item));
-            let states = behind.filter_map(|(key, item)| Some((SortKey::new(key).ok()?, item.clone())));
-            let states: Vec<_> = states.collect();
-            if !states.is_empty() {
-                self.inner.runtime.spawn(self.mend(*node, partition, &states));
-            }
+            Err(PageFailure::Replica(failed)) => nodes.retain(|node| *node != failed),
+            Err(PageFailure::TooLarge(bytes)) => return Err(ReadError::TooLarge(bytes)),
         }
     }
 }
 
-/// Reads the page that was sent; `None` if the replica may not vote.
-fn shown(body: &[u8]) -> Result<Option<Shown>, MessageError> {
-    let answer = PageAnswer::decode(body)?;
-    if !answer.may_vote {
-        return Ok(None);
+/// Merges a page of all `nodes`. The first one sends states; the others send hashes, and then the states that differ. Each
+/// replica's hashes are returned if they differ, or if the caller `wants_hashes`.
+pub(crate) async fn merged_page(
+    router: &Router,
+    nodes: &[NodeId],
+    request: PageRequest<'_>,
+    wants_hashes: bool,
+) -> Result<(MergedPage<'static>, Vec<(NodeId, Hashes)>), PageFailure> {
+    let is_descending = request.selection.is_descending();
+    let forms = once(PageForm::States).chain(repeat(PageForm::Hashes));
+    let (mut states, mut hash_pages) = (None, Vec::new());
+    for (node, reply) in ask_all(router, nodes, forms, request).await {
+        match reply.ok_or(PageFailure::Replica(node))? {
+            PageReply::States(page) => states = Some(page),
+            PageReply::Hashes(page) => hash_pages.push(page),
+            PageReply::TooLarge(bytes) => return Err(PageFailure::TooLarge(bytes)),
+        }
     }
-    let upto = answer.upto.map(Cow::into_owned);
-    let clock = answer.clock.open()?;
-    Ok(Some(match answer.rows {
+    let states = states.ok_or(PageFailure::Replica(nodes[0]))?;
+    let differences = differences(&states.page, &hash_pages, is_descending);
+    let mut hashes: Vec<Hashes> = Vec::new();
+    if wants_hashes || !differences.keys.is_empty() {
+        hashes.push(states.hashes().into_iter().collect());
+        hashes.extend(hash_pages.into_iter().map(|page| page.rows.into_iter().collect()));
+    }
+    let mut others = Vec::new();
+    if !differences.keys.is_empty() {
+        let selection = Selection::Keys(differences.keys.clone());
+        let limits = PageLimits { items_max: PAGE_ITEMS_MAX, ..request.limits };
+        let request = PageRequest { selection: &selection, limits, ..request };
+        others = state_pages(router, &nodes[1..], PageForm::States, request).await?;
+    }
+    let merged = merge_differences(states, &differences, others, is_descending);
+    Ok((merged, nodes.iter().copied().zip(hashes).collect()))
+}
+
+/// A page of states or outlines from each of `nodes`.
+pub(crate) async fn state_pages(
+    router: &Router,
+    nodes: &[NodeId],
+    form: PageForm,
+    request: PageRequest<'_>,
+) -> Result<Vec<ReplicaPage<'static>>, PageFailure> {
+    let page = |(node, reply)| match reply {
+        Some(PageReply::States(page)) => Ok(page),
+        Some(PageReply::TooLarge(bytes)) => Err(PageFailure::TooLarge(bytes)),
+        Some(PageReply::Hashes(_)) | None => Err(PageFailure::Replica(node)),
+    };
+    ask_all(router, nodes, repeat(form), request).await.into_iter().map(page).collect()
+}
+
+/// Asks all `nodes` concurrently. A reply is `None` if the replica failed or may not vote.
+async fn ask_all(
+    router: &Router,
+    nodes: &[NodeId],
+    forms: impl Iterator<Item = PageForm>,
+    request: PageRequest<'_>,
+) -> Vec<(NodeId, Option<PageReply<'static>>)> {
+    let asked: Vec<(NodeId, PageForm)> = nodes.iter().copied().zip(forms).collect();
+    // Remote requests go out first, so that they travel while the local snapshot is read.
+    let remote = asked.iter().filter(|(node, _)| *node != router.node());
+    let remote: Vec<_> = remote.map(|(node, form)| remote_page(router, *node, *form, request)).collect();
+    router.await_row_check(nodes, request.partition.shard()).await;
+    let mut local = asked.iter().find(|(node, _)| *node == router.node()).and_then(|(_, form)| {
+        let own = |vote: Vote<PageReply<'_>>| vote.counted().map(PageReply::into_owned);
+        local_replica::or_log(local_replica::page(router.shards(), request, *form, own))?
+    });
+    let mut remote = join_all(remote).await.into_iter();
+    let reply = |node: &NodeId| if *node == router.node() { local.take() } else { remote.next().flatten() };
+    nodes.iter().copied().zip(nodes.iter().map(reply)).collect()
+}
+
+fn remote_page(
+    router: &Router,
+    node: NodeId,
+    form: PageForm,
+    request: PageRequest<'_>,
+) -> impl Future<Output = Option<PageReply<'static>>> + use<> {
+    let message = Message::ItemsPage {
+        partition: request.partition.0,
+        selection: WireSelection::of(request.selection),
+        items_max: u32::try_from(request.limits.items_max).unwrap_or(u32::MAX),
+        bytes_max: u32::try_from(request.limits.bytes_max).unwrap_or(u32::MAX),
+        item_bytes_max: request.limits.item_bytes_max as u64,
+        form,
+    };
+    let answer = router.ask(node, &message);
+    async move { decode_page(&answer.await.ok()?) }
+}
+
+fn decode_page(body: &[u8]) -> Option<PageReply<'static>> {
+    let answer = PageAnswer::decode(body).ok().filter(|answer| answer.may_vote)?;
+    let (clock, upto) = (answer.clock.open().ok()?, answer.upto.map(Cow::into_owned));
+    Some(match answer.rows {
         PageRows::Hashes(rows) => {
             let rows = rows.into_iter().map(|(key, hash)| (key.to_owned(), hash.0)).collect();
-            Shown::Hashes(HashPage { rows, upto })
+            PageReply::Hashes(HashPage { rows, upto })
         }
-        PageRows::Larger(bytes) => Shown::Larger(usize::try_from(bytes).unwrap_or(usize::MAX)),
-        PageRows::States(rows) | PageRows::Outlines(rows) => {
-            let row = |(key, item): &(&str, WireItem<'_>)| -> Result<Row<'static>, MessageError> {
-                Ok((Cow::Owned((*key).to_owned()), item.open()?.into_owned()))
+        PageRows::TooLarge(bytes) => PageReply::TooLarge(usize::try_from(bytes).unwrap_or(usize::MAX)),
+        PageRows::States(rows) => {
+            let entry = |(key, item): &(&str, WireItem<'_>)| {
+                Some((Cow::Owned((*key).to_owned()), item.open().ok()?.into_owned()))
             };
-            let items = rows.iter().map(row).collect::<Result<_, _>>()?;
-            Shown::States(ReplicaPage { clock, page: SourcePage { items, upto: upto.map(Cow::Owned) } })
+            let items = rows.iter().map(entry).collect::<Option<_>>()?;
+            PageReply::States(ReplicaPage { clock, page: SourcePage { items, upto: upto.map(Cow::Owned) } })
         }
-    }))
+    })
+}
+
+/// Sends a replica the merged items that it lacks. The response does not wait: a page promises acknowledged writes only.
+fn repair_in_background(
+    router: &Router,
+    node: NodeId,
+    hashes: &Hashes,
+    partition: &Partition,
+    merged: &[ItemEntry<'static>],
+) {
+    let is_stale = |key: &str, item: &Item<'_>| hashes.get(key).copied().unwrap_or(0) != item.state_hash();
+    let stale = merged.iter().filter(|(key, item)| is_stale(key, item));
+    let states: Vec<_> = stale.filter_map(|(key, item)| Some((SortKey::new(key).ok()?, item))).collect();
+    if !states.is_empty() {
+        router.spawn(read_repair(router, node, partition, states.iter().map(|(key, item)| (key, *item))));
+    }
 }

@@ -2,7 +2,7 @@ use super::model::{Replica, joined, replicas};
 use crate::ids::{BucketId, NodeId, PartitionHash, ShardIndex};
 use crate::limits::SHARD_COUNT;
 use crate::mutation::{Mutation, turn_on};
-use crate::replication::index::core::{CountedPartition, IndexRead, Next, PartitionsPage, ReadSets};
+use crate::replication::index::core::{CountedPartition, IndexRead, IndexStep, PartitionsPage, ReadSets};
 use crate::replication::index::outline::{counters_of_outline, outline};
 use crate::replication::range_read::merge::{ReplicaPage, merge_pages};
 use crate::store::counters::PartitionCounters;
@@ -30,10 +30,10 @@ fn sets(nodes: usize, quorum: usize) -> ReadSets {
     ReadSets { sets: vec![((0..nodes).map(node).collect(), quorum)], by_shard: vec![0; SHARD_COUNT] }
 }
 
-/// The partitions shown, and the first that was not.
+/// The listed partitions, and the first one that was left out.
 type Listed = (Vec<(String, PartitionCounters)>, Option<String>);
 
-/// What a listing shows, and where the next one begins; `None` if it is not available. The first `lost` questions fail.
+/// The result of a listing; `None` if it is unavailable. The first `lost` requests fail.
 fn list(
     replicas: &[Replica],
     quorum: usize,
@@ -47,7 +47,7 @@ fn list(
     let mut shown = Vec::new();
     loop {
         match read.proceed() {
-            Next::Ask(asks) => {
+            IndexStep::Ask(asks) => {
                 for (node, range) in asks {
                     if lost > 0 {
                         lost -= 1;
@@ -64,7 +64,7 @@ fn list(
                     read.page(node, PartitionsPage { rows, upto, voteless: BTreeSet::new() });
                 }
             }
-            Next::Count(key, nodes) => {
+            IndexStep::Count(key, nodes) => {
                 let outlined = |node: &NodeId| {
                     let replica = &replicas[usize::from(node.0[0])];
                     let mut replica = replica.clone();
@@ -78,9 +78,9 @@ fn list(
                 let counters = merged.items.first().map(|(_, item)| counters_of_outline(item));
                 read.counted(key, counters.unwrap_or_default());
             }
-            Next::Show(key, counters) => shown.push((key, counters)),
-            Next::End(next) => return Some((shown, next)),
-            Next::Unavailable => return None,
+            IndexStep::Emit(key, counters) => shown.push((key, counters)),
+            IndexStep::End(next) => return Some((shown, next)),
+            IndexStep::Unavailable => return None,
         }
     }
 }
@@ -141,13 +141,13 @@ fn rows_of_a_node_without_a_vote_are_not_counted() {
         upto: None,
         voteless: voteless.into_iter().collect(),
     };
-    assert!(matches!(read.proceed(), Next::Ask(asks) if asks.len() == 2));
+    assert!(matches!(read.proceed(), IndexStep::Ask(asks) if asks.len() == 2));
     read.page(node(0), page(2, None));
     read.page(node(1), page(1, Some(shard)));
-    let Next::Ask(asks) = read.proceed() else { panic!("a third node is asked") };
+    let IndexStep::Ask(asks) = read.proceed() else { panic!("a third node is asked") };
     assert_eq!(asks, [(node(2), KeyRange::all())]);
     read.page(node(2), page(2, None));
-    assert_eq!(read.proceed(), Next::Show(key.clone(), row(2).counters));
+    assert_eq!(read.proceed(), IndexStep::Emit(key.clone(), row(2).counters));
 }
 
 #[test]

@@ -1,22 +1,22 @@
-use crate::replication::index::lanes::{IndexPage, IndexReader, Next};
+use crate::replication::index::lanes::{IndexPage, LaneIndexReader, LaneStep};
 use crate::store::counters::PartitionCounters;
 use crate::store::partition::PartitionState;
 use crate::store::range::KeyRange;
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What a reader shows of partitions that lie in several stores, asked for `rows_max` at a time.
+/// Lists partitions that lie in several stores, `rows_max` at a time.
 fn read(
     stores: &[BTreeSet<String>],
     range: &KeyRange,
     limit: Option<u64>,
     rows_max: usize,
 ) -> (Vec<String>, Option<String>) {
-    let mut reader = IndexReader::new(stores.len(), range, limit);
+    let mut reader = LaneIndexReader::new(stores.len(), range, limit);
     let mut shown = Vec::new();
     loop {
         match reader.proceed() {
-            Next::Ask { source, range } => {
+            LaneStep::Ask { source, range } => {
                 let mut rows: Vec<_> = stores[source].iter().filter(|key| range.contains(key)).collect();
                 if range.descending {
                     rows.reverse();
@@ -26,8 +26,8 @@ fn read(
                 let rows = rows.into_iter().map(|key| (key.clone(), state(key))).collect();
                 reader.page(source, IndexPage { rows, upto });
             }
-            Next::Show(key, _) => shown.push(key),
-            Next::End(next) => return (shown, next),
+            LaneStep::Emit(key, _) => shown.push(key),
+            LaneStep::End(next) => return (shown, next),
         }
     }
 }

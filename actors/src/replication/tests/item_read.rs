@@ -34,7 +34,7 @@ fn started() -> (ItemRead, Vec<Effect>) {
     ItemRead::start(vec![node(1), node(2), node(3)], &set(&[1, 2, 3]), Vec::new())
 }
 
-/// What a read at three replicas wants done after each event, the start first.
+/// The effects of a read at three replicas: those of the start, then those of each event.
 fn check(events: Vec<Event>, expected: &[&[Effect]]) {
     let (mut read, first) = started();
     let effects: Vec<_> =
@@ -75,8 +75,8 @@ fn a_newer_state_is_fetched_merged_and_repaired_before_the_answer() {
     );
 }
 
-/// A replica that ended after it had shown its hash once cost the reader a 503, and one that hung the whole wait for it besides,
-/// although the third replica could have merged the state.
+/// Regression: a replica that crashed after sending its hash caused a 503, and one that hung also cost the whole
+/// timeout, although the third replica could have taken the repair.
 #[test]
 fn a_replica_that_does_not_merge_soon_is_stood_in_for_by_another() {
     let until_the_repair = || {
@@ -99,8 +99,8 @@ fn a_replica_that_does_not_merge_soon_is_stood_in_for_by_another() {
     assert_eq!(read.step(Event::Repaired(node(3), false)), [Effect::Unavailable], "too few hold it");
 }
 
-/// Node 1 has what nobody acknowledged, and a read has brought it to node 2. The next layout version is of nodes 2, 4 and 5, which had
-/// compared themselves before: a read of that version must not step back.
+/// Node 1 holds an unacknowledged write, and a read has copied it to node 2. The next layout version has nodes 2, 4 and
+/// 5, which synced earlier. A read by that version must not return an older state.
 fn read_while_the_layout_changes() -> (ItemRead, Vec<Effect>) {
     let next = vec![set(&[2, 4, 5])];
     let (mut read, _) = ItemRead::start(vec![node(1), node(2), node(3)], &set(&[1, 2, 3]), next);
@@ -137,7 +137,7 @@ fn a_repair_is_not_waited_for_where_a_quorum_holds_the_answer() {
             &START(),
             &[],
             &[Effect::AskHash(node(3))],
-            // Nobody has shown a state, and two hashes are enough to tell that one is.
+            // There is no state yet, and two hashes show that one exists.
             &[Effect::AskState(node(2))],
             &[Effect::Answer(written(2))],
         ],
@@ -198,7 +198,7 @@ fn one_replica_is_enough_in_a_mode_in_which_reads_may_miss_writes() {
     assert_eq!(read.step(Event::State(node(1), state(1))), [Effect::Answer(written(1))]);
 }
 
-/// Of two replicas a read needs one, and a write both. The other one may be read next: it has to hold what this read shows.
+/// With two replicas a read needs one and a write both. The other replica may be read next, so it must hold the result.
 #[test]
 fn of_two_replicas_both_hold_what_is_shown_if_both_can_be_reached() {
     let both = [Effect::AskState(node(1)), Effect::AskHash(node(2)), Effect::Hedge];
@@ -309,7 +309,7 @@ proptest! {
         picks in proptest::collection::vec(0..9_usize, 1..9),
     ) {
         prop_assume!(replicas.len() == 3);
-        // What a majority was made equal on is what a write that was acknowledged left.
+        // The state that a majority was repaired to is as durable as an acknowledged write.
         let (all, _) = run(&replicas, &key, 3, &picks, 0);
         let item = all.unwrap();
         for at in 0..3 {

@@ -1,4 +1,4 @@
-//! Replicas of a partition as chance makes them: written to, told of some of each other's writes, compared now and then.
+//! Random replicas of a partition: they take writes, receive some of each other's, and sometimes run anti-entropy.
 
 use crate::causality::{Context, Dot, Item, Value};
 use crate::ids::ActorId;
@@ -89,7 +89,7 @@ impl Replica {
     }
 }
 
-/// What all of them hold together: what a reader has to see.
+/// The join of all replicas, which is what a reader must see.
 pub(super) fn joined(replicas: &[Replica]) -> BTreeMap<String, Item<'static>> {
     let keys: BTreeSet<&String> = replicas.iter().flat_map(|replica| replica.items.keys()).collect();
     let join = |key: &String| {
@@ -103,7 +103,7 @@ pub(super) fn joined(replicas: &[Replica]) -> BTreeMap<String, Item<'static>> {
     joined.filter(|(_, item)| item.sibling_count() > 0).collect()
 }
 
-/// The live values of an item under their dots: contexts differ between those who were told the same.
+/// The live values of an item with their dots. Contexts may differ between equal replicas.
 pub(super) fn live(item: &Item<'_>) -> Vec<(Dot, Value<'static>)> {
     item.siblings().map(|(dot, value)| (dot, value.clone().into_owned())).collect()
 }

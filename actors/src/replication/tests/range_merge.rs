@@ -2,7 +2,7 @@ use super::model::{Replica, joined, live, replicas};
 use crate::causality::{Dot, Item, Value};
 use crate::ids::SortKey;
 use crate::mutation::{Mutation, turn_on};
-use crate::replication::range_read::merge::{MergedPage, complete, differences, order};
+use crate::replication::range_read::merge::{MergedPage, differences, merge_differences, order};
 use proptest::prelude::*;
 
 /// A page of the replicas together: states of the first, hashes of the others, states of what differs. Each takes its own
@@ -27,7 +27,7 @@ fn page(
         .zip(rows_max[1..].iter().rev())
         .map(|(other, rows_max)| other.page(&is_asked, is_descending, *rows_max))
         .collect();
-    let merged = complete(states, &differences, pages, is_descending);
+    let merged = merge_differences(states, &differences, pages, is_descending);
     let owned =
         |(key, item): (std::borrow::Cow<'_, str>, Item<'_>)| (key.into_owned().into(), item.into_owned());
     let upto = merged.page.upto.map(|key| key.into_owned().into());

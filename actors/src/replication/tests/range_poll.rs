@@ -2,8 +2,8 @@ use crate::causality::{Context, Dot, Item, SeenMarker, Value};
 use crate::ids::{ActorId, NodeId, SortKey};
 use crate::layout::{Consistency, ReplicaSet};
 use crate::mutation::{Mutation, turn_on};
-use crate::replication::range_poll::core::{ChangedPage, ChangesRead, Effect, Event, ItemsRead, Quorums};
-use crate::replication::range_poll::marker::{ChangedKeys, RowsSince, Teller};
+use crate::replication::range_poll::core::{ChangedPage, ChangesRead, Effect, Event, ItemsRead, PollQuorums};
+use crate::replication::range_poll::marker::{ChangedKeys, ReplicaChanges, RowsSince};
 use crate::store::range::KeyRange;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,19 +15,23 @@ fn written() -> Item<'static> {
     item
 }
 
-/// Of three replicas, the first has committed an item that the others lack, and told so.
+/// Of three replicas, the first has committed and reported an item that the others lack.
 fn read() -> ChangesRead {
-    let teller = |(at, node): (usize, &NodeId)| {
+    let replica = |(at, node): (usize, &NodeId)| {
         let keys = if at == 0 { BTreeSet::from(["k".to_owned()]) } else { BTreeSet::new() };
-        Teller { node: *node, reach: Some((ActorId(at as u64 + 1), 10)), since: RowsSince::Recent(keys) }
+        ReplicaChanges {
+            node: *node,
+            reach: Some((ActorId(at as u64 + 1), 10)),
+            since: RowsSince::Recent(keys),
+        }
     };
-    let tellers = NODES.iter().enumerate().map(teller).collect();
+    let replicas = NODES.iter().enumerate().map(replica).collect();
     let seen = SeenMarker { seen: (1..=3).map(|actor| (ActorId(actor), 4)).collect() };
     ChangesRead::new(
         KeyRange::all(),
         seen,
-        tellers,
-        Quorums { read: ReplicaSet::new(&NODES, Consistency::Consistent), others: Vec::new() },
+        replicas,
+        PollQuorums { read: ReplicaSet::new(&NODES, Consistency::Consistent), others: Vec::new() },
     )
 }
 
@@ -35,7 +39,7 @@ fn key() -> SortKey {
     SortKey::new("k").unwrap()
 }
 
-/// What the replicas show that hold the item, and those that do not.
+/// The replies of replicas that hold the item, and of those that do not.
 fn shown(holders: &[NodeId]) -> Event {
     let held = BTreeMap::from([("k".to_owned(), written().state_hash())]);
     let hashes = |node: &NodeId| if holders.contains(node) { held.clone() } else { BTreeMap::new() };
@@ -49,7 +53,7 @@ fn shown(holders: &[NodeId]) -> Event {
     }))
 }
 
-/// The replicas took the item in between their word of what changed and the read: asked again, they say so.
+/// The replicas received the item between their list of changes and the read. They report it when asked again.
 fn step_with_doubt(read: &mut ChangesRead, shown: Event) -> Vec<Effect> {
     assert!(matches!(read.step(shown).as_slice(), [Effect::List(_, asked)] if asked.len() == 3));
     let changed = ChangedKeys { keys: BTreeSet::from(["k".to_owned()]), upto: None };
@@ -57,7 +61,7 @@ fn step_with_doubt(read: &mut ChangesRead, shown: Event) -> Vec<Effect> {
 }
 
 fn page() -> Effect {
-    Effect::Show(ChangedPage { items: vec![("k".into(), written())], is_last: true })
+    Effect::Emit(ChangedPage { items: vec![("k".into(), written())], is_last: true })
 }
 
 #[test]
@@ -126,7 +130,7 @@ fn a_deletion_that_is_forgotten_before_it_is_read_has_the_client_begin_again() {
 fn a_read_goes_on_at_the_replicas_of_a_newer_layout() {
     let new = [NODES[0], NodeId([4; 32]), NodeId([5; 32])];
     let mut read = read();
-    read.move_to(Quorums { read: ReplicaSet::new(&new, Consistency::Consistent), others: Vec::new() });
+    read.move_to(PollQuorums { read: ReplicaSet::new(&new, Consistency::Consistent), others: Vec::new() });
     let everything = [(new[1], Vec::new()), (new[2], Vec::new())];
     assert!(matches!(read.next_page().as_slice(), [Effect::List(_, asked)] if *asked == everything));
     // One of the new replicas is enough.

@@ -1,6 +1,6 @@
 use crate::causality::{Context, Dot, Item, Value};
 use crate::ids::{ActorId, SortKey};
-use crate::replication::range_read::core::{Ask, Filter, ItemsReader, Progress, SourcePage};
+use crate::replication::range_read::core::{ItemFilter, ItemsReader, PageQuery, ReadProgress, SourcePage};
 use crate::replication::range_read::cursor::{PageBudget, PageLimits, Selection, weight};
 use crate::replication::range_read::merge::{ReplicaPage, merge_pages};
 use crate::store::range::KeyRange;
@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 type Source = BTreeMap<String, Item<'static>>;
 
 /// What a source answers: the same that a snapshot does.
-fn answer<'s>(source: &'s Source, ask: Ask<'_>, budget: &PageBudget) -> SourcePage<'s> {
+fn answer<'s>(source: &'s Source, ask: PageQuery<'_>, budget: &PageBudget) -> SourcePage<'s> {
     let mut left = budget.clone();
     let mut page = SourcePage { items: Vec::new(), upto: None };
     let contains = |key: &str| match ask.selection {
@@ -34,7 +34,7 @@ fn answer<'s>(source: &'s Source, ask: Ask<'_>, budget: &PageBudget) -> SourcePa
     page
 }
 
-/// Everything that a reader shows, and the key where the next one would begin.
+/// All items that a reader emits, and the key where the next listing would begin.
 fn read(
     sources: &[Source],
     mut reader: ItemsReader,
@@ -43,7 +43,7 @@ fn read(
     let mut shown = Vec::new();
     loop {
         let mut budget = PageBudget::new(limits);
-        let Some(ask) = reader.ask(&budget) else { return (shown, None) };
+        let Some(ask) = reader.query(&budget) else { return (shown, None) };
         let is_descending = matches!(ask.selection, Selection::Range(range) if range.descending);
         let page = |source| ReplicaPage { clock: Context::empty(), page: answer(source, ask, &budget) };
         let mut page = merge_pages(sources.iter().map(page), is_descending);
@@ -52,18 +52,18 @@ fn read(
             shown.push((key.to_owned(), item.clone().into_owned()));
         });
         match progress {
-            Progress::More => {}
-            Progress::End => return (shown, None),
-            Progress::Limit(next) => return (shown, Some(next)),
+            ReadProgress::More => {}
+            ReadProgress::End => return (shown, None),
+            ReadProgress::Limit(next) => return (shown, Some(next)),
         }
     }
 }
 
-/// The same, said plainly: merge the replicas, filter, limit.
+/// The specification: merge the replicas, filter, limit.
 fn expected(
     sources: &[Source],
     selection: &Selection,
-    filter: &Filter,
+    filter: &ItemFilter,
     limit: Option<u64>,
 ) -> (Vec<(String, Item<'static>)>, Option<String>) {
     let mut merged = Source::new();
@@ -87,7 +87,7 @@ fn expected(
     (rows, rest.into_iter().next().map(|(key, _)| key))
 }
 
-/// Writes at random replicas, each of which mints under an actor of its own and may then have heard of the others'.
+/// Writes at random replicas. Each mints under its own actor id, and may then receive the others' writes.
 fn sources() -> impl Strategy<Value = Vec<Source>> {
     let write = (0..3_usize, "[a-c]{1,2}", any::<bool>(), any::<bool>(), 0..3_usize);
     (1..=3_usize, proptest::collection::vec(write, 0..40)).prop_map(|(count, writes)| {
@@ -125,7 +125,7 @@ proptest! {
         items_max in 1..5_usize,
         bytes_max in 1..20_usize,
     ) {
-        let filter = Filter { with_tombstones, conflicts_only, unseen: None };
+        let filter = ItemFilter { with_tombstones, conflicts_only, unseen: None };
         let limits = PageLimits { items_max, bytes_max, ..PageLimits::default() };
         let reader = ItemsReader::new(selection.clone(), filter.clone(), limit);
         prop_assert_eq!(read(&sources, reader, limits), expected(&sources, &selection, &filter, limit));
@@ -145,17 +145,17 @@ fn source(keys: &[(&str, Option<&'static str>)]) -> Source {
 #[test]
 fn a_reader_with_a_limit_asks_for_few_items_and_for_twice_as_many_when_the_filter_left_none() {
     let source = source(&[("a", None), ("b", None), ("c", None), ("d", None), ("e", None), ("f", Some("v"))]);
-    let mut reader = ItemsReader::new(Selection::Range(KeyRange::all()), Filter::default(), Some(1));
+    let mut reader = ItemsReader::new(Selection::Range(KeyRange::all()), ItemFilter::default(), Some(1));
     let mut asked = Vec::new();
     let progress = loop {
         let mut budget = PageBudget::new(PageLimits::default());
-        let Some(ask) = reader.ask(&budget) else { break Progress::End };
+        let Some(ask) = reader.query(&budget) else { break ReadProgress::End };
         asked.push(ask.items_max);
         let page = answer(&source, ask, &budget);
         match reader.step(page, &mut budget, &mut |_, _| {}) {
-            Progress::More => {}
-            end @ (Progress::End | Progress::Limit(_)) => break end,
+            ReadProgress::More => {}
+            end @ (ReadProgress::End | ReadProgress::Limit(_)) => break end,
         }
     };
-    assert_eq!((progress, asked, reader.shown()), (Progress::End, vec![2, 4, 8], 1));
+    assert_eq!((progress, asked, reader.emitted()), (ReadProgress::End, vec![2, 4, 8], 1));
 }

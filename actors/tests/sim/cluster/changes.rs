@@ -20,10 +20,10 @@ use std::sync::Arc;
 use troupe_actors::causality::SeenMarker;
 use troupe_actors::ids::{ItemKey, NodeId, SortKey};
 use troupe_actors::layout::Layout;
-use troupe_actors::replication::range_poll::core::{ChangedPage, ChangesRead, Effect, Event, Quorums};
+use troupe_actors::replication::range_poll::core::{ChangedPage, ChangesRead, Effect, Event, PollQuorums};
 use troupe_actors::replication::range_read::cursor::Selection;
 use troupe_actors::replication::range_read::merge::{
-    Differences, HashPage, ReplicaPage, complete, differences,
+    HashPage, PageDifferences, ReplicaPage, differences, merge_differences,
 };
 use troupe_actors::store::range::KeyRange;
 
@@ -62,7 +62,7 @@ enum Phase {
     /// For the states of the items on which they differ.
     Completing {
         first: Box<ReplicaPage<'static>>,
-        differences: Differences,
+        differences: PageDifferences,
         hashes: Vec<HashPage>,
     },
     Repairing,
@@ -233,9 +233,10 @@ impl Cluster {
                 let hashes = asked.iter().copied().zip(hashes).collect();
                 match lost {
                     Some(lost) => Event::Read(Err(lost)),
-                    None => {
-                        Event::Read(Ok(items_read(complete(*first, &differences, others, false), hashes)))
-                    }
+                    None => Event::Read(Ok(items_read(
+                        merge_differences(*first, &differences, others, false),
+                        hashes,
+                    ))),
                 }
             }
             Phase::Repairing => {
@@ -261,7 +262,7 @@ impl Cluster {
         let Some(changing) = self.changing(node, look) else { return Ok(()) };
         let shard = SHARDS[shard_of(changing.partition)];
         let seen = changing.marker.clone().unwrap_or_default();
-        let quorums = Quorums::of(&changing.layout, shard);
+        let quorums = PollQuorums::of(&changing.layout, shard);
         // Where a read needs fewer replicas than a write, what it shows may be on too few of those of another version.
         changing.is_promised = tellers.len() >= quorums.read.write_quorum
             && quorums.others.iter().all(|set| set.read_quorum == set.write_quorum);
@@ -287,7 +288,7 @@ impl Cluster {
         let keys: Vec<SortKey> = read.chain(found.keys.iter().cloned()).collect();
         changing.knows(&known, &keys);
         if found.keys.is_empty() {
-            let merged = complete(first, &found, Vec::new(), false);
+            let merged = merge_differences(first, &found, Vec::new(), false);
             let read = items_read(merged, asked.into_iter().zip(hashes).collect());
             return self.changes_step(node, look, Event::Read(Ok(read)));
         }
@@ -346,7 +347,7 @@ impl Cluster {
                 }
                 // No question has this number: nobody waits for the answers.
                 Effect::RepairLater(repairs) => self.changes_repair(node, look, 0, repairs)?,
-                Effect::Show(page) => self.changes_show(node, look, &page)?,
+                Effect::Emit(page) => self.changes_show(node, look, &page)?,
                 Effect::Expired => self.changes_are_over(node, look, Reply::MarkerExpired)?,
                 Effect::Unavailable => self.changes_fail(node, look)?,
             }
@@ -392,7 +393,7 @@ impl Cluster {
         self.check_followed(node, changing.poll, &changing.promised, &changing.shown)?;
         let has_news = !changing.shown.is_empty() || changing.marker.is_none();
         let news = has_news.then_some(Reply::Changed(changing.shown, marker));
-        self.poll_has_news(node, changing.poll, news)
+        self.poll_has_changes(node, changing.poll, news)
     }
 
     fn changes_fail(&mut self, node: usize, look: RequestNumber) -> Result<(), Violation> {

@@ -93,14 +93,14 @@ impl Cluster {
     fn poll_does(&mut self, node: usize, request: RequestNumber, effect: Effect) -> Result<(), Violation> {
         match effect {
             Effect::Subscribe => self.watch_begins(node, request),
-            Effect::Look => self.poll_looks(node, request),
+            Effect::Read => self.poll_looks(node, request),
             Effect::Wait => {
                 if let Some(poll) = self.poll_of(node, request) {
                     poll.waits = true;
                 }
                 self.poll_rings(node, request)
             }
-            Effect::AnswerNews => {
+            Effect::AnswerChanges => {
                 let news = self.poll_of(node, request).and_then(|poll| poll.news.take());
                 self.poll_ends(node, request, news.unwrap_or(Reply::NotModified))
             }
@@ -167,13 +167,13 @@ impl Cluster {
         node: usize,
         request: RequestNumber,
         fresh: Token,
-        has_news: impl FnOnce(&Token) -> bool,
+        has_changes: impl FnOnce(&Token) -> bool,
         (live, is_promised): (&Writes, bool),
     ) -> Result<(), Violation> {
         let Some(poll) = self.poll_of(node, request) else { return Ok(()) };
         let Wants::Item { at, token } = poll.wants.clone() else { return Ok(()) };
-        let has_news = has_news(&token);
-        if has_news {
+        let has_changes = has_changes(&token);
+        if has_changes {
             polls::check_answer(at, live, &token.seen)?;
             poll.news = Some(Reply::Item(at, fresh));
             if is_promised {
@@ -182,20 +182,20 @@ impl Cluster {
         } else {
             polls::check_not_modified(at, &live.without(&token.seen))?;
         }
-        self.poll_hears(node, request, Event::Looked { has_news })
+        self.poll_hears(node, request, Event::ReadDone { has_changes })
     }
 
     /// A poll has looked at its range.
-    pub(super) fn poll_has_news(
+    pub(super) fn poll_has_changes(
         &mut self,
         node: usize,
         request: RequestNumber,
         news: Option<Reply>,
     ) -> Result<(), Violation> {
         let Some(poll) = self.poll_of(node, request) else { return Ok(()) };
-        let has_news = news.is_some();
+        let has_changes = news.is_some();
         poll.news = news;
-        self.poll_hears(node, request, Event::Looked { has_news })
+        self.poll_hears(node, request, Event::ReadDone { has_changes })
     }
 
     pub(super) fn poll_ends(

@@ -14,7 +14,9 @@ use troupe_actors::causality::Item;
 use troupe_actors::ids::{ItemKey, SortKey};
 use troupe_actors::layout::{Layout, ReplicaSet};
 use troupe_actors::replication::local_replica::items_page;
-use troupe_actors::replication::range_read::core::{Filter, ItemsReader, Progress, Row, SourcePage};
+use troupe_actors::replication::range_read::core::{
+    ItemEntry, ItemFilter, ItemsReader, ReadProgress, SourcePage,
+};
 use troupe_actors::replication::range_read::cursor::{PageBudget, Selection};
 use troupe_actors::replication::range_read::merge::{ReplicaPage, merge_pages};
 use troupe_actors::store::range::KeyRange;
@@ -67,7 +69,7 @@ impl Cluster {
         let items = ItemIndex::all().filter(|at| at.is_in(of.partition, &of.range));
         let ranging = Ranging {
             client,
-            reader: ItemsReader::new(selection, Filter::default(), of.limit),
+            reader: ItemsReader::new(selection, ItemFilter::default(), of.limit),
             promised: items.map(|at| (at, self.promises.of(at))).collect(),
             of,
             page: PageNumber(0),
@@ -90,8 +92,8 @@ impl Cluster {
             return Ok(());
         };
         let partition = ranging.of.partition;
-        let Some(ask) = ranging.reader.ask(&budget) else {
-            return self.range_ends(node, request, &Progress::End);
+        let Some(ask) = ranging.reader.query(&budget) else {
+            return self.range_ends(node, request, &ReadProgress::End);
         };
         let ask = PageAsk { partition, selection: ask.selection.clone(), items_max: ask.items_max };
         ranging.page = PageNumber(ranging.page.0 + 1);
@@ -131,13 +133,13 @@ impl Cluster {
         let clock = core.clock().shown();
         let snapshot = machine.disk.store.snapshot().ok()?;
         let mut budget = PageBudget::new(self.page_limits);
-        let wanted = troupe_actors::replication::range_read::core::Ask {
+        let wanted = troupe_actors::replication::range_read::core::PageQuery {
             selection: &ask.selection,
             items_max: ask.items_max,
             unseen: None,
         };
         let page = items_page(&snapshot, PARTITIONS[ask.partition].hash, wanted, &mut budget).ok()?;
-        let own = |(key, item): Row<'_>| (Cow::Owned(key.into_owned()), item.into_owned());
+        let own = |(key, item): ItemEntry<'_>| (Cow::Owned(key.into_owned()), item.into_owned());
         let items = page.items.into_iter().map(own).collect();
         let upto = page.upto.map(|key| Cow::Owned(key.into_owned()));
         Some(Box::new(ReplicaPage { clock, page: SourcePage { items, upto } }))
@@ -175,8 +177,10 @@ impl Cluster {
         });
         self.page_is_shown(node, request, shown)?;
         match progress {
-            Progress::More => self.next_page(node, request),
-            progress @ (Progress::End | Progress::Limit(_)) => self.range_ends(node, request, &progress),
+            ReadProgress::More => self.next_page(node, request),
+            progress @ (ReadProgress::End | ReadProgress::Limit(_)) => {
+                self.range_ends(node, request, &progress)
+            }
         }
     }
 
@@ -210,15 +214,15 @@ impl Cluster {
         &mut self,
         node: usize,
         request: RequestNumber,
-        progress: &Progress,
+        progress: &ReadProgress,
     ) -> Result<(), Violation> {
         let process = self.machines[node].process.as_mut();
         let Some(ranging) = process.and_then(|process| process.ranges.remove(&request)) else {
             return Ok(());
         };
         let next = match progress {
-            Progress::Limit(next) => Some(next.as_str()),
-            Progress::More | Progress::End => None,
+            ReadProgress::Limit(next) => Some(next.as_str()),
+            ReadProgress::More | ReadProgress::End => None,
         };
         let is_descending = ranging.of.range.descending;
         let is_passed = |at: &ItemIndex| {

@@ -7,8 +7,8 @@ use std::borrow::Cow;
 use troupe_actors::causality::SeenMarker;
 use troupe_actors::ids::ActorId;
 use troupe_actors::replication::local_replica::items_page;
-use troupe_actors::replication::range_poll::marker::{ChangedKeys, Teller};
-use troupe_actors::replication::range_read::core::{self as items, Row, SourcePage};
+use troupe_actors::replication::range_poll::marker::{ChangedKeys, ReplicaChanges};
+use troupe_actors::replication::range_read::core::{self as items, ItemEntry, SourcePage};
 use troupe_actors::replication::range_read::cursor::{PageBudget, Selection};
 use troupe_actors::replication::range_read::merge::ReplicaPage;
 use troupe_actors::shard::Unseen;
@@ -28,7 +28,7 @@ pub(crate) enum Question {
 /// What it says.
 #[derive(Clone)]
 pub(crate) enum Told {
-    Teller(Teller),
+    ReplicaChanges(ReplicaChanges),
     Keys(ChangedKeys),
     /// With what the oracle says that the replica knows.
     Page(Box<ReplicaPage<'static>>, Box<Held>),
@@ -39,8 +39,8 @@ pub(crate) enum Told {
 }
 
 impl Told {
-    pub(super) fn teller(self) -> Option<Teller> {
-        if let Told::Teller(teller) = self { Some(teller) } else { None }
+    pub(super) fn teller(self) -> Option<ReplicaChanges> {
+        if let Told::ReplicaChanges(teller) = self { Some(teller) } else { None }
     }
 
     pub(super) fn keys(self) -> Option<ChangedKeys> {
@@ -66,16 +66,18 @@ impl Cluster {
         }
         let page = |selection: &Selection, unseen: Option<Unseen>| {
             let snapshot = machine.disk.store.snapshot().ok()?;
-            let ask = items::Ask { selection, items_max: self.page_limits.items_max, unseen };
+            let ask = items::PageQuery { selection, items_max: self.page_limits.items_max, unseen };
             let page = items_page(&snapshot, hash, ask, &mut PageBudget::new(self.page_limits)).ok()?;
-            let own = |(key, item): Row<'_>| (Cow::Owned(key.into_owned()), item.into_owned());
-            let items: Vec<Row<'static>> = page.items.into_iter().map(own).collect();
+            let own = |(key, item): ItemEntry<'_>| (Cow::Owned(key.into_owned()), item.into_owned());
+            let items: Vec<ItemEntry<'static>> = page.items.into_iter().map(own).collect();
             Some(SourcePage { items, upto: page.upto.map(|key| Cow::Owned(key.into_owned())) })
         };
         Some(match question {
             Question::Since { range, marker, .. } => {
                 let changes = core.changes(self.wall(node), hash, range, marker);
-                changes.map_or(Told::Expired, |changes| Told::Teller(Teller::of(machine.id, changes)))
+                changes.map_or(Told::Expired, |changes| {
+                    Told::ReplicaChanges(ReplicaChanges::of(machine.id, changes))
+                })
             }
             Question::Changed { selection, since, .. } => {
                 let range = match selection {

@@ -4,7 +4,7 @@ use crate::oracle::{Held, Oracle};
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use troupe_actors::causality::Item;
-use troupe_actors::replication::range_read::core::{Filter, Progress};
+use troupe_actors::replication::range_read::core::{ItemFilter, ReadProgress};
 use troupe_actors::store::range::KeyRange;
 
 pub(crate) const ONCE: &str = "pages show every key once, in order";
@@ -16,7 +16,7 @@ pub(crate) const LIMIT: &str = "a listing is as long as its limit if there is mo
 pub(crate) struct Watch {
     range: KeyRange,
     /// `None`: what is to be shown is not for this watch to say.
-    filter: Option<Filter>,
+    filter: Option<ItemFilter>,
     limit: Option<u64>,
     partition: usize,
     shown: Vec<String>,
@@ -29,7 +29,7 @@ impl Watch {
     pub(crate) fn new(
         partition: usize,
         range: KeyRange,
-        filter: Option<Filter>,
+        filter: Option<ItemFilter>,
         limit: Option<u64>,
     ) -> Watch {
         Watch { range, filter, limit, partition, shown: Vec::new(), always: None }
@@ -85,11 +85,11 @@ impl Watch {
     }
 
     /// The answer is complete, or goes on.
-    pub(crate) fn end(&self, progress: &Progress) -> Result<(), Violation> {
+    pub(crate) fn end(&self, progress: &ReadProgress) -> Result<(), Violation> {
         let next = match progress {
-            Progress::More => return Ok(()),
-            Progress::End => None,
-            Progress::Limit(next) => Some(next),
+            ReadProgress::More => return Ok(()),
+            ReadProgress::End => None,
+            ReadProgress::Limit(next) => Some(next),
         };
         if let Some(next) = next {
             let is_full = self.limit == Some(self.shown.len() as u64) && !self.shown.contains(next);
@@ -104,7 +104,7 @@ impl Watch {
     }
 }
 
-fn is_wanted(oracle: &Oracle, held: &Held, at: ItemIndex, filter: &Filter) -> bool {
+fn is_wanted(oracle: &Oracle, held: &Held, at: ItemIndex, filter: &ItemFilter) -> bool {
     let live = held.of(at).live();
     let values = live.iter().filter(|id| oracle.tried(*id).value.is_some()).count();
     let tombstones = live.iter().any(|id| oracle.tried(id).value.is_none());

@@ -3,7 +3,9 @@ use proptest::prelude::*;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use troupe_actors::causality::Item;
-use troupe_actors::replication::range_read::core::{Ask, Filter, ItemsReader, Progress, SourcePage};
+use troupe_actors::replication::range_read::core::{
+    ItemFilter, ItemsReader, PageQuery, ReadProgress, SourcePage,
+};
 use troupe_actors::replication::range_read::cursor::{PageBudget, PageLimits, Selection};
 
 /// What a listing returns, said as plainly as the protocol does.
@@ -35,23 +37,23 @@ fn expected(keys: &BTreeSet<String>, listing: &Listing) -> (Vec<String>, Option<
 /// Reads the listing with the core that the gateway reads with, in pages of `page` keys.
 fn listed(keys: &BTreeSet<String>, listing: &Listing, page: usize) -> (Vec<String>, Option<String>) {
     let selection = Selection::Range(listing.range().unwrap());
-    let filter = Filter { with_tombstones: true, ..Filter::default() };
+    let filter = ItemFilter { with_tombstones: true, ..ItemFilter::default() };
     let mut reader = ItemsReader::new(selection, filter, listing.limit);
     let mut returned = Vec::new();
     loop {
         let mut budget = PageBudget::new(PageLimits { items_max: page, ..PageLimits::default() });
-        let Some(ask) = reader.ask(&budget) else { return (returned, None) };
+        let Some(ask) = reader.query(&budget) else { return (returned, None) };
         let answer = source_page(keys, ask);
         match reader.step(answer, &mut budget, &mut |key, _| returned.push(key.to_owned())) {
-            Progress::More => {}
-            Progress::End => return (returned, None),
-            Progress::Limit(next_start) => return (returned, Some(next_start)),
+            ReadProgress::More => {}
+            ReadProgress::End => return (returned, None),
+            ReadProgress::Limit(next_start) => return (returned, Some(next_start)),
         }
     }
 }
 
 /// What a source that holds `keys` answers.
-fn source_page<'k>(keys: &'k BTreeSet<String>, ask: Ask<'_>) -> SourcePage<'k> {
+fn source_page<'k>(keys: &'k BTreeSet<String>, ask: PageQuery<'_>) -> SourcePage<'k> {
     let Selection::Range(range) = ask.selection else { panic!("{ask:?}") };
     let mut selected: Vec<&str> = keys.iter().map(String::as_str).filter(|key| range.contains(key)).collect();
     if range.descending {

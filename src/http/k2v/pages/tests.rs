@@ -12,7 +12,7 @@ use troupe_actors::store::{FailureCause, StoreError};
 struct Script(std::slice::Iter<'static, Option<&'static str>>);
 
 impl Pages for Script {
-    async fn next_page(&mut self, out: &mut Vec<u8>, _: usize) -> Result<PageEnd, ApiError> {
+    async fn next_page(&mut self, out: &mut Vec<u8>, _: usize) -> Result<PageEnd, ReadError> {
         match self.0.next() {
             Some(Some(page)) => out.extend_from_slice(page.as_bytes()),
             Some(None) => {
@@ -30,8 +30,8 @@ async fn wire(script: &'static [Option<&'static str>]) -> String {
     let server = HttpServer::new(move || {
         App::new().default_service(fn_service(move |request: ServiceRequest| async move {
             let pages = Script(script.iter());
-            let room = Room::new(&Budget::new(16 << 20, 0), KeyId([1; 12]));
-            let response = json_response(pages, room).await;
+            let memory = ResponseBudget::new(&Budget::new(16 << 20, 0), KeyId([1; 12]));
+            let response = json_response(pages, memory).await;
             let response = response.unwrap_or_else(|error| error.response("region", "/path"));
             Ok::<_, actix_web::Error>(request.into_response(response))
         }))

@@ -10,7 +10,7 @@ use crate::keyspace::{ItemIndex, PARTITIONS, shard_of};
 use crate::world::RequestNumber;
 use troupe_actors::causality::{Context, Item};
 use troupe_actors::ids::{ItemKey, SortKey};
-use troupe_actors::replication::range_poll::core::Repair;
+use troupe_actors::replication::range_poll::core::ReplicaRepair;
 use troupe_actors::shard::{ItemState, States};
 
 impl Cluster {
@@ -19,7 +19,7 @@ impl Cluster {
         node: usize,
         look: RequestNumber,
         step: u64,
-        repairs: Vec<Repair>,
+        repairs: Vec<ReplicaRepair>,
     ) -> Result<(), Violation> {
         for (at, (replica, items)) in repairs.into_iter().enumerate() {
             let Some(changing) = self.changing(node, look) else { return Ok(()) };

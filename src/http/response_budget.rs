@@ -1,4 +1,4 @@
-//! Answers whose memory is counted until the client has taken their last byte.
+//! Counts the memory of a response until the client has received its last byte.
 
 use super::error::ApiError;
 use crate::budget::limits::COPIES_OF_AN_ITEM;
@@ -10,21 +10,21 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use troupe_actors::control::KeyId;
-use troupe_actors::replication::replicas::ReadError;
+use troupe_actors::replication::ReadError;
 
-/// Where a call's answers find room.
+/// One access key's view of the memory budget for responses.
 #[derive(Debug, Clone)]
-pub(crate) struct Room {
+pub(crate) struct ResponseBudget {
     answers: Arc<Budget>,
     owner: Owner,
 }
 
-impl Room {
-    pub(crate) fn new(answers: &Arc<Budget>, key: KeyId) -> Room {
-        Room { answers: Arc::clone(answers), owner: Owner::Key(key) }
+impl ResponseBudget {
+    pub(crate) fn new(answers: &Arc<Budget>, key: KeyId) -> ResponseBudget {
+        ResponseBudget { answers: Arc::clone(answers), owner: Owner::Key(key) }
     }
 
-    /// Room for an answer of approximately so many bytes, as soon as there is any. The answer is to be made at once.
+    /// Waits for a share of about `bytes`. The caller must build the response at once.
     ///
     /// # Errors
     /// [`ApiError::AnswersBusy`]
@@ -32,7 +32,7 @@ impl Room {
         self.answers.estimate(self.owner, bytes).await.map_err(|_| ApiError::AnswersBusy)
     }
 
-    /// Room for an item of so many bytes while it comes from other nodes, and for the answer that is made of it.
+    /// Waits for a share that covers an item of `bytes` in transit and the response that is built from it.
     ///
     /// # Errors
     /// [`ApiError::AnswersBusy`]
@@ -42,21 +42,21 @@ impl Room {
         Ok(share)
     }
 
-    /// Has `read` ask other nodes for items of at most so many bytes each; what is larger, once there is room for it, with the
-    /// share that it takes.
+    /// Runs `read` with a limit of `small_bytes` per item. If an item is larger, reserves memory for it and runs `read`
+    /// again. Returns that share with the result.
     ///
     /// # Errors
-    /// [`ApiError::AnswersBusy`], or whatever else the read ends in.
+    /// [`ApiError::AnswersBusy`], or the error of the read.
     pub(crate) async fn read<T>(
         &self,
         small_bytes: usize,
-        mut read: impl AsyncFnMut(usize) -> Result<T, ApiError>,
+        mut read: impl AsyncFnMut(usize) -> Result<T, ReadError>,
     ) -> Result<(T, Option<Share>), ApiError> {
         let (mut bytes_max, mut share) = (small_bytes, None);
         loop {
             match read(bytes_max).await {
-                // It may have grown since it was looked at. A read that waits for room holds none.
-                Err(ApiError::Replicas(ReadError::NeedsRoom(bytes))) => {
+                // The item may have grown since the last attempt. No share is held while waiting for one.
+                Err(ReadError::TooLarge(bytes)) => {
                     drop(share.take());
                     (bytes_max, share) = (bytes, Some(self.item(bytes).await?));
                 }
@@ -66,18 +66,18 @@ impl Room {
     }
 }
 
-/// Has the answer take as much of an estimated share as it is long, until it is sent.
+/// Resizes an estimated share to the response's length, and holds it until the response is sent.
 pub(crate) fn settle(response: HttpResponse, mut share: Share) -> HttpResponse {
     share.settle(match response.body().size() {
         BodySize::None => 0,
         BodySize::Sized(bytes) => usize::try_from(bytes).unwrap_or(usize::MAX),
-        // It counts its pages itself.
+        // A stream counts its pages itself.
         BodySize::Stream => 0,
     });
     hold(response, share)
 }
 
-/// The same, for an answer that may be too small to be counted.
+/// Like [`settle`], for a response that may be too small to be counted.
 pub(crate) fn settle_any(response: HttpResponse, share: Option<Share>) -> HttpResponse {
     match share {
         Some(share) => settle(response, share),
@@ -90,15 +90,15 @@ pub(crate) fn hold(response: HttpResponse, share: Share) -> HttpResponse {
     if share.is_empty() {
         return response;
     }
-    response.map_body(|_, body| BoxBody::new(Held { body, _share: share }))
+    response.map_body(|_, body| BoxBody::new(BodyWithShare { body, _share: share }))
 }
 
-struct Held {
+struct BodyWithShare {
     body: BoxBody,
     _share: Share,
 }
 
-impl MessageBody for Held {
+impl MessageBody for BodyWithShare {
     type Error = <BoxBody as MessageBody>::Error;
 
     fn size(&self) -> BodySize {
