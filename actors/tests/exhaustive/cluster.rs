@@ -6,8 +6,10 @@ mod reads;
 mod rounds;
 
 use crate::happening::Happening;
+use fingerprint::SharedReplica;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
+use std::sync::LazyLock;
 use troupe_actors::causality::{Context, Dot, Item, Value};
 use troupe_actors::clock::WallMs;
 use troupe_actors::ids::{ActorId, BucketId, NodeId, Partition, PartitionKey, SortKey};
@@ -26,7 +28,9 @@ fn node(at: usize) -> NodeId {
 }
 
 fn partition() -> Partition {
-    Partition::new(BucketId([1; 32]), PartitionKey::new("p").expect("a short key"))
+    static PARTITION: LazyLock<Partition> =
+        LazyLock::new(|| Partition::new(BucketId([1; 32]), PartitionKey::new("p").expect("a short key")));
+    PARTITION.clone()
 }
 
 fn sort_key() -> SortKey {
@@ -126,7 +130,7 @@ pub(crate) struct Spent {
 
 #[derive(Clone)]
 pub(crate) struct Cluster {
-    replicas: Vec<Replica>,
+    replicas: Vec<SharedReplica>,
     messages: Vec<Message>,
     halves: Vec<Half>,
     writes: Vec<Promise>,
@@ -168,7 +172,7 @@ impl Cluster {
             }
         };
         Cluster {
-            replicas: (0..copies).map(replica).collect(),
+            replicas: (0..copies).map(replica).map(SharedReplica::new).collect(),
             messages: Vec::new(),
             halves: Vec::new(),
             writes: Vec::new(),
@@ -226,7 +230,7 @@ impl Cluster {
         let may_arrive = |number: &usize| {
             let Message { to, from, life, batch, .. } = self.messages[*number];
             let asked = Asked::Coordinator { at: from, life, batch };
-            let Replica { pending, asked: waiting, .. } = &self.replicas[to];
+            let Replica { pending, asked: waiting, .. } = &*self.replicas[to];
             pending.len() < 2 && !waiting.values().any(|other| *other == asked)
         };
         (0..self.messages.len()).filter(may_arrive).collect()
@@ -276,7 +280,7 @@ impl Cluster {
 
     fn starts(&mut self, at: usize, disk: Disk) {
         self.lives += 1;
-        let replica = &mut self.replicas[at];
+        let replica = &mut *self.replicas[at];
         replica.life = self.lives;
         replica.core = open(at, disk.meta.clone(), self.lives);
         replica.disk = disk;
@@ -305,7 +309,7 @@ impl Cluster {
         let value = if deletes { Value::Tombstone } else { Value::Bytes(vec![number as u8].into()) };
         let write = ItemWrite { partition: partition(), sort_key: sort_key(), context, value };
         let plan = WritePlan::majority_of(&(0..self.copies()).map(node).collect::<Vec<_>>());
-        let replica = &mut self.replicas[at];
+        let replica = &mut *self.replicas[at];
         let row = replica.disk.row.clone();
         let staged = replica.core.stage(NOW, &[write], plan, &mut |_| Ok(row.clone()));
         let staged = staged.expect("nothing refuses it");
@@ -328,7 +332,7 @@ impl Cluster {
     }
 
     fn asks(&mut self, at: usize, asked: Asked) -> RequestId {
-        let replica = &mut self.replicas[at];
+        let replica = &mut *self.replicas[at];
         replica.requests += 1;
         replica.asked.insert(replica.requests, asked);
         RequestId(replica.requests)

@@ -2,7 +2,7 @@
 
 use crate::cluster::Cluster;
 use crate::happening::{Bounds, Happening, happenings};
-use std::collections::BTreeMap;
+use std::collections::hash_map::{Entry, HashMap};
 use troupe_actors::mutation::{Mutation, turn_on};
 
 /// One state in this many is left to come to rest.
@@ -19,7 +19,7 @@ pub(crate) struct Found {
 struct Search {
     bounds: Bounds,
     /// Of each state, how many steps were left when it was looked into.
-    seen: BTreeMap<u64, usize>,
+    seen: HashMap<u64, usize>,
     broken: Option<String>,
 }
 
@@ -33,22 +33,24 @@ pub(crate) fn search(
     turn_on(mistake);
     let mut cluster = Cluster::new(copies);
     before.iter().for_each(|happening| cluster.happens(*happening));
-    let mut search = Search { bounds, seen: BTreeMap::new(), broken: None };
+    let mut search = Search { bounds, seen: HashMap::new(), broken: None };
     search.visit(&cluster, bounds.steps, &mut Vec::new());
     turn_on(None);
     Found { states: search.seen.len(), broken: search.broken }
 }
 
 impl Search {
-    fn visit(&mut self, cluster: &Cluster, steps_left: usize, path: &mut Vec<String>) {
+    fn visit(&mut self, cluster: &Cluster, steps_left: usize, path: &mut Vec<Happening>) {
         let fingerprint = cluster.fingerprint();
-        if self.seen.get(&fingerprint).is_some_and(|left| *left >= steps_left) {
-            return;
+        match self.seen.entry(fingerprint) {
+            Entry::Occupied(seen) if *seen.get() >= steps_left => return,
+            Entry::Occupied(mut seen) => _ = seen.insert(steps_left),
+            Entry::Vacant(unseen) => _ = unseen.insert(steps_left),
         }
-        self.seen.insert(fingerprint, steps_left);
         let is_left_to_rest = fingerprint.is_multiple_of(RESTS_EACH);
         let rests = || if is_left_to_rest { cluster.becomes_equal() } else { Ok(()) };
         if let Err(promise) = cluster.keeps_its_promises().and_then(|()| rests()) {
+            let path: Vec<String> = path.iter().map(|step| format!("{step:?}")).collect();
             self.broken = Some(format!("{promise}, after {path:#?}"));
             return;
         }
@@ -58,7 +60,7 @@ impl Search {
         for happening in happenings(cluster, self.bounds) {
             let mut next = cluster.clone();
             next.happens(happening);
-            path.push(format!("{happening:?}"));
+            path.push(happening);
             self.visit(&next, steps_left - 1, path);
             path.pop();
             if self.broken.is_some() {

@@ -1,7 +1,10 @@
 //! What tells states apart.
 
 use super::{Cluster, Disk, Half, Message, Replica};
+use std::cell::OnceCell;
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::ops::{Deref, DerefMut};
+use std::rc::Rc;
 use troupe_actors::causality::Item;
 use troupe_actors::ids::ActorId;
 use troupe_actors::store::Write;
@@ -12,25 +15,7 @@ impl Cluster {
     pub(crate) fn fingerprint(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
         for replica in &self.replicas {
-            let Replica { core, disk, image, pending, asked, life, compared, .. } = replica;
-            (disk.row.as_ref().map(Item::encode), meta(disk), life).hash(&mut hasher);
-            image.as_ref().map(|image| (image.row.as_ref().map(Item::encode), meta(image))).hash(&mut hasher);
-            for (_, writes) in pending {
-                for write in writes {
-                    match write {
-                        Write::PutItem { row, .. } => row.item().hash(&mut hasher),
-                        Write::PutShardMeta { meta, .. } => {
-                            (meta.clock.pairs(), meta.state as u8).hash(&mut hasher);
-                        }
-                        Write::RemoveItem { .. } | Write::PutControl { .. } | Write::Recount { .. } => {
-                            0.hash(&mut hasher);
-                        }
-                    }
-                }
-            }
-            format!("{:?}", core.clock()).hash(&mut hasher);
-            (core.may_vote(), compared).hash(&mut hasher);
-            asked.values().collect::<Vec<_>>().hash(&mut hasher);
+            replica.fingerprint().hash(&mut hasher);
         }
         for Message { to, from, life, batch, states } in &self.messages {
             (to, from, life, batch, states.items[0].encoded(), states.clock.pairs()).hash(&mut hasher);
@@ -45,6 +30,65 @@ impl Cluster {
             (at, view.item.encode(), acknowledged).hash(&mut hasher);
         }
         (self.spent, &self.heard).hash(&mut hasher);
+        hasher.finish()
+    }
+}
+
+/// A replica that states share until one of them changes it. Most steps change one replica: the others are neither copied nor hashed
+/// again.
+#[derive(Clone)]
+pub(super) struct SharedReplica {
+    replica: Rc<Replica>,
+    fingerprint: OnceCell<u64>,
+}
+
+impl SharedReplica {
+    pub(super) fn new(replica: Replica) -> SharedReplica {
+        SharedReplica { replica: Rc::new(replica), fingerprint: OnceCell::new() }
+    }
+
+    fn fingerprint(&self) -> u64 {
+        *self.fingerprint.get_or_init(|| self.replica.fingerprint())
+    }
+}
+
+impl Deref for SharedReplica {
+    type Target = Replica;
+
+    fn deref(&self) -> &Replica {
+        &self.replica
+    }
+}
+
+impl DerefMut for SharedReplica {
+    fn deref_mut(&mut self) -> &mut Replica {
+        self.fingerprint.take();
+        Rc::make_mut(&mut self.replica)
+    }
+}
+
+impl Replica {
+    fn fingerprint(&self) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        let Replica { core, disk, image, pending, asked, life, compared, .. } = self;
+        (disk.row.as_ref().map(Item::encode), meta(disk), life).hash(&mut hasher);
+        image.as_ref().map(|image| (image.row.as_ref().map(Item::encode), meta(image))).hash(&mut hasher);
+        for (_, writes) in pending {
+            for write in writes {
+                match write {
+                    Write::PutItem { row, .. } => row.item().hash(&mut hasher),
+                    Write::PutShardMeta { meta, .. } => {
+                        (meta.clock.pairs(), meta.state as u8).hash(&mut hasher);
+                    }
+                    Write::RemoveItem { .. } | Write::PutControl { .. } | Write::Recount { .. } => {
+                        0.hash(&mut hasher);
+                    }
+                }
+            }
+        }
+        format!("{:?}", core.clock()).hash(&mut hasher);
+        (core.may_vote(), compared).hash(&mut hasher);
+        asked.values().collect::<Vec<_>>().hash(&mut hasher);
         hasher.finish()
     }
 }
