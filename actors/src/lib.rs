@@ -13,7 +13,7 @@
 //! membership  which nodes are up
 //! incarnation   whether this node still has what it stored
 //!   transport   requests between nodes
-//!       ids, limits, clock, mutation, request_timing, whole_file, blocking
+//!       ids, limits, clock, mutation, coverage, request_timing, whole_file, blocking
 //! ```
 
 pub mod antientropy;
@@ -21,6 +21,7 @@ pub mod blocking;
 pub mod causality;
 pub mod clock;
 pub mod control;
+pub mod coverage;
 pub mod ids;
 pub mod incarnation;
 pub mod layout;

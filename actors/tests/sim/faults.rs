@@ -14,6 +14,7 @@ use crate::shape::Part;
 use crate::space::Space;
 use crate::world::{Message, World};
 use std::collections::{BTreeMap, BTreeSet};
+use troupe_actors::coverage::{self, Situation};
 use troupe_actors::shard::ShardCore;
 use troupe_actors::store::lane::Fence;
 use troupe_actors::store::{Epoch, Snapshot, Store};
@@ -108,6 +109,7 @@ impl World {
         if self.node.take().is_some() {
             let is_power_cut = self.random.percent(50) && self.shape.has(Part::PowerCuts);
             let lost = if is_power_cut { self.disk.cut_power(&mut self.random) } else { 0 };
+            coverage::reach_if(Situation::PowerCutLosesSectors, || lost > 0);
             self.note(
                 "{?the process dies|the power fails}: {} sectors are lost",
                 &[u64::from(is_power_cut), lost],
@@ -191,16 +193,21 @@ impl World {
         }
         for item in changed {
             for follower in self.clients.iter_mut().filter_map(|client| client.follower.as_mut()) {
+                coverage::reach_if(Situation::MarkerFromBeforeRestore, || {
+                    fate != Fate::Kept && follower.marker.is_some()
+                });
                 follower.excuse(item, true);
             }
         }
         if !unheard.is_empty() {
+            coverage::reach(Situation::UnansweredWriteSurvivesCrash);
             self.note("{} writes are there of which nobody has heard", &[unheard.len() as u64]);
             self.commits += 1;
             self.note_stored(&unheard)?;
         }
         self.open_node()?;
         self.check_disk()?;
+        coverage::reach_if(Situation::MachineRolledBackUnnoticed, || !returning.is_empty());
         self.clients_return(returning)
     }
 

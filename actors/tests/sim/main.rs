@@ -1,15 +1,9 @@
-//! The simulator: one node's cores under a seeded scheduler with virtual time, on a disk that loses, rolls back and
-//! vanishes, before clients of whom an oracle knows what they were promised.
+//! The simulator: the cores of one node or of a cluster, under a seeded scheduler with virtual time. Disks lose writes, roll back
+//! and vanish, and an oracle checks every answer that a client receives. `docs/design/simulator.md` describes it.
 //!
-//! The same seed gives the same run, to the last message. A failure prints its seed; to be told that run step by step, or
-//! the shortest one that breaks the same promise:
+//! The same seed gives the same run, to the last message. A failure prints its seed and the command that replays it (`replay.rs`).
 //!
-//! ```text
-//! cargo run -p troupe-actors --bin sim -- [--cluster] --seed <seed> [--mutation <mistake>] [--minimise]
-//! ```
-//!
-//! `TROUPE_SIM_SECONDS` is how long fresh seeds are tried. An unoptimised build tries fewer seeds and mistakes of all the others:
-//! see `effort`.
+//! `TROUPE_SIM_SECONDS` is the time budget for fresh seeds. A debug build tries fewer fixed seeds and mutations: see `effort`.
 
 #[path = "../effort/mod.rs"]
 mod effort;
@@ -17,13 +11,13 @@ mod effort;
 mod client;
 mod cluster;
 mod control;
+mod coverage;
 mod disk;
 mod ending;
 mod faults;
 mod follower;
 mod forgetting;
 mod fuse;
-mod game;
 mod gateway;
 mod invariants;
 mod journal;
@@ -38,32 +32,34 @@ mod node;
 mod oracle;
 mod polls;
 mod random;
+mod replay;
 mod returning;
 mod scheduler;
 mod seen;
 mod shape;
+mod simulation;
 mod space;
 mod streams;
-mod tell;
 mod token;
 mod trace;
 mod tree;
 mod upkeep;
 mod world;
 
+use coverage::Coverage;
 use effort::tried;
-use game::{CLUSTER, Game, NODE};
 use minimise::minimise;
 use mutations::{OF_A_CLUSTER, RARE_IN_A_CLUSTER, RARE_IN_A_NODE, breaks, shape_of_rare};
 use shape::Shape;
-use std::collections::BTreeMap;
+use simulation::{CLUSTER, NODE, Simulation};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use troupe_actors::clock::{monotonic_now, wall_now};
 use troupe_actors::mutation::Mutation;
+use world::Outcome;
 
-/// Seeds that every test run repeats, and how many of them an unoptimised one does: of one node, and of a cluster, whose runs
-/// are longer.
-const FIXED_SEEDS: [u64; 2] = [500, 50];
+/// The number of fixed seeds in a whole and in a short test run. A run of a cluster takes longer than a run of one node.
+const FIXED_SEEDS: [u64; 2] = [1_000, 50];
 const FIXED_SEEDS_OF_A_CLUSTER: [u64; 2] = [200, 10];
 
 /// Seeds of one node that found a bug, each with what it was.
@@ -116,12 +112,8 @@ const KEPT_SEEDS_OF_A_CLUSTER: [u64; 16] = [
     18_425_312_626_010_115_313,
 ];
 
-/// Seeds that are run again, to see whether they give the same run.
-const SAME_SEEDS: [u64; 2] = [1_000, 25];
-const SAME_SEEDS_OF_A_CLUSTER: [u64; 2] = [200, 5];
-
-/// Seeds of these that are told as text, too.
-const RECORDED_SEEDS: u64 = 20;
+/// For this many fixed seeds the second run also records its trace as text, which must not change the run.
+const RECORDED_SEEDS: [u64; 2] = [20, 5];
 
 /// Seeds within which each mutation must be caught.
 const MUTATION_SEEDS_MAX: u64 = 100_000;
@@ -135,22 +127,21 @@ const FRESH_SECONDS_DEFAULT: u64 = 2;
 /// Lines of a failed run that are shown.
 const LINES_SHOWN: usize = 80;
 
-fn check(game: Game, seed: u64, shape: &Shape) {
-    if let Some(violation) = (game.run)(seed, None, shape, false).violation {
-        let text = (game.run)(seed, None, shape, true).trace.into_text();
+/// Runs one seed, and panics with the end of its trace if it breaks an invariant.
+fn check(simulation: Simulation, seed: u64, shape: &Shape) -> Outcome {
+    let outcome = (simulation.run)(seed, None, shape, false);
+    if let Some(violation) = &outcome.violation {
+        let text = (simulation.run)(seed, None, shape, true).trace.into_text();
         let lines: Vec<&str> = text.lines().collect();
-        let shown = lines[lines.len().saturating_sub(LINES_SHOWN)..].join("\n");
+        let tail = lines[lines.len().saturating_sub(LINES_SHOWN)..].join("\n");
         panic!(
-            "{shown}\n\nseed {seed} broke an invariant: {}\n{}\n\nthe whole run:\n{}",
+            "{tail}\n\nseed {seed} broke an invariant: {}\n{}\n\nreplay the whole run:\n{}",
             violation.invariant,
             violation.what,
-            tell::command(game, seed, None, shape)
+            replay::command(simulation, seed, None, shape)
         );
     }
-}
-
-fn of_these([whole, part]: [u64; 2]) -> u64 {
-    tried(whole, part)
+    outcome
 }
 
 fn setting(name: &str) -> Option<u64> {
@@ -160,18 +151,36 @@ fn setting(name: &str) -> Option<u64> {
 
 #[test]
 fn the_fixed_seeds_keep_every_promise() {
-    (0..of_these(FIXED_SEEDS)).for_each(|seed| check(NODE, seed, &Shape::whole()));
+    check_fixed_seeds(NODE, FIXED_SEEDS);
 }
 
 #[test]
 fn the_fixed_seeds_keep_every_promise_of_a_cluster() {
-    (0..of_these(FIXED_SEEDS_OF_A_CLUSTER)).for_each(|seed| check(CLUSTER, seed, &Shape::whole()));
+    check_fixed_seeds(CLUSTER, FIXED_SEEDS_OF_A_CLUSTER);
+}
+
+/// Checks three things on the same runs: every invariant holds, a second run of each seed has the same trace, and the whole series
+/// reaches every rare situation.
+fn check_fixed_seeds(simulation: Simulation, [whole, part]: [u64; 2]) {
+    let (seeds, shape) = (tried(whole, part), Shape::whole());
+    let (mut coverage, mut hashes) = (Coverage::new(simulation), BTreeSet::new());
+    for seed in 0..seeds {
+        let outcome = check(simulation, seed, &shape);
+        let again = (simulation.run)(seed, None, &shape, seed < tried(RECORDED_SEEDS[0], RECORDED_SEEDS[1]));
+        assert_eq!(outcome.trace.hash(), again.trace.hash(), "seed {seed} gave two different runs");
+        assert!(hashes.insert(outcome.trace.hash()), "seed {seed} gave the same run as an earlier seed");
+        coverage.add(seed, &outcome.reached);
+    }
+    println!("{coverage}");
+    if seeds == whole {
+        assert_eq!(coverage.check(), Ok(()), "no fixed seed reaches these situations");
+    }
 }
 
 #[test]
 fn the_seeds_that_found_a_bug_keep_every_promise() {
-    KEPT_SEEDS.iter().for_each(|seed| check(NODE, *seed, &Shape::whole()));
-    KEPT_SEEDS_OF_A_CLUSTER.iter().for_each(|seed| check(CLUSTER, *seed, &Shape::of_kept_runs()));
+    KEPT_SEEDS.iter().for_each(|seed| _ = check(NODE, *seed, &Shape::whole()));
+    KEPT_SEEDS_OF_A_CLUSTER.iter().for_each(|seed| _ = check(CLUSTER, *seed, &Shape::of_kept_runs()));
 }
 
 #[test]
@@ -184,37 +193,18 @@ fn fresh_seeds_keep_every_promise_of_a_cluster() {
     try_fresh_seeds(CLUSTER);
 }
 
-fn try_fresh_seeds(game: Game) {
+/// Starts no run after the time budget is spent. The first seed is printed first, in case a run hangs.
+fn try_fresh_seeds(simulation: Simulation) {
     let time = Duration::from_secs(setting("TROUPE_SIM_SECONDS").unwrap_or(FRESH_SECONDS_DEFAULT));
     let first = wall_now().0.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    println!("fresh seeds from {}--seed {first}, for {time:?}", simulation.option);
     let start = monotonic_now();
     let mut tried = 0;
     while start.elapsed() < time {
-        check(game, first.wrapping_add(tried), &Shape::whole());
+        check(simulation, first.wrapping_add(tried), &Shape::whole());
         tried += 1;
     }
     println!("{tried} fresh seeds from {first} in {time:?}");
-}
-
-#[test]
-fn the_same_seed_gives_the_same_run() {
-    check_same(NODE, of_these(SAME_SEEDS));
-}
-
-#[test]
-fn the_same_seed_gives_the_same_run_of_a_cluster() {
-    check_same(CLUSTER, of_these(SAME_SEEDS_OF_A_CLUSTER));
-}
-
-fn check_same(game: Game, seeds: u64) {
-    let hash = |seed, is_recorded| (game.run)(seed, None, &Shape::whole(), is_recorded).trace.hash();
-    for seed in 0..seeds {
-        assert_eq!(hash(seed, false), hash(seed, false), "seed {seed}");
-        if seed < RECORDED_SEEDS {
-            assert_eq!(hash(seed, false), hash(seed, true), "seed {seed}, recorded");
-        }
-    }
-    assert_ne!(hash(0, false), hash(1, false));
 }
 
 #[test]
@@ -237,7 +227,7 @@ pub(crate) type Caught = (Mutation, &'static [&'static str]);
 
 /// `rare` says where the search for some of them begins. An unoptimised build leaves them out: whenever the simulator changes, another
 /// seed finds them.
-fn check_all_caught(game: Game, mutations: &[Caught], rare: &[(Mutation, u64)]) {
+fn check_all_caught(simulation: Simulation, mutations: &[Caught], rare: &[(Mutation, u64)]) {
     let is_rare = |(mutation, _): &&Caught| rare.iter().any(|(rare, _)| rare == mutation);
     let mutations: Vec<Caught> =
         mutations.iter().filter(|caught| tried(true, !is_rare(caught))).copied().collect();
@@ -247,7 +237,7 @@ fn check_all_caught(game: Game, mutations: &[Caught], rare: &[(Mutation, u64)]) 
         let search = |caught: Caught| {
             let first = rare.iter().find(|(rare, _)| *rare == caught.0).map(|(_, seed)| *seed);
             let shape = if first.is_some() { shape_of_rare(caught.0) } else { Shape::whole() };
-            scope.spawn(move || catch(game, caught, first.unwrap_or(0), seeds_max, &shape))
+            scope.spawn(move || catch(simulation, caught, first.unwrap_or(0), seeds_max, &shape))
         };
         let searches: Vec<_> = mutations.iter().map(|mutation| search(*mutation)).collect();
         searches.into_iter().filter_map(|search| search.join().expect("a search does not panic")).collect()
@@ -257,7 +247,7 @@ fn check_all_caught(game: Game, mutations: &[Caught], rare: &[(Mutation, u64)]) 
 
 /// Looks for a seed that catches the mistake; what was found instead if there is none.
 fn catch(
-    game: Game,
+    simulation: Simulation,
     (mutation, broken): Caught,
     first: u64,
     seeds_max: u64,
@@ -266,7 +256,7 @@ fn catch(
     // Other promises may break along with the one that the mistake is about.
     let mut others = BTreeMap::new();
     for seed in first..first + seeds_max {
-        let Some(violation) = (game.run)(seed, Some(mutation), shape, false).violation else {
+        let Some(violation) = (simulation.run)(seed, Some(mutation), shape, false).violation else {
             continue;
         };
         if broken.contains(&violation.invariant) {

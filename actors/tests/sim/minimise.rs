@@ -1,8 +1,8 @@
 //! Shrinking a run that breaks an invariant, until little is left but what breaks it.
 
 use crate::effort::tried;
-use crate::game::Game;
 use crate::shape::Shape;
+use crate::simulation::Simulation;
 use troupe_actors::mutation::Mutation;
 
 /// Seeds that are tried for each smaller shape: without a part, the same seed is another run. An
@@ -18,28 +18,33 @@ pub(crate) struct Failing {
 }
 
 /// The smallest run found that breaks the same invariant; `None` if the seed breaks none.
-pub(crate) fn minimise(game: Game, seed: u64, mutation: Option<Mutation>) -> Option<Failing> {
+pub(crate) fn minimise(simulation: Simulation, seed: u64, mutation: Option<Mutation>) -> Option<Failing> {
     let whole = Shape::whole();
-    let invariant = (game.run)(seed, mutation, &whole, false).violation?.invariant;
+    let invariant = (simulation.run)(seed, mutation, &whole, false).violation?.invariant;
     let mut best = Failing { seed, shape: whole, invariant };
-    for part in game.parts {
+    for part in simulation.parts {
         let mut shape = best.shape.clone();
         shape.without.push(*part);
-        best = smaller(game, &best, &shape, mutation).unwrap_or(best);
+        best = smaller(simulation, &best, &shape, mutation).unwrap_or(best);
     }
     let mut requests_max = 100;
     while requests_max > 0 {
         let shape = Shape { requests_max, ..best.shape.clone() };
-        let Some(found) = smaller(game, &best, &shape, mutation) else { break };
+        let Some(found) = smaller(simulation, &best, &shape, mutation) else { break };
         best = found;
         requests_max = (requests_max * 3 / 4).min(requests_max - 1);
     }
     Some(best)
 }
 
-fn smaller(game: Game, best: &Failing, shape: &Shape, mutation: Option<Mutation>) -> Option<Failing> {
+fn smaller(
+    simulation: Simulation,
+    best: &Failing,
+    shape: &Shape,
+    mutation: Option<Mutation>,
+) -> Option<Failing> {
     let breaks_it = |seed: &u64| {
-        let violation = (game.run)(*seed, mutation, shape, false).violation;
+        let violation = (simulation.run)(*seed, mutation, shape, false).violation;
         violation.is_some_and(|violation| violation.invariant == best.invariant)
     };
     let [whole, part] = SEEDS_PER_SHAPE;

@@ -30,6 +30,8 @@ pub(crate) enum Part {
     Factors,
     /// Layout versions that are taken back, some because their new nodes died.
     Withdrawals,
+    /// Layout changes that begin while a node is recovering lost data.
+    LayoutsDuringRecovery,
 }
 
 impl Part {
@@ -76,6 +78,7 @@ impl Part {
         Part::Hangs,
         Part::Factors,
         Part::Withdrawals,
+        Part::LayoutsDuringRecovery,
     ];
 }
 
@@ -93,7 +96,10 @@ impl Shape {
 
     /// Everything but other numbers of copies and withdrawals, which runs that were kept did not have.
     pub(crate) fn of_kept_runs() -> Shape {
-        Shape { without: vec![Part::Factors, Part::Withdrawals], ..Shape::whole() }
+        Shape {
+            without: vec![Part::Factors, Part::Withdrawals, Part::LayoutsDuringRecovery],
+            ..Shape::whole()
+        }
     }
 
     pub(crate) fn has(&self, part: Part) -> bool {

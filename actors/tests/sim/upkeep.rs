@@ -8,6 +8,7 @@ use crate::node::Inside;
 use crate::random::Random;
 use crate::shape::Part;
 use crate::world::{Message, World};
+use troupe_actors::coverage::{self, Situation};
 use troupe_actors::limits::RELAXED_SYNC_INTERVAL_MS;
 use troupe_actors::store::CommitError;
 use troupe_actors::store::journalled::CheckpointStep;
@@ -95,6 +96,7 @@ impl World {
         };
         self.disk.fail_no_more();
         if let Err(CommitError::Broken(_)) = outcome {
+            coverage::reach(Situation::DiskFailsInBackground);
             self.note("the disk fails in the background", &[]);
             let delay_us = self.hop_us();
             self.inside(delay_us, Inside::Exit);

@@ -12,8 +12,10 @@ use crate::shape::{Part, Shape};
 use crate::token::SentToken;
 use crate::trace::Trace;
 use crate::upkeep::{Pace, Upkeep};
+use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use troupe_actors::clock::WallMs;
+use troupe_actors::coverage::{self, Situation};
 use troupe_actors::mutation::{Mutation, turn_on};
 use troupe_actors::replication::range_read::cursor::PageLimits;
 use troupe_actors::store::Epoch;
@@ -45,6 +47,8 @@ pub(crate) enum Message {
 pub(crate) struct Outcome {
     pub(crate) trace: Trace,
     pub(crate) violation: Option<Violation>,
+    /// How often the run reached each rare situation.
+    pub(crate) reached: BTreeMap<Situation, u64>,
 }
 
 pub(crate) struct World {
@@ -108,7 +112,7 @@ pub(crate) fn run(seed: u64, mutation: Option<Mutation>, shape: &Shape, is_recor
         Err(panic) => Some(rest::panicked(&*panic)),
     };
     turn_on(None);
-    Outcome { trace: world.trace, violation }
+    Outcome { trace: world.trace, violation, reached: coverage::take_counts() }
 }
 
 impl World {

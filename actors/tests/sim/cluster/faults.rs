@@ -7,6 +7,7 @@ use crate::invariants::{Violation, refused};
 use crate::keyspace::ItemIndex;
 use crate::shape::Part;
 use std::collections::BTreeSet;
+use troupe_actors::coverage::{self, Situation};
 use troupe_actors::store::Epoch;
 use troupe_actors::transport::Environment;
 
@@ -82,6 +83,8 @@ impl Cluster {
     pub(super) fn crash(&mut self, node: usize) -> Result<(), Violation> {
         self.cut_off_commit(node)?;
         if self.machines[node].process.is_some() {
+            coverage::reach_if(Situation::CrashDuringRecovery, || self.machines[node].loss.is_some());
+            coverage::reach_if(Situation::CrashDuringHandOver, || self.layout.oldest < self.layout.newest);
             let is_power_cut = self.random.percent(50) && self.shape.has(Part::PowerCuts);
             if is_power_cut {
                 self.machines[node].disk.cut_power(&mut self.random);
@@ -162,6 +165,8 @@ impl Cluster {
                 &[node as u64, u64::from(fate == Fate::Vanished), has.sequence, had.sequence],
             );
             let is_less = has.id != had.id || has.sequence < had.sequence;
+            coverage::reach_if(Situation::NodeRestartsOnEmptyDisk, || fate == Fate::Vanished);
+            coverage::reach_if(Situation::NodeRestartsOnOlderDisk, || is_less && fate != Fate::Vanished);
             self.machines[node].loss = is_less.then(|| Loss { held, known_at: BTreeSet::new() });
             if self.random.percent(50) && self.shape.has(Part::Rounds) {
                 self.entropy_works_for(RETURN_US);

@@ -6,6 +6,7 @@ use crate::keyspace::SHARDS;
 use std::collections::BTreeSet;
 use troupe_actors::antientropy::{EntropyView, ShardTask};
 use troupe_actors::control::Event;
+use troupe_actors::coverage::{self, Situation};
 use troupe_actors::ids::{NodeId, ShardIndex};
 use troupe_actors::layout::{Layout, ReplicaSet, ShardSet};
 
@@ -73,6 +74,10 @@ impl Cluster {
     pub(super) fn looks_at_layout(&mut self, layout: &Layout) {
         let (oldest, newest) = (layout.oldest_live(), layout.version().number);
         self.oldest_anywhere = self.oldest_anywhere.max(oldest);
+        coverage::reach_if(Situation::ThreeLiveVersions, || oldest + 2 <= newest);
+        coverage::reach_if(Situation::DataLossDuringHandOver, || {
+            oldest < newest && self.machines.iter().any(|machine| machine.loss.is_some())
+        });
         if (newest, oldest) < (self.layout.newest, self.layout.oldest) {
             return;
         }

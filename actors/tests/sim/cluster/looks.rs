@@ -5,6 +5,7 @@ use super::shards::Origin;
 use super::world::Cluster;
 use crate::invariants::Violation;
 use crate::keyspace::{ItemIndex, SHARDS};
+use troupe_actors::coverage::{self, Situation};
 use troupe_actors::shard::{Effect, Event, look_through};
 use troupe_actors::store::Write;
 
@@ -20,6 +21,7 @@ impl Cluster {
             let recounts =
                 found.map_err(|error| Violation { invariant: LOOKED_THROUGH, what: error.to_string() })?;
             if !recounts.is_empty() {
+                coverage::reach(Situation::RowCheckFindsMissingRows);
                 self.lacks(node, shard, recounts)?;
             }
         }

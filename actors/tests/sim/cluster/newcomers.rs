@@ -6,6 +6,7 @@ use crate::invariants::{Violation, rest};
 use crate::random::Random;
 use crate::shape::Part;
 use troupe_actors::control::Command;
+use troupe_actors::coverage::{self, Situation};
 use troupe_actors::layout::StagedRole;
 
 const SERVED: &str = "new nodes that die before they are read take no data offline";
@@ -85,6 +86,7 @@ impl Cluster {
             "an operator withdraws layout version {}, with {} dead nodes",
             &[version, dead.len() as u64],
         );
+        coverage::reach_if(Situation::WithdrawalWithDeadNodes, || !dead.is_empty());
         self.command(node, Command::WithdrawLayout { version, back_to, dead }, None)
     }
 

@@ -97,8 +97,9 @@ impl Cluster {
 
     /// Operators give some nodes other roles, take some away, and make that the layout.
     pub(super) fn layout_changes(&mut self) -> Result<(), Violation> {
-        let is_whole = self.machines.iter().all(|machine| machine.loss.is_none());
-        if self.layout.newest - self.oldest_anywhere.min(self.layout.newest) + 1 >= LIVE_MAX || !is_whole {
+        let is_recovering = self.machines.iter().any(|machine| machine.loss.is_some());
+        let waits = is_recovering && !self.shape.has(Part::LayoutsDuringRecovery);
+        if self.layout.newest - self.oldest_anywhere.min(self.layout.newest) + 1 >= LIVE_MAX || waits {
             return Ok(());
         }
         if self.operators.layout_changes >= CHANGES_MAX {

@@ -10,6 +10,7 @@ use crate::oracle::Writes;
 use crate::token::Token;
 use crate::world::RequestNumber;
 use troupe_actors::causality::SeenMarker;
+use troupe_actors::coverage::{self, Situation};
 use troupe_actors::replication::poll::core::{Effect, Event, PollCore};
 use troupe_actors::shard::Watched;
 use troupe_actors::store::range::KeyRange;
@@ -114,6 +115,7 @@ impl Cluster {
         let layout = self.layout_of(node);
         let readers = shard.map(|shard| &layout.read_set(SHARDS[shard]).nodes);
         let Some(poll) = self.poll_of(node, request).filter(|poll| poll.waits) else { return Ok(()) };
+        coverage::reach_if(Situation::ReadsMoveUnderWaitingPoll, || readers != Some(&poll.watch.readers));
         let event = if poll.watch.is_lost() || readers != Some(&poll.watch.readers) {
             Event::Lost
         } else if std::mem::take(&mut poll.watch.is_signalled) {

@@ -16,6 +16,7 @@ use crate::token::Token;
 use crate::world::RequestNumber;
 use std::collections::BTreeSet;
 use troupe_actors::causality::{Context, Item};
+use troupe_actors::coverage::{self, Situation};
 use troupe_actors::ids::NodeId;
 use troupe_actors::layout::Layout;
 use troupe_actors::replication::item_read::core::{Effect, Event, ItemRead};
@@ -207,6 +208,10 @@ impl Cluster {
         let process = self.machines[node].process.as_ref();
         let Some(reading) = process.and_then(|process| process.reads.get(&request)) else { return Ok(()) };
         let (at, known) = (reading.at, vec![(reading.at, reading.known)]);
+        coverage::reach_if(Situation::ReadRepairDuringHandOver, || {
+            let read_set = reading.layout.read_set(SHARDS[at.shard()]);
+            replicas.iter().any(|replica| !read_set.nodes.contains(replica))
+        });
         let partition = PARTITIONS[at.partition()].clone();
         let state = ItemState::new(partition, at.key().sort_key.clone(), item.encode().into());
         let states = States { clock: Context::empty(), items: state.into_iter().collect() };

@@ -13,6 +13,7 @@ use crate::oracle::{History, WriteId};
 use crate::world::{RequestNumber, outcome_number};
 use troupe_actors::antientropy::{self, MergeId};
 use troupe_actors::causality::{Context, Item, Value};
+use troupe_actors::coverage::{self, Situation};
 use troupe_actors::ids::ItemKey;
 use troupe_actors::layout::Layout;
 use troupe_actors::limits::PEER_TICK_MS;
@@ -285,6 +286,9 @@ impl Cluster {
             return Err(Violation { invariant: "a request is answered once", what });
         };
         let sets = layout.map_or_else(Vec::new, |layout| self.sets_of(&layout, shard));
+        coverage::reach_if(Situation::WriteAcknowledgedDuringHandOver, || {
+            outcome.is_ok() && sets.iter().any(|(_, nodes)| *nodes != sets[0].1)
+        });
         for id in ids.iter().flatten() {
             match &outcome {
                 Ok(()) => acknowledged::check(self, node, &sets, *id)?,

@@ -25,6 +25,7 @@ use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use troupe_actors::antientropy::EntropyLimits;
 use troupe_actors::clock::WallMs;
+use troupe_actors::coverage;
 use troupe_actors::layout::Layout;
 use troupe_actors::mutation::{Mutation, turn_on};
 use troupe_actors::replication::range_read::cursor::PageLimits;
@@ -140,7 +141,7 @@ pub(crate) fn run(seed: u64, mutation: Option<Mutation>, shape: &Shape, is_recor
         Err(panic) => Some(rest::panicked(&*panic)),
     };
     turn_on(None);
-    Outcome { trace: cluster.trace, violation }
+    Outcome { trace: cluster.trace, violation, reached: coverage::take_counts() }
 }
 
 impl Cluster {

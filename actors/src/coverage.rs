@@ -1,0 +1,103 @@
+//! Rare situations that the simulator must reach. An invariant proves nothing about a situation that no run gets into.
+//!
+//! A core calls [`reach`] or [`reach_if`] at the line where a situation occurs. The simulator does the same for situations that no
+//! single core can see. It adds up the counts of its fixed seeds, and fails if one is zero (`docs/design/simulator.md`).
+//!
+//! Counting changes no state of a core and draws no random number. Without the feature `mutations` both functions are empty.
+
+macro_rules! situations {
+    (
+        one_node { $($(#[$node_doc:meta])* $node:ident,)* }
+        cluster { $($(#[$cluster_doc:meta])* $cluster:ident,)* }
+    ) => {
+        /// A rare situation that the simulator must reach.
+        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+        pub enum Situation {
+            $($(#[$node_doc])* $node,)*
+            $($(#[$cluster_doc])* $cluster,)*
+        }
+
+        impl Situation {
+            /// The situations that the runs of one node must reach.
+            pub const OF_A_NODE: &[Situation] = &[$(Situation::$node),*];
+
+            /// The situations that the runs of a cluster must reach.
+            pub const OF_A_CLUSTER: &[Situation] = &[$(Situation::$cluster),*];
+        }
+    };
+}
+
+situations! {
+    one_node {
+        /// A power cut loses sectors of the journal that were not synced.
+        PowerCutLosesSectors,
+        /// Recovery finds a write whose commit never returned.
+        UnansweredWriteSurvivesCrash,
+        /// The whole machine goes back to a snapshot, and the node has minted dots since then.
+        MachineRolledBackUnnoticed,
+        /// The disk fails during a checkpoint or a background sync.
+        DiskFailsInBackground,
+        /// A restore takes back writes while a follower holds a seen marker from before it.
+        MarkerFromBeforeRestore,
+    }
+    cluster {
+        /// A node restarts on an older copy of its disk.
+        NodeRestartsOnOlderDisk,
+        /// A node restarts on an empty disk.
+        NodeRestartsOnEmptyDisk,
+        /// The row check finds that the disk lost rows of a shard.
+        RowCheckFindsMissingRows,
+        /// A node crashes before it has recovered the data that it lost.
+        CrashDuringRecovery,
+        /// A node crashes while two layout versions are live.
+        CrashDuringHandOver,
+        /// Two layout versions are live while a node has lost data.
+        DataLossDuringHandOver,
+        /// Three or more layout versions are live.
+        ThreeLiveVersions,
+        /// A write reaches its quorum in two layout versions with different replicas.
+        WriteAcknowledgedDuringHandOver,
+        /// A read repairs a replica that only another live layout version names.
+        ReadRepairDuringHandOver,
+        /// Reads move to other replicas while a poll waits.
+        ReadsMoveUnderWaitingPoll,
+        /// An operator withdraws a layout version whose new nodes have died.
+        WithdrawalWithDeadNodes,
+    }
+}
+
+/// Counts one occurrence of `situation` on this thread.
+#[inline(always)]
+pub fn reach(situation: Situation) {
+    reach_if(situation, || true);
+}
+
+/// Counts one occurrence of `situation` if `condition` holds. Without the feature `mutations` the condition is not evaluated.
+#[cfg(not(feature = "mutations"))]
+#[inline(always)]
+pub fn reach_if(_situation: Situation, _condition: impl Fn() -> bool) {}
+
+#[cfg(feature = "mutations")]
+mod counts {
+    use super::Situation;
+    use std::cell::RefCell;
+    use std::collections::BTreeMap;
+
+    thread_local! {
+        static COUNTS: RefCell<BTreeMap<Situation, u64>> = const { RefCell::new(BTreeMap::new()) };
+    }
+
+    /// Counts one occurrence of `situation` on this thread if `condition` holds.
+    pub fn reach_if(situation: Situation, condition: impl Fn() -> bool) {
+        if condition() {
+            COUNTS.with_borrow_mut(|counts| *counts.entry(situation).or_default() += 1);
+        }
+    }
+
+    /// Returns how often each situation occurred on this thread since the last call.
+    pub fn take_counts() -> BTreeMap<Situation, u64> {
+        COUNTS.take()
+    }
+}
+#[cfg(feature = "mutations")]
+pub use counts::{reach_if, take_counts};
