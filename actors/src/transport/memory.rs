@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::runtime::Handle;
-use tokio::sync::watch;
+use tokio::sync::Notify;
 
 /// The nodes and the paths between them. Clones share the same network.
 #[derive(Clone)]
@@ -36,7 +36,7 @@ struct Inner {
     nodes: BTreeMap<NodeId, Endpoint>,
     /// By sender and receiver. A path without an entry delivers at once.
     ways: BTreeMap<(NodeId, NodeId), Way>,
-    /// Keyed with the smaller id first. A pair without an entry is up, in generation 0.
+    /// Keyed with the smaller id first. A pair without an entry is up.
     pairs: BTreeMap<(NodeId, NodeId), Pair>,
     traffic: MemoryTraffic,
 }
@@ -63,16 +63,11 @@ struct Way {
     delay: Duration,
 }
 
+#[derive(Default)]
 struct Pair {
     is_severed: bool,
-    /// Incremented whenever the link goes down, which fails its pending requests.
-    generation: watch::Sender<u64>,
-}
-
-impl Default for Pair {
-    fn default() -> Pair {
-        Pair { is_severed: false, generation: watch::Sender::new(0) }
-    }
+    /// Notified whenever the link goes down, which fails its pending requests. A `watch` channel would wake them in random order.
+    went_down: Arc<Notify>,
 }
 
 impl MemoryNetwork {
@@ -104,7 +99,7 @@ impl MemoryNetwork {
         let mut inner = self.lock();
         let down = inner.linked_with(id);
         for end in &down {
-            inner.pair(end.at, end.peer).generation.send_modify(|generation| *generation += 1);
+            inner.pair(end.at, end.peer).went_down.notify_waiters();
         }
         let stopped = inner.nodes.remove(&id);
         drop(inner);
@@ -149,7 +144,7 @@ impl MemoryNetwork {
         if std::mem::replace(&mut pair.is_severed, true) {
             return;
         }
-        pair.generation.send_modify(|generation| *generation += 1);
+        pair.went_down.notify_waiters();
         let both = inner.ends(a, b);
         drop(inner);
         both.iter().for_each(|end| end.services.link(end.peer, false));
@@ -254,8 +249,8 @@ impl Inner {
 }
 
 impl MemoryNode {
-    /// Checks that `body` can be sent, and subscribes to the loss of the link.
-    fn link_to(&self, to: NodeId, body: &Bytes) -> Result<watch::Receiver<u64>, NotSent> {
+    /// Checks that `body` can be sent, and returns what signals the loss of the link.
+    fn link_to(&self, to: NodeId, body: &Bytes) -> Result<Arc<Notify>, NotSent> {
         if body.len() > MESSAGE_BYTES_MAX {
             return Err(NotSent::TooLong);
         }
@@ -266,7 +261,7 @@ impl MemoryNode {
         if !inner.is_up(self.id, to) {
             return Err(NotSent::NoLink);
         }
-        Ok(inner.pair(self.id, to).generation.subscribe())
+        Ok(Arc::clone(&inner.pair(self.id, to).went_down))
     }
 }
 
@@ -280,7 +275,7 @@ impl Transport for MemoryNode {
         deadline: Duration,
         on_outcome: OnOutcome,
     ) -> Result<(), NotSent> {
-        let mut link = self.link_to(to, &body)?;
+        let went_down = self.link_to(to, &body)?.notified_owned();
         let (network, from) = (self.network.clone(), self.id);
         // A separate task: the peer keeps working even if the link or the caller goes away.
         let carried = self.network.runtime.spawn(async move {
@@ -295,7 +290,7 @@ impl Transport for MemoryNode {
         self.network.runtime.spawn(async move {
             on_outcome(tokio::select! {
                 biased;
-                _ = link.changed() => Err(UnknownOutcome::LinkLost.into()),
+                () = went_down => Err(UnknownOutcome::LinkLost.into()),
                 outcome = carried => match outcome {
                     Ok(Ok(answer)) => answer.map_err(RequestError::Refused),
                     Ok(Err(_)) | Err(_) => Err(UnknownOutcome::Deadline.into()),

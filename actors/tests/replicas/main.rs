@@ -3,5 +3,6 @@
 mod index;
 mod items;
 mod polls;
+mod seeded;
 mod world;
 mod writes;

@@ -2,9 +2,10 @@
 
 use actix::prelude::{Arbiter, System};
 use rand::SeedableRng;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
+use troupe_actors::antientropy::{self, Entropy, EntropyParts};
 use troupe_actors::causality::{Context, Item, Value};
 use troupe_actors::ids::{BucketId, ItemKey, NodeId, Partition, PartitionKey, ShardIndex, SortKey};
 use troupe_actors::layout::{Layout, LayoutParameters, LayoutVersion, NodeRole, StagedRole};
@@ -74,7 +75,36 @@ fn node_id(number: u8) -> NodeId {
 impl Cluster {
     fn start(storage: u8, nodes: u8) -> Cluster {
         let (network, layout) = (MemoryNetwork::new(), layout(storage, nodes));
-        let nodes = (0..nodes).map(|number| Node::start(node_id(number), &network, &layout)).collect();
+        let start = |id| Node::start(id, &network, &layout, network.node(id), Services::default());
+        let nodes = (0..nodes).map(node_id).map(start).collect();
+        Cluster { nodes, network, layout }
+    }
+
+    /// Starts nodes that also run anti-entropy. Each node sends through the transport that `links` makes for it.
+    pub(crate) fn start_with_anti_entropy(
+        storage: u8,
+        nodes: u8,
+        links: impl Fn(&MemoryNetwork, NodeId) -> Peers,
+    ) -> Cluster {
+        let (network, layout) = (MemoryNetwork::new(), layout(storage, nodes));
+        let start = |id| {
+            let (peers, (service, inbox)) = (links(&network, id), antientropy::inbox());
+            let services = Services::default().with(Subsystem::AntiEntropy, Arc::new(service));
+            let node = Node::start(id, &network, &layout, Arc::clone(&peers), services);
+            let current = layout.clone();
+            let parts = EntropyParts {
+                node: id,
+                boot: 1,
+                shards: node.shards.clone(),
+                peers,
+                layout: Arc::new(move || current.clone()),
+                voided_by: Arc::new(BTreeSet::new),
+                on_synced: Arc::new(|_, _| ()),
+            };
+            Entropy::start(inbox, parts, &Arbiter::current()).expect("a store in memory can be read");
+            node
+        };
+        let nodes = (0..nodes).map(node_id).map(start).collect();
         Cluster { nodes, network, layout }
     }
 
@@ -216,13 +246,12 @@ impl Cluster {
 }
 
 impl Node {
-    fn start(id: NodeId, network: &MemoryNetwork, layout: &Layout) -> Node {
+    fn start(id: NodeId, network: &MemoryNetwork, layout: &Layout, peers: Peers, services: Services) -> Node {
         let store: Arc<dyn Store> = Arc::new(MemoryStore::new(Epoch(u64::from(id.0[0]))));
         let on_broken = Box::new(|failure: &_| panic!("{failure}"));
         let lane = LaneActor::start_on(&Arbiter::current(), Arc::clone(&store), on_broken);
         let lanes = [(store, LaneHandle::new(lane.recipient()))];
         let mut rng = rand::rngs::StdRng::seed_from_u64(u64::from(id.0[0]));
-        let peers: Peers = network.node(id);
         let shards =
             Shards::start(id, &peers, ShardLimits::default(), &mut rng, &lanes, &[Arbiter::current()])
                 .expect("nothing fails here");
@@ -230,7 +259,7 @@ impl Node {
         let layouts = Arc::new(move || layouts.clone());
         let holds = Arc::new(move |shard: ShardIndex| holds.holders(shard).contains(&id));
         let (replicas, service) = Replicas::new(id, shards.clone(), peers, layouts);
-        let services = Services::default()
+        let services = services
             .with(Subsystem::Merge, Arc::new(MergeServer::new(shards.clone(), holds)))
             .with(Subsystem::Replication, Arc::new(service));
         network.start(id, 1, services);

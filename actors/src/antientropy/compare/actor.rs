@@ -181,7 +181,7 @@ impl StreamHandler<TaskResult> for EntropyActor {
 
 impl EntropyActor {
     fn now_ms(&self) -> u64 {
-        u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
+        u64::try_from(monotonic_now().saturating_duration_since(self.started).as_millis()).unwrap_or(u64::MAX)
     }
 
     fn step(&mut self, event: Event) {

@@ -55,6 +55,7 @@ impl QuorumSubscription {
             }
             match &self.local {
                 Some(local) => tokio::select! {
+                    biased;
                     () = local.changed() => return WakeReason::Signalled,
                     () = self.notify.notified() => {}
                 },
@@ -89,8 +90,9 @@ impl QuorumSubscription {
                 return Ok(());
             }
             tokio::select! {
-                () = self.notify.notified() => {}
+                biased;
                 () = &mut deadline => return Err(ReadError::Unavailable),
+                () = self.notify.notified() => {}
             }
         }
     }
