@@ -1,7 +1,7 @@
 # syntax=docker/dockerfile:1
 # From the root of the repository: docker build -f deploy/Dockerfile -t troupe .
 #
-# Both base images can be replaced, as by a mirror's: --build-arg BUILD_IMAGE=... --build-arg RUNTIME_IMAGE=...
+# Both base images can be replaced, for example with a mirror's: --build-arg BUILD_IMAGE=... --build-arg RUNTIME_IMAGE=...
 
 ARG BUILD_IMAGE=rust:1.95-slim-bookworm
 ARG RUNTIME_IMAGE=debian:bookworm-slim

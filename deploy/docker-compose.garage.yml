@@ -8,13 +8,13 @@
 #   printf 'GARAGE_DEFAULT_ACCESS_KEY=%s\nGARAGE_DEFAULT_SECRET_KEY=%s\n' "$id" "$secret" > deploy/secrets/garage.env
 #   docker compose -f deploy/docker-compose.garage.yml up --build --wait
 #
-# K2V is at http://127.0.0.1:3904, served by Troupe; S3 at http://127.0.0.1:3900, served by Garage (2.3 or newer, which makes
-# its first layout, bucket and key by itself). Both know the bucket `data` and the key, in the region `garage`. They share
-# names and nothing else: a bucket or key that is made in one later has to be made in the other, too.
+# K2V is at http://127.0.0.1:3904, served by Troupe; S3 at http://127.0.0.1:3900, served by Garage (2.3 or newer, which creates
+# its first layout, bucket and key automatically). Both know the bucket `data` and the key, in the region `garage`. They share
+# names and nothing else: a bucket or key that is later created in one must be created in the other, too.
 # Troupe's metrics are at http://127.0.0.1:3903/metrics; the admin API there needs a token.
 #
 # Keep the files: a restart needs the same ones. They are mounted with the mode that they have here, and the containers' users
-# are not their owner: keep the folder to yourself (chmod 700), not the files.
+# are not their owner: restrict the folder (chmod 700), not the files.
 
 services:
   k2v:

@@ -5,12 +5,12 @@
 #   docker compose -f deploy/docker-compose.single.yml up --build --wait
 #
 # It serves the bucket `data` at http://127.0.0.1:3904 to that key. Keep the file: a restart needs the same one.
-# It is mounted with the mode that it has here, and the container's user is not its owner: keep the folder to yourself (chmod 700),
+# It is mounted with the mode that it has here, and the container's user is not its owner: restrict the folder (chmod 700),
 # not the file.
 #
 # Its metrics are at http://127.0.0.1:3903/metrics; the admin API there needs a token.
 #
-# The volume is that of the first node in docker-compose.yml: docs/cluster.md leads from one node to three, and back.
+# The volume is that of the first node in docker-compose.yml: docs/cluster.md explains how to go from one node to three and back.
 
 services:
   node:

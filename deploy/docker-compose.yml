@@ -5,13 +5,13 @@
 #   echo "GK$(openssl rand -hex 12):$(openssl rand -hex 32)" > deploy/secrets/default_key
 #   docker compose -f deploy/docker-compose.yml up --build --wait
 #
-# The nodes find each other, make the first layout of the zones and capacities named here, and then the bucket `data` and
+# The nodes find each other, create the first layout from the zones and capacities below, and then the bucket `data` and
 # the key. Each node serves all of it, at http://127.0.0.1:3904, :3914 and :3924. A client library that is given all
-# three goes on when one is away: K2V_ENDPOINT=http://127.0.0.1:3904,http://127.0.0.1:3914,http://127.0.0.1:3924
+# three fails over when one is down: K2V_ENDPOINT=http://127.0.0.1:3904,http://127.0.0.1:3914,http://127.0.0.1:3924
 # Their metrics are at http://127.0.0.1:3903/metrics, :3913 and :3923; the admin API there needs a token.
 #
 # Keep the two files: a restart needs the same ones. They are mounted into the containers with the mode that they have
-# here, and the containers' user is not their owner: keep the folder to yourself (chmod 700), not the files.
+# here, and the containers' user is not their owner: restrict the folder (chmod 700), not the files.
 
 x-node: &node
   build:

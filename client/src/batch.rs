@@ -1,4 +1,4 @@
-//! The operations of a batch, and what comes back.
+//! The operations of a batch, and their results.
 
 use crate::range::bound_methods;
 use serde::{Deserialize, Serialize};
@@ -29,7 +29,7 @@ pub struct BatchInsert {
     /// The sort key.
     #[serde(rename = "sk")]
     pub sort_key: String,
-    /// What the writer has seen of the item; `None` adds a concurrent value.
+    /// The token of the last read of the item; `None` adds a concurrent value.
     #[serde(rename = "ct")]
     pub token: Option<CausalityToken>,
     /// The new value; a tombstone deletes.
@@ -38,7 +38,7 @@ pub struct BatchInsert {
 }
 
 impl BatchInsert {
-    /// Writes a value beside those that are there.
+    /// Writes a value concurrently with the existing ones.
     pub fn new(pk: impl Into<String>, sk: impl Into<String>, value: impl Into<Value>) -> Self {
         Self { partition_key: pk.into(), sort_key: sk.into(), token: None, value: value.into() }
     }
@@ -62,14 +62,14 @@ impl BatchInsert {
 pub struct BatchRead {
     /// The partition to read.
     pub partition_key: String,
-    /// Which sort keys of it.
+    /// The range of sort keys.
     #[serde(flatten)]
     pub range: KeyRange,
     /// Only the item whose sort key is the range's `start`.
     pub single_item: bool,
     /// Only items with several concurrent values.
     pub conflicts_only: bool,
-    /// Also items that hold nothing but tombstones.
+    /// Include items that hold only tombstones.
     pub tombstones: bool,
 }
 
@@ -91,7 +91,7 @@ impl BatchRead {
         self
     }
 
-    /// Includes items that hold nothing but tombstones.
+    /// Includes items that hold only tombstones.
     #[must_use]
     pub fn tombstones(mut self) -> Self {
         self.tombstones = true;
@@ -111,7 +111,7 @@ pub struct BatchDelete {
     /// The first sort key to delete, included.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub start: Option<String>,
-    /// Where to stop, excluded.
+    /// The end of the range, excluded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub end: Option<String>,
     /// Only the item whose sort key is `start`.
@@ -132,7 +132,7 @@ impl BatchDelete {
     bound_methods!();
 }
 
-/// The result of one read query, as it comes.
+/// The wire format of the result of one read query.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct WirePage {
@@ -142,7 +142,7 @@ struct WirePage {
     next_start: Option<String>,
 }
 
-/// The result of one delete query, as it comes.
+/// The wire format of the result of one delete query.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct WireDeleted {
@@ -171,7 +171,7 @@ pub(crate) fn parse_deleted(body: &[u8], sent: usize) -> Result<Vec<u64>, Invali
     Ok(results.into_iter().map(|result| result.deleted_items).collect())
 }
 
-/// `more` and `nextStart` as one.
+/// Combines `more` and `nextStart`.
 pub(crate) fn next_start(more: bool, next_start: Option<String>) -> Result<Option<String>, InvalidResponse> {
     match (more, next_start) {
         (false, _) => Ok(None),
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn queries_are_sent_in_the_words_of_the_protocol() {
+    fn queries_use_the_field_names_of_the_protocol() {
         check_json(&BatchInsert::new("p", "s", "hello"), r#"{"pk":"p","sk":"s","ct":null,"v":"aGVsbG8="}"#);
         check_json(
             &BatchInsert::delete("p", "s", &"tok".into()),

@@ -4,21 +4,21 @@ use std::time::Duration;
 
 use crate::batch::{BatchDelete, BatchInsert, BatchRead, parse_deleted, parse_pages};
 use crate::call::Call;
+use crate::client::CallResponse;
 use crate::client::K2vClient;
 use crate::error::Error;
 use crate::index::{self, Partition};
 use crate::item::{Entry, Item};
 use crate::poll::{self, Changes, PollRange};
 use crate::range::{KeyRange, Page};
-use crate::send::Answer;
 use crate::token::{CausalityToken, SeenMarker};
 use crate::value::IntoData;
 
 /// One bucket of a server. Clones are cheap.
 ///
-/// Besides the errors that each call names, every call can end in those of access ([`Error::AccessDenied`],
-/// [`Error::NoSuchBucket`], …) and of the way there ([`Error::Connect`], [`Error::Timeout`],
-/// [`Error::Unavailable`], …).
+/// Besides the errors that each call names, every call can fail with an access error ([`Error::AccessDenied`],
+/// [`Error::NoSuchBucket`], …) or a transport error ([`Error::Connect`], [`Error::Timeout`], [`Error::Unavailable`],
+/// …).
 #[derive(Clone, Debug)]
 pub struct Bucket {
     pub(crate) client: K2vClient,
@@ -64,8 +64,8 @@ impl Bucket {
         self.client.send(&call).await?.item()
     }
 
-    /// Waits until an item holds something that the token does not cover, and reads it; at once if it already
-    /// does. `None` if nothing happened within the timeout (300 s if `None`; servers hold a poll for 600 s at
+    /// Waits until an item has a value that the token does not cover, and reads it. Returns at once if it already has
+    /// one. Returns `None` if nothing changed within the timeout (300 s if `None`; servers hold a poll for 600 s at
     /// most).
     ///
     /// ```no_run
@@ -87,15 +87,14 @@ impl Bucket {
         timeout: Option<Duration>,
     ) -> Result<Option<Item>, Error> {
         let call = Call::poll_item(&self.name, pk.as_ref(), sk.as_ref(), token, timeout)?;
-        self.client.send(&call).await?.unless_unchanged().map(Answer::item).transpose()
+        self.client.send(&call).await?.unless_unchanged().map(CallResponse::item).transpose()
     }
 
-    /// Writes a value. With a token it replaces what the token covers; without one it is added beside what
-    /// is there.
+    /// Writes a value. With a token, it replaces the values that the token covers. Without one, it is added as a
+    /// concurrent value.
     ///
-    /// If the server's answer gets lost, a write with a token is repeated, one without is not, unless the
-    /// [retry policy](crate::RetryPolicy) says otherwise. A repeat can leave the same value twice; readers
-    /// see it once.
+    /// If the response is lost, a write with a token is retried and one without is not, unless the [retry
+    /// policy](crate::RetryPolicy) says otherwise. A retry can store the same value twice, but readers see it once.
     ///
     /// # Errors
     /// [`Error::Conflict`] if the item holds too many concurrent values to take one more;
@@ -142,8 +141,8 @@ impl Bucket {
         self.client.send(&call).await?.nothing()
     }
 
-    /// Lists partitions that hold at least one value, with their counts. Without a limit the server lists
-    /// all; [`partitions`](Self::partitions) does so page by page.
+    /// Lists the partitions that hold at least one value, with their counts. Without a limit, the server returns all of
+    /// them. [`partitions`](Self::partitions) lists them page by page.
     ///
     /// ```no_run
     /// # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
@@ -162,8 +161,8 @@ impl Bucket {
 
     /// Writes several values, of any partitions. All of them are checked before any is written.
     ///
-    /// It is repeated as [`insert_item`](Self::insert_item) is, a batch counting as one with tokens if each
-    /// of its operations has one.
+    /// It is retried like [`insert_item`](Self::insert_item). A batch counts as a write with a token if each of its
+    /// operations has one.
     ///
     /// # Errors
     /// As [`insert_item`](Self::insert_item).
@@ -182,8 +181,8 @@ impl Bucket {
         self.client.send(&call).await?.nothing()
     }
 
-    /// Reads several ranges or items, of any partitions: one page for each query. Without a limit
-    /// the server sends all; [`items`](Self::items) reads a range page by page.
+    /// Reads several ranges or items, of any partitions, and returns one page for each query. Without a limit, the
+    /// server returns all items. [`items`](Self::items) reads a range page by page.
     ///
     /// ```no_run
     /// # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
@@ -203,11 +202,11 @@ impl Bucket {
         self.client.send(&call).await?.json(|body| parse_pages(body, queries.len()))
     }
 
-    /// Deletes several ranges or items, of any partitions: the number of deleted items for each query.
+    /// Deletes several ranges or items, of any partitions, and returns the number of deleted items for each query.
     ///
-    /// It is not repeated after the server may have seen it (unless with
-    /// [`RepeatWrites::Always`](crate::RepeatWrites)): a repeat would count anew, and also delete what was
-    /// written in between.
+    /// It is not retried once the server may have received it, except with
+    /// [`RepeatWrites::Always`](crate::RepeatWrites). A retry would return other counts, and would also delete items
+    /// that were written in between.
     ///
     /// ```no_run
     /// # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
@@ -222,13 +221,14 @@ impl Bucket {
         self.client.send(&call).await?.json(|body| parse_deleted(body, queries.len()))
     }
 
-    /// Waits for changes of a range of one partition. Without a marker: its whole content at once, tombstones
-    /// included. With one: what changed since, as soon as something did, or `None` if nothing happened
-    /// within the timeout (300 s if `None`). [`watch`](Self::watch) does this over and over.
+    /// Waits for changes in a range of one partition. Without a marker, it returns the whole range at once, tombstones
+    /// included. With a marker, it returns the changes since that marker as soon as there are any, or `None` if nothing
+    /// changed within the timeout (300 s if `None`). [`watch`](Self::watch) calls this in a loop.
     ///
     /// # Errors
-    /// [`Error::InvalidToken`] or [`Error::InvalidRequest`] if the server does not know the marker, and
-    /// [`Error::MarkerExpired`] if it has forgotten deletions since: poll without one, and take what comes for everything that is left.
+    /// [`Error::InvalidToken`] or [`Error::InvalidRequest`] if the server does not know the marker.
+    /// [`Error::MarkerExpired`] if the server has collected tombstones since the marker: poll without one, and treat
+    /// the result as the complete content of the range.
     ///
     /// ```no_run
     /// # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {

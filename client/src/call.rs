@@ -1,4 +1,4 @@
-//! One K2V call, described: everything about a request but its date and signature.
+//! The description of one K2V call: the whole request except its date and signature.
 
 use std::time::Duration;
 
@@ -17,11 +17,10 @@ use crate::value::IntoData;
 
 pub(crate) const CAUSALITY_TOKEN: HeaderName = HeaderName::from_static("x-garage-causality-token");
 
-/// A call that is ready to be signed and sent, as often as one likes.
+/// A call that can be signed and sent any number of times.
 ///
-/// [`K2vClient`](crate::K2vClient) makes, signs and sends calls by itself. This type is for programs that
-/// want the signed request itself, to send it by their own means: a load generator that signs ahead of time,
-/// a test of a server.
+/// [`K2vClient`](crate::K2vClient) builds, signs and sends calls itself. This type is for programs that send the signed
+/// request by other means, such as a load generator that signs in advance, or a server test.
 ///
 /// ```
 /// use k2v_client::{Call, K2vClient};
@@ -46,17 +45,17 @@ pub struct Call {
     pub(crate) token: Option<HeaderValue>,
     pub(crate) body: Bytes,
     pub(crate) safety: Safety,
-    /// How long the server is asked to hold the answer back.
+    /// How long the server may hold the response back, for a poll.
     pub(crate) held: Option<Duration>,
 }
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 const OCTET_STREAM: HeaderValue = HeaderValue::from_static("application/octet-stream");
-/// A single value comes as raw bytes, several come as a list.
+/// A single value is returned as raw bytes, and several as a list.
 const ANY_VALUES: HeaderValue = HeaderValue::from_static("application/octet-stream, application/json");
 
-/// Partition key and sort key of the item that trials read. It need not exist.
-const TRIAL_KEY: &str = "k2v-client-trial";
+/// The partition key and sort key of the item that probes read. It need not exist.
+const PROBE_KEY: &str = "k2v-client-trial";
 
 impl Call {
     /// Reads one item.
@@ -67,8 +66,8 @@ impl Call {
         Ok(call)
     }
 
-    /// Waits until an item holds something that the token does not cover. Without a timeout the server
-    /// waits for 300 seconds.
+    /// Waits until an item has a value that the token does not cover. Without a timeout, the server waits for 300
+    /// seconds.
     pub fn poll_item(
         bucket: &str,
         pk: &str,
@@ -87,7 +86,7 @@ impl Call {
         Ok(call)
     }
 
-    /// Writes one value: in the place of what the token covers, or beside what is there.
+    /// Writes one value, which replaces the values that the token covers, or is added as a concurrent value.
     pub fn insert_item(
         bucket: &str,
         pk: &str,
@@ -183,17 +182,17 @@ impl Call {
         call.with_json(&WireQuery { range, timeout: timeout.map(whole_seconds), seen_marker: seen })
     }
 
-    /// A small read of the same bucket, which finds out whether a server answers.
-    pub(crate) fn trial(&self) -> Self {
+    /// A small read of the same bucket, which probes whether a server responds.
+    pub(crate) fn probe(&self) -> Self {
         let bucket = self.path.split('/').nth(1).unwrap_or_default();
-        let mut call = Self::new(Method::GET, format!("/{bucket}/{TRIAL_KEY}"), Safety::Read);
+        let mut call = Self::new(Method::GET, format!("/{bucket}/{PROBE_KEY}"), Safety::Read);
         call.accept = Some(ANY_VALUES);
-        call.query = query([("sort_key", TRIAL_KEY)]);
+        call.query = query([("sort_key", PROBE_KEY)]);
         call
     }
 
-    /// The call, repeated even where a repeat could leave a duplicate: the caller clears it away.
-    pub(crate) fn duplicates_are_cleared(mut self) -> Self {
+    /// Allows retries even if they could leave a duplicate, because the caller removes duplicates.
+    pub(crate) fn tolerating_duplicates(mut self) -> Self {
         if self.safety == Safety::BlindWrite {
             self.safety = Safety::CoveredWrite;
         }
@@ -215,7 +214,7 @@ impl Call {
     }
 
     fn with_json(mut self, body: &impl serde::Serialize) -> Result<Self, InvalidArgument> {
-        // Strings, numbers and lists of them: there is nothing in a query that JSON cannot hold.
+        // Queries hold only strings, numbers and lists, so serialising them cannot fail in practice.
         self.body = serde_json::to_vec(body).map_err(InvalidArgument::Json)?.into();
         self.content_type = Some(JSON);
         Ok(self)
@@ -250,7 +249,8 @@ fn token_header(token: &CausalityToken) -> Result<HeaderValue, InvalidArgument> 
     HeaderValue::from_str(token_text(token)?).map_err(InvalidArgument::Token)
 }
 
-/// An empty token is that of a read that failed: a server could take it for none, and the write for one that replaces nothing.
+/// Refuses an empty token, which usually comes from a failed read. A server could treat it as absent, and the write
+/// would then replace nothing.
 fn token_text(token: &CausalityToken) -> Result<&str, InvalidArgument> {
     match token.as_str() {
         "" => Err(InvalidArgument::EmptyToken),
@@ -258,7 +258,7 @@ fn token_text(token: &CausalityToken) -> Result<&str, InvalidArgument> {
     }
 }
 
-/// Encodes a query. The pairs must come sorted by name, so that what is sent is what is signed.
+/// Encodes a query. The pairs must be sorted by name, so that the sent query equals the signed one.
 fn query<'a>(pairs: impl IntoIterator<Item = (&'static str, &'a str)>) -> String {
     let mut out = String::new();
     for (name, value) in pairs {
@@ -318,18 +318,18 @@ mod tests {
     }
 
     #[test]
-    fn a_trial_reads_one_item_of_the_same_bucket() {
+    fn a_probe_reads_one_item_of_the_same_bucket() {
         for call in
             [Call::read_index("a b", &KeyRange::all()), Call::insert_item("a b", "p/q", "s", "v", None)]
         {
-            let trial = call.unwrap().trial();
-            assert_eq!(trial.safety, Safety::Read);
-            check(Ok(trial), "GET", "/a%20b/k2v-client-trial?sort_key=k2v-client-trial", "");
+            let probe = call.unwrap().probe();
+            assert_eq!(probe.safety, Safety::Read);
+            check(Ok(probe), "GET", "/a%20b/k2v-client-trial?sort_key=k2v-client-trial", "");
         }
     }
 
     #[test]
-    fn only_writes_whose_duplicates_are_cleared_away_count_as_covered() {
+    fn only_writes_whose_duplicates_are_removed_count_as_covered() {
         let token = CausalityToken::from("tok");
         let safety = |call: Result<Call, InvalidArgument>| call.unwrap().safety;
         assert_eq!(safety(Call::read_item("b", "p", "s")), Safety::Read);
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_sent_is_refused_here() {
+    fn invalid_arguments_are_refused_before_sending() {
         let token = CausalityToken::from("a\nb");
         let refused = |call: Result<Call, InvalidArgument>| call.unwrap_err();
         assert!(matches!(refused(Call::read_item("", "p", "s")), InvalidArgument::EmptyBucket));

@@ -1,11 +1,11 @@
-//! Where a listing stands, and what it asks for next.
+//! The position of a paged listing.
 
 use crate::error::InvalidResponse;
 use crate::range::KeyRange;
 
-/// Where a listing stands: what the next page is to hold.
+/// The position of a listing, which determines its next page.
 ///
-/// The range moves along: `start` is the next key, `limit` what is still wanted.
+/// The range advances with each page: `start` is the next key, and `limit` the number of results still wanted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Cursor {
     rest: KeyRange,
@@ -28,7 +28,7 @@ impl Cursor {
         Some(KeyRange { limit: Some(limit), ..self.rest.clone() })
     }
 
-    /// Moves past a page. Were the next one not to start beyond it, the listing would not end.
+    /// Advances past a page. Fails if the next page does not start beyond it, because the listing would never end.
     pub(crate) fn advance(
         &mut self,
         received: usize,
@@ -47,14 +47,14 @@ impl Cursor {
         Ok(())
     }
 
-    /// Halves the pages after one was too large; `false` if they hold a single item already.
+    /// Halves the page size after a page was too large. Returns false if the size is already 1.
     pub(crate) fn shrink(&mut self) -> bool {
         let can_shrink = self.page_size > 1;
         self.page_size = (self.page_size / 2).max(1);
         can_shrink
     }
 
-    /// Asks for nothing more.
+    /// Ends the listing.
     pub(crate) fn stop(&mut self) {
         self.is_at_end = true;
     }
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_does_not_move_on_is_an_error() {
+    fn a_server_that_does_not_advance_is_an_error() {
         let from_b = KeyRange::all().start("b");
         for (range, next_start) in [
             (from_b.clone(), "b"),

@@ -1,4 +1,4 @@
-//! Where the server is.
+//! The address of a server.
 
 use http::uri::Scheme;
 use http::{HeaderValue, Uri};
@@ -45,7 +45,7 @@ impl Endpoint {
         &self.base
     }
 
-    /// The whole address of an encoded path and query.
+    /// The full URI of an encoded path and query.
     pub(crate) fn uri(&self, path: &str, query: &str) -> Result<Uri, InvalidArgument> {
         let separator = if query.is_empty() { "" } else { "?" };
         Uri::try_from(format!("{}{path}{separator}{query}", self.base)).map_err(InvalidArgument::Url)
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_an_endpoint_is_refused() {
+    fn invalid_endpoints_are_refused() {
         for text in ["localhost:3902", "localhost", "ftp://localhost", "", "http://"] {
             check_refused(text, "not a URL of the form");
         }

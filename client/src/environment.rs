@@ -1,4 +1,4 @@
-//! Clients made from the environment: from the variables that `troupe dev` prints and `k2v-cli` reads.
+//! Creates clients from the environment variables that `troupe dev` prints and `k2v-cli` reads.
 //!
 //! | variable | |
 //! |---|---|
@@ -11,7 +11,7 @@
 use std::env::{self, VarError};
 
 use crate::bucket::Bucket;
-use crate::builder::ClientBuilder;
+use crate::client::ClientBuilder;
 use crate::client::K2vClient;
 use crate::error::{Error, InvalidArgument};
 use crate::setting::cleaned;
@@ -39,7 +39,7 @@ impl K2vClient {
 }
 
 impl ClientBuilder {
-    /// Starts a client for what the environment names: [`K2vClient::from_env`].
+    /// A builder for the server and access key in the environment: see [`K2vClient::from_env`].
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] if one of the variables is not set or not UTF-8.
@@ -71,7 +71,7 @@ fn required(read: Read<'_>, name: &'static str, meaning: &'static str) -> Result
     optional(read, name)?.ok_or(InvalidArgument::MissingVariable { name, meaning })
 }
 
-/// A variable that holds nothing counts as unset.
+/// An empty variable counts as unset.
 fn optional(read: Read<'_>, name: &'static str) -> Result<Option<String>, InvalidArgument> {
     match read(name) {
         Ok(value) => Ok(Some(value).filter(|value| !cleaned(value).is_empty())),
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_goes_where_the_environment_says() {
+    fn a_client_is_configured_from_the_environment() {
         let client = built(&COMPLETE).unwrap();
         assert!(scope(&client).starts_with("GK1/") && scope(&client).contains("/elsewhere/k2v/"));
         let without_region: Vec<_> = COMPLETE.into_iter().filter(|(name, _)| *name != "AWS_REGION").collect();
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn line_ends_and_quotes_are_no_part_of_a_variable() {
+    fn line_ends_and_quotes_are_removed_from_variables() {
         let client = built(&COMPLETE).unwrap();
         let untidy: Vec<_> =
             COMPLETE.iter().map(|(name, value)| (*name, format!("\"{value}\"\r\n"))).collect();

@@ -1,4 +1,4 @@
-//! What can go wrong, told apart by what the caller can do about it.
+//! The errors of a call, classified by what the caller can do about them.
 
 mod argument;
 mod remote;
@@ -14,15 +14,16 @@ pub use response::InvalidResponse;
 
 /// A call that failed.
 ///
-/// [`may_have_been_applied`](Self::may_have_been_applied) says whether a write can have happened all the
-/// same.
+/// [`may_have_been_applied`](Self::may_have_been_applied) tells whether a write may have been applied despite the
+/// error.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
     /// There is no such item; it was never written.
     #[error("there is no such item ({0})")]
     NoSuchKey(Box<RemoteError>),
-    /// There is no such bucket. Troupe tells only keys that may create buckets; others get [`Error::AccessDenied`].
+    /// There is no such bucket. Troupe reveals this only to keys that may create buckets. Others get
+    /// [`Error::AccessDenied`].
     #[error("there is no such bucket ({0})")]
     NoSuchBucket(Box<RemoteError>),
     /// The access key is unknown, the secret is wrong, or the key lacks the permission.
@@ -40,26 +41,27 @@ pub enum Error {
     /// The causality token or seen marker was not issued by this server.
     #[error("the server does not know this causality token or seen marker ({0})")]
     InvalidToken(Box<RemoteError>),
-    /// The server has forgotten deletions since this seen marker: poll without one, and take what comes for everything that is left.
+    /// The server has collected tombstones since this seen marker. Poll without one, and treat the result as the
+    /// complete content of the range.
     #[error("the seen marker is too old: poll without one, and start again ({0})")]
     MarkerExpired(Box<RemoteError>),
     /// A key, a value or a body is over the server's limit.
     #[error("over the server's limit ({0})")]
     TooLarge(Box<RemoteError>),
-    /// The server refused the request as it stands.
+    /// The server refused the request as invalid.
     #[error("the server refused the request ({0})")]
     InvalidRequest(Box<RemoteError>),
-    /// The server cannot answer now. A write may or may not have been kept.
+    /// The server is temporarily unavailable. A write may or may not have been applied.
     #[error("the server is not available now ({0})")]
     Unavailable(Box<RemoteError>),
-    /// The server has no space left, or the bucket has reached its quota. The write was not kept.
+    /// The server has no space left, or the bucket has reached its quota. The write was not applied.
     #[error("there is no space left ({0})")]
     InsufficientStorage(Box<RemoteError>),
     /// The server failed, or answered with a status that has no meaning here.
     #[error("the server failed ({0})")]
     Server(Box<RemoteError>),
 
-    /// No answer within the time allowed. A write may have been applied.
+    /// The call timed out. A write may have been applied.
     #[error("no answer within {after:?}")]
     Timeout {
         /// The time allowed.
@@ -68,34 +70,34 @@ pub enum Error {
     /// No connection could be made: nothing was sent.
     #[error("cannot connect to {endpoint}")]
     Connect {
-        /// Where to.
+        /// The endpoint.
         endpoint: String,
-        /// Why not.
+        /// The cause.
         #[source]
         source: Source,
     },
-    /// The server's certificate is not trusted, or TLS could not be agreed on: nothing was sent.
+    /// The server's certificate is not trusted, or the TLS handshake failed. Nothing was sent.
     #[error("cannot make a trusted TLS connection to {endpoint}")]
     Tls {
-        /// Where to.
+        /// The endpoint.
         endpoint: String,
-        /// Why not.
+        /// The cause.
         #[source]
         source: Source,
     },
-    /// The connection broke before the answer was complete. A write may have been applied.
+    /// The connection broke before the response was complete. A write may have been applied.
     #[error("the connection broke before the answer was complete")]
     Disconnected(#[source] Source),
-    /// The answer is longer than the client is willing to keep in memory. The call itself was carried out.
+    /// The response exceeds the client's size limit. The server did execute the call.
     #[error("the answer is longer than {bytes_max} bytes: ask for less, or raise `response_bytes_max`")]
     ResponseTooLarge {
         /// The limit, set by [`ClientBuilder::response_bytes_max`](crate::ClientBuilder::response_bytes_max).
         bytes_max: usize,
     },
-    /// The answer is not one that a K2V server gives.
+    /// The response is not a valid K2V response.
     #[error("this is not the answer of a K2V server")]
     InvalidResponse(#[source] InvalidResponse),
-    /// The arguments cannot be sent; nothing was.
+    /// The arguments are invalid. Nothing was sent.
     #[error(transparent)]
     InvalidArgument(#[from] InvalidArgument),
     /// Other writers kept adding values faster than an update could resolve them.
@@ -106,11 +108,11 @@ pub enum Error {
     },
 }
 
-/// The cause of a broken connection, in the words of the layer where it broke.
+/// The underlying cause of a connection failure.
 pub type Source = Box<dyn std::error::Error + Send + Sync>;
 
 impl Error {
-    /// The server's own words, if it was the server that refused.
+    /// The server's error, if the server refused the call.
     #[must_use]
     pub fn remote(&self) -> Option<&RemoteError> {
         match self {
@@ -138,7 +140,7 @@ impl Error {
         }
     }
 
-    /// Whether a write that ended in this error can have been applied nevertheless.
+    /// Whether a write may have been applied despite this error.
     #[must_use]
     pub fn may_have_been_applied(&self) -> bool {
         match self {
@@ -166,7 +168,7 @@ impl Error {
         }
     }
 
-    /// What the retry policy needs to know.
+    /// Classifies the error for the retry policy.
     pub(crate) fn failure(&self) -> Failure {
         match self {
             Self::Connect { .. } => Failure::NotSent,
@@ -193,12 +195,12 @@ impl Error {
     }
 
     /// Whether another node of the same cluster might have answered.
-    pub(crate) fn is_of_the_endpoint(&self) -> bool {
+    pub(crate) fn is_endpoint_failure(&self) -> bool {
         self.failure() != Failure::Final
     }
 
-    /// Whether the server, not the request, is the trouble, so that waiting can help.
-    pub(crate) fn may_pass(&self) -> bool {
+    /// Whether the error is transient: caused by the server and not by the request, so that waiting can help.
+    pub(crate) fn is_transient(&self) -> bool {
         match self {
             Self::Connect { .. }
             | Self::Unavailable(_)

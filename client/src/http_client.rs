@@ -1,4 +1,4 @@
-//! The HTTP client underneath: hyper and rustls by default, or whatever the caller brings.
+//! The underlying HTTP client: hyper and rustls by default, or one that the caller provides.
 
 use std::fmt;
 use std::future::Future;
@@ -30,18 +30,18 @@ pub struct HttpClient {
     transport: Arc<dyn Transport>,
 }
 
-type Answer = Pin<Box<dyn Future<Output = Result<Response<Incoming>, legacy::Error>> + Send>>;
+type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response<Incoming>, legacy::Error>> + Send>>;
 
-/// Whatever sends requests, its connector forgotten.
+/// An HTTP client with its connector type erased.
 trait Transport: Send + Sync {
-    fn send(&self, request: Request<Full<Bytes>>) -> Answer;
+    fn send(&self, request: Request<Full<Bytes>>) -> ResponseFuture;
 }
 
 impl<C> Transport for legacy::Client<C, Full<Bytes>>
 where
     C: Connect + Clone + Send + Sync + 'static,
 {
-    fn send(&self, request: Request<Full<Bytes>>) -> Answer {
+    fn send(&self, request: Request<Full<Bytes>>) -> ResponseFuture {
         Box::pin(self.request(request))
     }
 }
@@ -58,7 +58,7 @@ impl HttpClient {
     /// Sends a request as it is: no retry, no timeout, nothing signed.
     ///
     /// # Errors
-    /// When no connection can be made, or when it breaks before the head of the answer is there.
+    /// No connection can be made, or it breaks before the head of the response arrives.
     pub fn send(
         &self,
         request: Request<Full<Bytes>>,
@@ -105,7 +105,7 @@ impl Connecting {
         Ok(HttpClient::from_hyper(builder.build(self.connector(roots)?)))
     }
 
-    fn connector(&self, roots: RootCertStore) -> Result<Limited, InvalidArgument> {
+    fn connector(&self, roots: RootCertStore) -> Result<TimeoutConnector, InvalidArgument> {
         let mut tcp = HttpConnector::new();
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
@@ -123,20 +123,21 @@ impl Connecting {
         } else {
             builder.enable_all_versions().wrap_connector(tcp)
         };
-        Ok(Limited { connector, timeout: self.connect_timeout })
+        Ok(TimeoutConnector { connector, timeout: self.connect_timeout })
     }
 }
 
-/// A connector with a time limit for all of connecting: a server that hangs still takes TCP connections, and never shakes hands over TLS.
+/// A connector with a timeout for the whole connection setup. A hanging server still accepts TCP connections but never
+/// completes the TLS handshake.
 #[derive(Clone)]
-struct Limited {
+struct TimeoutConnector {
     connector: HttpsConnector<HttpConnector>,
     timeout: Duration,
 }
 
 type Connected = <HttpsConnector<HttpConnector> as Service<Uri>>::Response;
 
-impl Service<Uri> for Limited {
+impl Service<Uri> for TimeoutConnector {
     type Response = Connected;
     type Error = Source;
     type Future = Pin<Box<dyn Future<Output = Result<Connected, Source>> + Send>>;

@@ -9,7 +9,7 @@ use crate::error::InvalidResponse;
 use crate::token::CausalityToken;
 use crate::value::Value;
 
-/// An item: one value usually, several if writers did not know of each other.
+/// An item. It usually has one value, and several after concurrent writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Item {
     /// Covers exactly these values: a write that carries it replaces them.
@@ -34,7 +34,7 @@ impl Item {
         self.values.len() > 1
     }
 
-    /// Whether the item was deleted, and nothing else.
+    /// Whether the item holds only tombstones.
     #[must_use]
     pub fn is_tombstone(&self) -> bool {
         self.values.iter().all(Value::is_tombstone)
@@ -46,7 +46,7 @@ impl Item {
 pub struct Entry {
     /// The sort key.
     pub sort_key: String,
-    /// What it holds.
+    /// The item.
     pub item: Item,
 }
 
@@ -111,7 +111,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_value_comes_back(data in any::<Option<Vec<u8>>>()) {
+        fn every_value_survives_a_round_trip(data in any::<Option<Vec<u8>>>()) {
             let value = Value::from(data);
             let json = serde_json::to_vec(&[&value]).unwrap();
             prop_assert_eq!(parse_values(&json).unwrap(), [value]);

@@ -1,4 +1,4 @@
-//! A client for K2V servers: Troupe, Garage, and whatever else speaks that protocol.
+//! A client for K2V servers: Troupe, Garage and any other implementation of the protocol.
 //!
 //! ```no_run
 //! use k2v_client::K2vClient;
@@ -33,10 +33,11 @@
 //! ```
 //!
 //! # Items, values and tokens
-//! A bucket holds items, each under a partition key and a sort key. An [`Item`] usually holds one [`Value`];
-//! it holds several if writers did not know of each other. Nothing is lost then: the next writer sees all of
-//! them and says what becomes of them. What a writer has seen is its [`CausalityToken`]: it comes with every
-//! read, and a write that carries it replaces exactly what was read.
+//!
+//! A bucket holds items, each under a partition key and a sort key. An [`Item`] usually holds one [`Value`], and
+//! several after concurrent writes. Nothing is lost then: the next writer reads all values and decides how to merge
+//! them. Every read returns a [`CausalityToken`], and a write that carries it replaces exactly the values that were
+//! read.
 //!
 //! ```no_run
 //! # async fn example(client: k2v_client::K2vClient) -> Result<(), k2v_client::Error> {
@@ -47,7 +48,7 @@
 //! # }
 //! ```
 //!
-//! [`Bucket::update`] does both at once, and again if another writer was there at the same time:
+//! [`Bucket::update`] does both steps, and repeats them after a concurrent write:
 //!
 //! ```no_run
 //! # async fn example(users: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
@@ -75,17 +76,18 @@
 //! ```
 //!
 //! # When things go wrong
-//! [`Error`] tells a missing item ([`Error::NoSuchKey`]) from a missing bucket ([`Error::NoSuchBucket`]), a
-//! refusal from a server that is away; [`Error::may_have_been_applied`] says whether a write can have
-//! happened all the same. Calls that change nothing are repeated, after pauses with jitter, when the server
-//! answers 503 or the connection fails. So are writes with a token: a repeat then leaves the same value twice
-//! at worst, readers see it once, and the next write replaces both. Writes without a token are repeated only
-//! if they cannot have reached the server. [`RetryPolicy`] and [`RepeatWrites`] change this.
 //!
-//! A client may know several nodes of one cluster ([`ClientBuilder::also_at`]). It asks the first that is healthy, and what may be
-//! repeated goes on at the next one at once.
+//! [`Error`] distinguishes a missing item ([`Error::NoSuchKey`]) from a missing bucket ([`Error::NoSuchBucket`]), and a
+//! refusal from an unavailable server. [`Error::may_have_been_applied`] tells whether a write may have been applied
+//! despite the error. Reads are retried, after pauses with jitter, when the server returns 503 or the connection fails.
+//! So are writes with a token: at worst a retry stores the same value twice, readers see it once, and the next write
+//! replaces both. Writes without a token are retried only if they cannot have reached the server. [`RetryPolicy`] and
+//! [`RepeatWrites`] change this.
 //!
-//! Every attempt has a timeout, every answer a greatest length ([`limits`]); [`ClientBuilder`] changes both.
+//! A client can have several nodes of one cluster ([`ClientBuilder::also_at`]). It uses the first healthy one, and
+//! calls that may be retried fail over to the next one at once.
+//!
+//! Every attempt has a timeout, and every response a size limit ([`limits`]). [`ClientBuilder`] changes both.
 //!
 //! # Keys
 //! Keys are any non-empty text: `a//b`, `a/../b`, `%2F`, quotes, line feeds. They are encoded so that nothing
@@ -93,14 +95,12 @@
 
 mod batch;
 mod bucket;
-mod buckets;
-mod builder;
 mod call;
 mod client;
 pub mod compat;
 mod cursor;
 mod endpoint;
-mod endpoints;
+mod endpoint_pool;
 mod environment;
 mod error;
 mod health;
@@ -114,20 +114,17 @@ mod poll;
 mod range;
 mod resolve;
 mod retry;
-mod send;
 mod setting;
 mod sign;
 mod token;
-mod trial;
 mod update;
 mod value;
 mod watch;
 
 pub use batch::{BatchDelete, BatchInsert, BatchRead};
 pub use bucket::Bucket;
-pub use builder::ClientBuilder;
 pub use call::Call;
-pub use client::K2vClient;
+pub use client::{ClientBuilder, K2vClient};
 pub use error::{Error, InvalidArgument, InvalidResponse, RemoteError, Source};
 pub use http_client::HttpClient;
 pub use index::Partition;
@@ -141,12 +138,12 @@ pub use token::{CausalityToken, SeenMarker};
 pub use value::{IntoData, Value};
 pub use watch::Watch;
 
-/// The examples of the repository's front page compile.
+/// Compiles the examples in the repository's README.
 #[cfg(doctest)]
 #[doc = include_str!("../../README.md")]
 struct FrontPage;
 
-/// So do those of this package's own page.
+/// Compiles the examples in this package's README.
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 struct Guide;

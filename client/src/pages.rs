@@ -90,7 +90,7 @@ macro_rules! range_methods {
             self
         }
 
-        /// At most so many in all.
+        /// The maximum total number of results.
         pub fn limit(mut self, limit: u64) -> Self {
             self.$range$(.$field)*.limit = Some(limit);
             self
@@ -108,8 +108,8 @@ macro_rules! range_methods {
             self
         }
 
-        /// How many to fetch at a time (default 1,000). If that is more than fits into
-        /// [`response_bytes_max`](crate::ClientBuilder::response_bytes_max), pages are halved until it does.
+        /// The number of results per request (default 1,000). If a page exceeds
+        /// [`response_bytes_max`](crate::ClientBuilder::response_bytes_max), the size is halved until it fits.
         pub fn page_size(mut self, page_size: u64) -> Self {
             self.page_size = page_size;
             self
@@ -119,8 +119,7 @@ macro_rules! range_methods {
 
 /// The items of a partition, as a stream; made by [`Bucket::items`].
 ///
-/// Choose the range first; the choice is fixed when the first item is asked for. After an error the stream
-/// ends.
+/// Set the range first: it is fixed when the stream is first polled. The stream ends after an error.
 #[derive(Debug)]
 #[must_use = "a stream does nothing until it is polled"]
 pub struct Items {
@@ -139,7 +138,7 @@ impl Items {
         self
     }
 
-    /// Also items that hold nothing but tombstones.
+    /// Includes items that hold only tombstones.
     pub fn tombstones(mut self) -> Self {
         self.query.tombstones = true;
         self
@@ -174,8 +173,7 @@ impl Stream for Items {
 
 /// The partitions of a bucket, as a stream; made by [`Bucket::partitions`].
 ///
-/// Choose the range first; the choice is fixed when the first partition is asked for. After an error the
-/// stream ends.
+/// Set the range first: it is fixed when the stream is first polled. The stream ends after an error.
 #[derive(Debug)]
 #[must_use = "a stream does nothing until it is polled"]
 pub struct Partitions {

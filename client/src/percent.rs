@@ -1,7 +1,7 @@
 //! Percent-encoding of keys, so that every key survives every hop.
 //!
-//! Each byte outside RFC 3986's unreserved set is encoded, `/` too: a partition key is one path segment
-//! whatever it holds, and nothing on the way finds anything in it to normalise.
+//! Every byte outside RFC 3986's unreserved set is encoded, including `/`. A partition key is therefore always one path
+//! segment, and proxies find nothing in it to normalise.
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
@@ -32,7 +32,7 @@ mod tests {
 
     use super::*;
 
-    /// A decoder written for the test, the plain reading of RFC 3986.
+    /// A literal RFC 3986 decoder for the tests.
     fn decode(text: &str) -> String {
         let mut bytes = Vec::new();
         let mut rest = text.as_bytes();
@@ -77,7 +77,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_key_comes_back(key in any::<String>()) {
+        fn every_key_survives_a_round_trip(key in any::<String>()) {
             let mut out = String::new();
             encode_segment_into(&mut out, &key);
             prop_assert_eq!(decode(&out), key);

@@ -18,7 +18,7 @@ pub struct PollRange {
     /// The first sort key, included.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub start: Option<String>,
-    /// Where to stop, excluded.
+    /// The end of the range, excluded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub end: Option<String>,
 }
@@ -38,11 +38,11 @@ impl PollRange {
 pub struct Changes {
     /// The items as they are now, tombstones included.
     pub items: Vec<Entry>,
-    /// Give it to the next poll to get later changes only.
+    /// Pass it to the next poll to get only later changes.
     pub marker: SeenMarker,
-    /// Whether this is everything that the range holds, and not what changed in it: whatever is not among the items is gone.
-    /// So begins each watch without a marker, and one that was away for so long that the server has forgotten
-    /// deletions since.
+    /// Whether `items` is the complete content of the range instead of its changes. Any item that is not listed then no
+    /// longer exists. This is true at the start of a watch without a marker, and when a marker has expired because the
+    /// server collected tombstones.
     pub is_whole: bool,
 }
 
@@ -65,7 +65,7 @@ struct WireChanges {
     items: Vec<WireEntry>,
 }
 
-/// Reads the answer to a poll with a marker, or to one without, which is shown everything.
+/// Parses the response to a poll. A poll without a marker returns the whole range.
 pub(crate) fn parse(body: &[u8], is_whole: bool) -> Result<Changes, InvalidResponse> {
     let changes: WireChanges = serde_json::from_slice(body)?;
     let items = changes.items.into_iter().map(Entry::from).collect();

@@ -1,4 +1,4 @@
-//! A stretch of keys, as lists and batches take it.
+//! A range of keys, for listings and batches.
 
 use serde::Serialize;
 
@@ -29,7 +29,7 @@ macro_rules! bound_methods {
 }
 pub(crate) use bound_methods;
 
-/// Which keys to list: those with a prefix, from a start (inclusive) to an end (exclusive), at most so many.
+/// Which keys to list: those with a prefix, from a start (inclusive) to an end (exclusive), up to a limit.
 ///
 /// In reverse, keys come from the highest down: `start` is then the highest key wanted, and `end` must lie
 /// below it. With a prefix, `start` must begin with it.
@@ -47,10 +47,10 @@ pub struct KeyRange {
     /// The first key wanted, included.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub start: Option<String>,
-    /// Where to stop, excluded.
+    /// The end of the range, excluded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub end: Option<String>,
-    /// At most so many; `None` means all.
+    /// The maximum number of results; `None` means all.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub limit: Option<u64>,
     /// From the highest key down.
@@ -67,7 +67,7 @@ impl KeyRange {
 
     bound_methods!();
 
-    /// At most so many.
+    /// The maximum number of results.
     #[must_use]
     pub fn limit(mut self, limit: u64) -> Self {
         self.limit = Some(limit);
@@ -85,7 +85,7 @@ impl KeyRange {
 /// One page of a listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Page<T> {
-    /// What was listed, in key order (descending in reverse).
+    /// The results, in key order (descending in reverse).
     pub items: Vec<T>,
     /// The `start` of the next page; `None` if this was the last.
     pub next_start: Option<String>,

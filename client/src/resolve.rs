@@ -1,4 +1,4 @@
-//! Making one value of several.
+//! Resolvers, which merge concurrent values into one.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -7,10 +7,10 @@ use bytes::Bytes;
 
 use crate::value::Value;
 
-/// Makes one value of the concurrent values of an item.
+/// Merges the concurrent values of an item into one.
 ///
-/// Give the same answer whatever the order of the siblings, and however often they are merged: two clients
-/// may resolve the same conflict at once, and a third then resolves their results.
+/// The result must not depend on the order of the siblings or on how often they are merged. Two clients may resolve the
+/// same conflict at once, and a third then resolves their results.
 ///
 /// A plain function is a resolver:
 ///
@@ -22,7 +22,7 @@ use crate::value::Value;
 /// assert_eq!(longest.resolve(&["a".into(), "bb".into(), Value::Tombstone]), "bb".into());
 /// ```
 pub trait Resolver {
-    /// The value that takes the place of all the siblings.
+    /// The value that replaces all the siblings.
     fn resolve(&self, siblings: &[Value]) -> Value;
 }
 
@@ -32,8 +32,8 @@ impl<F: Fn(&[Value]) -> Value> Resolver for F {
     }
 }
 
-/// Keeps the value with the greatest key, such as a time within the value; between equal keys, the greater
-/// bytes. A tombstone gives way to any value.
+/// Keeps the value with the greatest key, such as a timestamp within the value. Ties go to the greater bytes. Any value
+/// wins over a tombstone.
 ///
 /// ```
 /// use k2v_client::{LastBy, Resolver};
@@ -58,11 +58,10 @@ impl<F> fmt::Debug for LastBy<F> {
     }
 }
 
-/// Reads each value as a set and keeps what is in any of them. Tombstones add nothing; tombstones alone stay
-/// a tombstone.
+/// Reads each value as a set and keeps their union. Tombstones add nothing, and if all values are tombstones, so is the
+/// result.
 ///
-/// An element that one side removed comes back if the other side still had it: a value does not say what was
-/// removed.
+/// An element that one side removed comes back if the other side still has it, because values do not record removals.
 ///
 /// ```
 /// use k2v_client::{Resolver, Union};
@@ -76,7 +75,7 @@ pub struct Union<T> {
 }
 
 impl<T> Union<T> {
-    /// A union of whatever elements `decode` finds in a value and `encode` writes.
+    /// A union of the elements that `decode` reads from each value. `encode` writes the result.
     ///
     /// ```
     /// use k2v_client::{Resolver, Union};

@@ -1,26 +1,26 @@
-//! When a failed call is tried again, and after which pause.
+//! When a failed call is retried, and after which pause.
 //!
-//! The question is what a repeat can do to the data. A read may always be repeated. A write whose fate is
-//! unknown (503, or a connection that broke after the request left) may have been applied: repeated, it adds
-//! the *same* value once more beside itself. Identical concurrent values are shown once, so a reader sees no
-//! difference, and the next write that carries a token replaces both. A write *without* a token usually
-//! comes from somebody who never reads, so nothing would ever clear its duplicates away, and they count
-//! against the server's limit of concurrent values: by default it is not repeated.
+//! The policy depends on what a retry can do to the data. A read is always safe to retry. A write with an unknown
+//! outcome (503, or a connection that broke after the request was sent) may have been applied, so a retry may add the
+//! *same* value again as a sibling. Readers see identical siblings once, and the next write with a token replaces both.
+//! A write *without* a token usually comes from a client that never reads. Nothing would remove its duplicates, which
+//! count against the server's limit of concurrent values, so by default it is not retried.
 //!
-//! A repeat is not invisible in one case: if another client saw the first copy and overwrote it in
-//! between, the late copy comes back beside the newer value. Nothing is lost, but there is a conflict to
-//! resolve. [`RepeatWrites::Never`] avoids even that.
+//! A retry is visible in one case: if another client read the first copy and overwrote it in between, the late copy
+//! reappears beside the newer value. Nothing is lost, but there is a conflict to resolve. [`RepeatWrites::Never`]
+//! avoids that too.
 
 use std::time::Duration;
 
 use crate::limits;
 
-/// Which writes are repeated when it is not known whether the server applied them.
+/// Which writes are retried when their outcome is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum RepeatWrites {
-    /// None. [`Error::may_have_been_applied`](crate::Error::may_have_been_applied) tells what to expect.
+    /// None. [`Error::may_have_been_applied`](crate::Error::may_have_been_applied) tells whether the write may have
+    /// been applied.
     Never,
-    /// Those that carry a causality token (in a batch: all of whose operations do).
+    /// Writes with a causality token, and batches in which every operation has one.
     #[default]
     WithToken,
     /// Every write. A write without a token may then leave a hidden duplicate of itself; a repeated
@@ -28,24 +28,24 @@ pub enum RepeatWrites {
     Always,
 }
 
-/// How often, and after which pauses, a failed call is tried again.
+/// How often, and after which pauses, a failed call is retried.
 ///
-/// Pauses grow twofold from [`backoff_base`](Self::backoff_base) and are drawn at random between zero and
-/// that ("full jitter"), so clients that failed together do not return together.
+/// The maximum pause starts at [`backoff_base`](Self::backoff_base) and doubles each time. Each pause is random between
+/// zero and that maximum ("full jitter"), so clients that failed together do not retry together.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RetryPolicy {
-    /// How often a call is tried in all; 1 means that nothing is repeated.
+    /// The total number of attempts; 1 means no retries.
     pub attempts_max: u32,
-    /// The longest pause before the first repeat.
+    /// The longest pause before the first retry.
     pub backoff_base: Duration,
-    /// The longest pause before any repeat.
+    /// The longest pause before any retry.
     pub backoff_max: Duration,
-    /// Which writes are repeated when their outcome is unknown.
+    /// Which writes are retried when their outcome is unknown.
     pub repeat_writes: RepeatWrites,
 }
 
 impl RetryPolicy {
-    /// Nothing is ever repeated.
+    /// A policy that never retries.
     #[must_use]
     pub fn none() -> Self {
         Self { attempts_max: 1, ..Self::default() }
@@ -104,43 +104,43 @@ impl Default for RetryPolicy {
     }
 }
 
-/// What a repeat of a call can do.
+/// What a retry of a call can do to the data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Safety {
     /// It changes nothing.
     Read,
-    /// It says what it replaces: a repeat is a duplicate that the next such write clears away.
+    /// It has a token, so a retry leaves at most a duplicate that the next such write removes.
     CoveredWrite,
-    /// A repeat may leave a concurrent value behind.
+    /// A retry may leave a concurrent value behind.
     BlindWrite,
 }
 
 /// How often a call was tried, and whether the next attempt goes to another server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Attempts {
-    /// Those that failed, the last one included.
+    /// The failed attempts, including the last one.
     pub(crate) made: u32,
-    /// Whether an endpoint is left that is not known to be away.
+    /// Whether another endpoint remains that is not known to be down.
     pub(crate) elsewhere: bool,
 }
 
 /// What is known about an attempt that failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Failure {
-    /// The server cannot have seen the request.
+    /// The server cannot have received the request.
     NotSent,
-    /// It cannot either, and will not be trusted next time.
+    /// The request was not sent because TLS failed, and a retry at this server would fail too.
     Untrusted,
-    /// The server could not answer, for now; it may have acted.
+    /// The server was temporarily unavailable. It may have applied the request.
     OutcomeUnknown,
-    /// The server said nothing for as long as the caller was willing to wait; it may have acted.
+    /// The call timed out. The server may have applied it.
     TimedOut,
-    /// A repeat would fail alike, at any server.
+    /// A retry would fail in the same way at any server.
     Final,
 }
 
 impl Failure {
-    /// The same failure of a trial, before the call itself was sent.
+    /// Converts the failure of a probe into that of a call that was not sent.
     pub(crate) fn before_sending(self) -> Self {
         match self {
             Self::OutcomeUnknown => Self::NotSent,
@@ -182,14 +182,14 @@ mod tests {
     }
 
     #[test]
-    fn what_was_never_sent_is_always_repeated() {
+    fn an_unsent_request_is_always_retried() {
         for writes in [RepeatWrites::Never, RepeatWrites::WithToken, RepeatWrites::Always] {
             check(writes, Failure::NotSent, &ALL_SAFETIES);
         }
     }
 
     #[test]
-    fn what_would_fail_alike_is_never_repeated() {
+    fn a_permanent_failure_is_never_retried() {
         for writes in [RepeatWrites::Never, RepeatWrites::WithToken, RepeatWrites::Always] {
             for failure in [Failure::Final, Failure::Untrusted, Failure::TimedOut] {
                 check(writes, failure, &[]);
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn another_server_is_asked_without_a_pause_where_a_repeat_is_tolerated() {
+    fn a_safe_retry_fails_over_without_a_pause() {
         let policy = RetryPolicy::default();
         let repeated = |failure| {
             let attempts = Attempts { made: 1, elsewhere: true };

@@ -1,7 +1,7 @@
-//! Settings as they come, with what variables, files and shells have left around them.
+//! Cleans settings that come from variables, files and shells.
 
-/// A setting without the spaces, line ends and byte order marks around it, and without the quotes that
-/// `docker run --env-file` takes for a part of the value. None of them can belong to an endpoint, a region, an access key or a bucket.
+/// Removes surrounding white space and byte order marks, and the quotes that `docker run --env-file` keeps. None of
+/// these can be part of an endpoint, a region, an access key or a bucket name.
 pub(crate) fn cleaned(text: &str) -> &str {
     let text = text.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}');
     let unquoted = ['"', '\''].into_iter().find_map(|quote| text.strip_prefix(quote)?.strip_suffix(quote));
@@ -13,7 +13,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_surrounds_a_setting_is_no_part_of_it() {
+    fn surrounding_white_space_and_quotes_are_removed() {
         for text in ["hush", "hush\n", "hush\r\n", " hush\t", "\u{feff}hush\r\n", "\"hush\"", "'hush'\n"] {
             assert_eq!(cleaned(text), "hush", "{text:?}");
         }

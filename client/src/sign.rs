@@ -1,7 +1,7 @@
 //! AWS Signature Version 4, header form, for service `k2v`.
 //!
-//! Signed are `host` and every `x-amz-*` and `x-garage-*` header; the payload goes in by its digest. The
-//! canonical URI is the path as sent, percent-encoded once more and never normalised.
+//! The signature covers `host`, every `x-amz-*` and `x-garage-*` header, and the digest of the payload. The canonical
+//! URI is the path as sent, percent-encoded once more and never normalised.
 
 use std::fmt;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -40,7 +40,7 @@ impl Signer {
         Self { region: region.to_owned(), key_id: key_id.to_owned(), secret: secret.to_owned() }
     }
 
-    /// Finds what no server could accept, and would refuse as a wrong signature.
+    /// Rejects credentials that no server could accept, which a server would report only as a wrong signature.
     pub(crate) fn check(&self) -> Result<(), InvalidArgument> {
         for (what, text) in [
             ("region", &self.region),
@@ -100,7 +100,7 @@ impl Signer {
     }
 }
 
-/// The secret is never shown.
+/// Omits the secret.
 impl fmt::Debug for Signer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Signer")
@@ -134,7 +134,7 @@ fn must_be_signed(name: &HeaderName) -> bool {
     *name == HOST || name.as_str().starts_with("x-amz-") || name.as_str().starts_with("x-garage-")
 }
 
-/// Appends a header value, trimmed, with every run of spaces made one.
+/// Appends a header value, trimmed and with runs of spaces collapsed.
 fn push_collapsed(out: &mut String, value: &HeaderValue) {
     let text = String::from_utf8_lossy(value.as_bytes());
     for (index, word) in text.split([' ', '\t']).filter(|word| !word.is_empty()).enumerate() {
@@ -146,8 +146,8 @@ fn push_collapsed(out: &mut String, value: &HeaderValue) {
 }
 
 fn hmac(key: &[u8], message: &[u8]) -> [u8; 32] {
-    // RFC 2104: a key is padded to one block; one that is longer than a block is hashed first. Doing it
-    // here leaves no length that could be refused.
+    // RFC 2104: a key is padded to one block, and a longer one is hashed first. Doing that here makes the constructor
+    // infallible.
     let mut block_key = [0; 64];
     if key.len() <= block_key.len() {
         block_key[..key.len()].copy_from_slice(key);
@@ -163,7 +163,7 @@ fn header_value(text: &str) -> Result<HeaderValue, InvalidArgument> {
     HeaderValue::from_str(text).map_err(InvalidArgument::Credentials)
 }
 
-/// A moment in UTC, printed as SigV4 wants it: `20150830T123600Z`.
+/// A moment in UTC, in SigV4's format: `20150830T123600Z`.
 struct Timestamp {
     seconds: u64,
 }
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_server_accepts_is_named_before_it_is_sent() {
+    fn malformed_credentials_are_reported_before_sending() {
         let check = |region, key, secret| Signer::new(region, key, secret).check();
         assert!(check("garage", "GK1", "hush").is_ok());
         assert!(matches!(check("garage", "", "hush"), Err(InvalidArgument::EmptySetting { .. })));

@@ -1,4 +1,4 @@
-//! The two opaque strings a server hands out: what a reader has seen of an item, and of a range.
+//! The two opaque strings that a server issues: causality tokens for items, and seen markers for ranges.
 
 use std::fmt;
 
@@ -52,15 +52,15 @@ macro_rules! opaque_string {
 }
 
 opaque_string! {
-    /// What a reader has seen of one item. A write that carries it replaces exactly that; a write without
-    /// one adds a value beside those that are there.
+    /// Identifies the values of an item that a read returned. A write that carries it replaces exactly those values. A
+    /// write without one adds a concurrent value.
     ///
-    /// It is opaque: keep it as it came, and give it back.
+    /// It is opaque: store it and send it back unchanged.
     CausalityToken
 }
 
 opaque_string! {
-    /// What a watcher has seen of a range: the next [`poll_range`](crate::Bucket::poll_range) that carries it
-    /// answers with what changed since.
+    /// Identifies the state of a range that a poll returned. The next [`poll_range`](crate::Bucket::poll_range) that
+    /// carries it returns the changes since then.
     SeenMarker
 }

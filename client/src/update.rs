@@ -1,4 +1,4 @@
-//! Read, resolve, write; and again while other writers add values.
+//! Read-modify-write of an item, repeated while other writers add values.
 
 use crate::bucket::Bucket;
 use crate::call::Call;
@@ -9,7 +9,7 @@ use crate::resolve::Resolver;
 use crate::token::CausalityToken;
 use crate::value::Value;
 
-/// How far an update got. It decides; [`Bucket::drive`] reads and writes.
+/// The state of an update. It makes the decisions, and [`Bucket::drive`] does the reads and writes.
 #[derive(Debug, Default)]
 struct Update {
     /// How many writes were made.
@@ -18,55 +18,56 @@ struct Update {
 
 /// What to do with the item that was just read.
 #[derive(Debug, PartialEq, Eq)]
-enum Step {
-    /// Write this value in the place of what the token covers, then read again.
+enum UpdateStep {
+    /// Write this value with this token, then read again.
     Write { value: Value, token: Option<CausalityToken> },
     /// The item holds this value and no other.
     Done(Value),
-    /// Other writers were faster too often.
+    /// Other writers interfered in too many rounds.
     GiveUp { rounds: u32 },
 }
 
 impl Update {
-    /// Decides after a read. `merge` gets the values and whether this is the first read; it says what they
-    /// become, or nothing if they may stay.
+    /// Decides the next step after a read. `merge` gets the values and whether this is the first read. It returns the
+    /// new value, or `None` to keep them.
     fn on_read(
         &mut self,
         item: Option<Item>,
         merge: &mut dyn FnMut(bool, &[Value]) -> Option<Value>,
-    ) -> Step {
+    ) -> UpdateStep {
         let (values, token) = item.map_or((Vec::new(), None), |item| (item.values, Some(item.token)));
         let merged = merge(self.rounds == 0, &values);
-        // An item that does not exist is as good as deleted.
+        // A missing item is equivalent to a deleted one.
         let held = match values.as_slice() {
             [] => Some(Value::Tombstone),
             [single] => Some(single.clone()),
             [_, _, ..] => None,
         };
         match (held, merged) {
-            (Some(held), None) => Step::Done(held),
-            (Some(held), Some(merged)) if held == merged => Step::Done(held),
-            (None, None) => Step::GiveUp { rounds: self.rounds },
-            (_, Some(_)) if self.rounds == limits::UPDATE_ROUNDS_MAX => Step::GiveUp { rounds: self.rounds },
+            (Some(held), None) => UpdateStep::Done(held),
+            (Some(held), Some(merged)) if held == merged => UpdateStep::Done(held),
+            (None, None) => UpdateStep::GiveUp { rounds: self.rounds },
+            (_, Some(_)) if self.rounds == limits::UPDATE_ROUNDS_MAX => {
+                UpdateStep::GiveUp { rounds: self.rounds }
+            }
             (_, Some(value)) => {
                 self.rounds += 1;
-                Step::Write { value, token }
+                UpdateStep::Write { value, token }
             }
         }
     }
 }
 
 impl Bucket {
-    /// Changes an item: reads it, calls `change` with its values (none if it does not exist, several if
-    /// writers did not know of each other), and writes the result in their place. Returns what the item holds
-    /// in the end.
+    /// Changes an item: reads it, calls `change` with its values (none if it does not exist, several after concurrent
+    /// writes), and replaces them with the result. Returns the item's final value.
     ///
-    /// K2V has no locks: another writer may add a value in between. So the item is read again after the
-    /// write, and if it then holds several values, `change` is called with those, its own earlier result
-    /// among them. It should therefore be a *merge*, which gives the same when its own result is merged
-    /// again: a union, a maximum, a register whose newest value wins. A change that is to be made only once,
-    /// such as appending a line, is for [`update_with`](Self::update_with). A counter is for neither, as two
-    /// writers that both make 6 of 5 leave a single 6: let each writer count in an item of its own.
+    /// K2V has no locks, so another writer may add a value in between. The item is therefore read again after the
+    /// write. If it then has several values, `change` is called with those, including its own earlier result. So
+    /// `change` should be an idempotent *merge*, such as a union, a maximum or a last-writer-wins register. For a
+    /// change that must be applied only once, such as appending a line, use [`update_with`](Self::update_with). Neither
+    /// works for a counter, because two writers that both increment 5 leave a single 6. Let each writer count in its
+    /// own item instead.
     ///
     /// Nothing is written if the item already holds the result. A [`Value::Tombstone`] (or `None::<Vec<u8>>`)
     /// deletes.
@@ -98,8 +99,8 @@ impl Bucket {
         self.drive(pk.as_ref(), sk.as_ref(), &mut merge).await
     }
 
-    /// Changes an item once: `resolver` makes one value of its siblings, `change` gets that (a tombstone if
-    /// there is no item), and siblings that other writers add meanwhile are merged by the resolver alone.
+    /// Changes an item once. `resolver` merges its siblings, and `change` gets the result (a tombstone if there is no
+    /// item). Siblings that other writers add meanwhile are merged by the resolver alone.
     ///
     /// # Errors
     /// As [`update`](Self::update).
@@ -132,8 +133,7 @@ impl Bucket {
         self.drive(pk.as_ref(), sk.as_ref(), &mut merge).await
     }
 
-    /// Makes one value of an item's concurrent values, if it has several. Returns what the item holds in the
-    /// end.
+    /// Merges an item's concurrent values, if it has several. Returns the item's final value.
     ///
     /// # Errors
     /// As [`update`](Self::update).
@@ -170,14 +170,14 @@ impl Bucket {
                 Err(error) => return Err(error),
             };
             match update.on_read(item, merge) {
-                Step::Write { value, token } => self.replace(pk, sk, value, token.as_ref()).await?,
-                Step::Done(value) => return Ok(value),
-                Step::GiveUp { rounds } => return Err(Error::StillConflicting { rounds }),
+                UpdateStep::Write { value, token } => self.replace(pk, sk, value, token.as_ref()).await?,
+                UpdateStep::Done(value) => return Ok(value),
+                UpdateStep::GiveUp { rounds } => return Err(Error::StillConflicting { rounds }),
             }
         }
     }
 
-    /// Writes or deletes. Duplicates that repeats leave behind are found by the next read, and merged.
+    /// Writes or deletes. The next read finds and merges any duplicates from retries.
     async fn replace(
         &self,
         pk: &str,
@@ -191,11 +191,11 @@ impl Bucket {
             // Without a token there is no item: nothing to delete.
             (Value::Tombstone, None) => return Ok(()),
         };
-        self.client.send(&call.duplicates_are_cleared()).await?.nothing()
+        self.client.send(&call.tolerating_duplicates()).await?.nothing()
     }
 }
 
-/// One value of any number of them.
+/// Merges any number of values into one.
 fn merged(resolver: &impl Resolver, values: &[Value]) -> Value {
     match values {
         [] => Value::Tombstone,
@@ -218,19 +218,19 @@ mod tests {
         (is_first || values.len() > 1).then_some(greatest).flatten()
     }
 
-    fn check(update: &mut Update, read: Option<Item>, expected: &Step) {
+    fn check(update: &mut Update, read: Option<Item>, expected: &UpdateStep) {
         assert_eq!(&update.on_read(read, &mut greatest), expected);
     }
 
-    fn write(value: &str, token: Option<&str>) -> Step {
-        Step::Write { value: value.into(), token: token.map(CausalityToken::from) }
+    fn write(value: &str, token: Option<&str>) -> UpdateStep {
+        UpdateStep::Write { value: value.into(), token: token.map(CausalityToken::from) }
     }
 
     #[test]
     fn an_item_is_created_then_seen() {
         let mut update = Update::default();
         check(&mut update, None, &write("m", None));
-        check(&mut update, item(&["m"]), &Step::Done("m".into()));
+        check(&mut update, item(&["m"]), &UpdateStep::Done("m".into()));
     }
 
     #[test]
@@ -238,21 +238,21 @@ mod tests {
         let mut update = Update::default();
         check(&mut update, item(&["a"]), &write("m", Some("tok")));
         check(&mut update, item(&["m", "z"]), &write("z", Some("tok")));
-        check(&mut update, item(&["z"]), &Step::Done("z".into()));
+        check(&mut update, item(&["z"]), &UpdateStep::Done("z".into()));
     }
 
     #[test]
     fn a_successor_of_our_value_is_left_alone() {
         let mut update = Update::default();
         check(&mut update, item(&["a"]), &write("m", Some("tok")));
-        check(&mut update, item(&["b"]), &Step::Done("b".into()));
+        check(&mut update, item(&["b"]), &UpdateStep::Done("b".into()));
     }
 
     #[test]
     fn nothing_is_written_if_nothing_would_change() {
-        check(&mut Update::default(), item(&["z"]), &Step::Done("z".into()));
+        check(&mut Update::default(), item(&["z"]), &UpdateStep::Done("z".into()));
         let mut delete = |_: bool, _: &[Value]| Some(Value::Tombstone);
-        assert_eq!(Update::default().on_read(None, &mut delete), Step::Done(Value::Tombstone));
+        assert_eq!(Update::default().on_read(None, &mut delete), UpdateStep::Done(Value::Tombstone));
     }
 
     #[test]
@@ -261,6 +261,6 @@ mod tests {
         for _ in 0..limits::UPDATE_ROUNDS_MAX {
             check(&mut update, item(&["a", "b"]), &write("m", Some("tok")));
         }
-        check(&mut update, item(&["a", "b"]), &Step::GiveUp { rounds: limits::UPDATE_ROUNDS_MAX });
+        check(&mut update, item(&["a", "b"]), &UpdateStep::GiveUp { rounds: limits::UPDATE_ROUNDS_MAX });
     }
 }

@@ -1,4 +1,4 @@
-//! A value of an item: bytes, or the trace of a deletion.
+//! A value of an item: bytes or a tombstone.
 
 use bytes::Bytes;
 
@@ -21,14 +21,14 @@ impl Value {
         }
     }
 
-    /// Whether this is the trace of a deletion.
+    /// Whether this is a tombstone.
     #[must_use]
     pub fn is_tombstone(&self) -> bool {
         matches!(self, Self::Tombstone)
     }
 }
 
-/// What can be inserted as a value: anything that owns or borrows bytes.
+/// Types that can be inserted as a value: anything that owns or borrows bytes.
 ///
 /// ```
 /// use k2v_client::IntoData;

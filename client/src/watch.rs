@@ -1,4 +1,4 @@
-//! Watching a range: its content, then every change, over lost connections and restarts of the server.
+//! Watches a range: its content, then every change, across lost connections and server restarts.
 
 use std::fmt;
 use std::pin::Pin;
@@ -16,26 +16,26 @@ use crate::poll::{Changes, PollRange};
 use crate::retry::RetryPolicy;
 use crate::token::SeenMarker;
 
-/// What a watch knows, and how it goes on after each poll.
+/// The state of a watch between polls.
 #[derive(Debug)]
-struct Progress {
+struct WatchCore {
     seen: Option<SeenMarker>,
-    /// Whether any poll succeeded: only then is a failure an interruption, and not a wrong address or key.
+    /// Whether any poll has succeeded. Before that, a failure may mean a wrong address or key, and ends the watch.
     is_established: bool,
     failures_in_a_row: u32,
 }
 
-/// How a watch goes on.
+/// The next step of a watch.
 #[derive(Debug)]
-enum Step {
+enum WatchStep {
     Yield(Changes),
     PollAgain,
-    /// The server is away: wait, then poll from the same marker, so nothing is missed.
+    /// The server is unavailable: wait, then poll from the same marker, so that nothing is missed.
     PauseThenPoll(Error, Duration),
     End(Error),
 }
 
-impl Progress {
+impl WatchCore {
     fn new(seen: Option<SeenMarker>) -> Self {
         Self { seen, is_established: false, failures_in_a_row: 0 }
     }
@@ -46,32 +46,33 @@ impl Progress {
         polled: Result<Option<Changes>, Error>,
         policy: &RetryPolicy,
         jitter: f64,
-    ) -> Step {
+    ) -> WatchStep {
         match polled {
             Ok(changes) => {
                 self.is_established = true;
                 self.failures_in_a_row = 0;
-                let Some(changes) = changes else { return Step::PollAgain };
+                let Some(changes) = changes else { return WatchStep::PollAgain };
                 self.seen = Some(changes.marker.clone());
-                Step::Yield(changes)
+                WatchStep::Yield(changes)
             }
-            // The server has forgotten deletions that this watch was not shown: only the whole content tells what is gone.
+            // The server has collected tombstones that this watch has not seen. Only the whole content reveals which
+            // items are gone.
             Err(error) if self.seen.is_some() && matches!(error, Error::MarkerExpired(_)) => {
                 self.seen = None;
-                Step::PollAgain
+                WatchStep::PollAgain
             }
-            Err(error) if self.is_established && error.may_pass() => {
+            Err(error) if self.is_established && error.is_transient() => {
                 self.failures_in_a_row = self.failures_in_a_row.saturating_add(1);
-                Step::PauseThenPoll(error, policy.pause(self.failures_in_a_row, jitter))
+                WatchStep::PauseThenPoll(error, policy.pause(self.failures_in_a_row, jitter))
             }
-            Err(error) => Step::End(error),
+            Err(error) => WatchStep::End(error),
         }
     }
 }
 
-type HearError = Box<dyn FnMut(&Error) + Send>;
+type ErrorCallback = Box<dyn FnMut(&Error) + Send>;
 
-enum State {
+enum StreamState {
     Idle,
     Polling(BoxFuture<'static, Result<Option<Changes>, Error>>),
     Pausing(Pin<Box<Sleep>>),
@@ -80,16 +81,16 @@ enum State {
 
 /// The changes of a range, as a stream; made by [`Bucket::watch`].
 ///
-/// Choose the range first; the choice is fixed when the first changes are asked for.
+/// Set the range first: it is fixed when the stream is first polled.
 #[must_use = "a stream does nothing until it is polled"]
 pub struct Watch {
     bucket: Bucket,
     pk: String,
     range: PollRange,
     poll_timeout: Duration,
-    progress: Progress,
-    state: State,
-    on_interruption: Option<HearError>,
+    progress: WatchCore,
+    state: StreamState,
+    on_interruption: Option<ErrorCallback>,
 }
 
 impl Watch {
@@ -111,7 +112,7 @@ impl Watch {
         self
     }
 
-    /// Goes on after the changes that carried this marker, instead of beginning with the whole content.
+    /// Resumes after this marker, instead of starting with the whole content.
     pub fn since(mut self, marker: SeenMarker) -> Self {
         self.progress.seen = Some(marker);
         self
@@ -123,18 +124,18 @@ impl Watch {
         self
     }
 
-    /// Calls `hear` with each error that the watch waits out, so that a program can say why no changes arrive.
-    pub fn on_interruption(mut self, hear: impl FnMut(&Error) + Send + 'static) -> Self {
-        self.on_interruption = Some(Box::new(hear));
+    /// Calls `callback` with each error that the watch retries, so that a program can report why no changes arrive.
+    pub fn on_interruption(mut self, callback: impl FnMut(&Error) + Send + 'static) -> Self {
+        self.on_interruption = Some(Box::new(callback));
         self
     }
 
-    fn poll_server(&self) -> State {
+    fn poll_server(&self) -> StreamState {
         let (bucket, pk, range) = (self.bucket.clone(), self.pk.clone(), self.range.clone());
         let (seen, timeout) = (self.progress.seen.clone(), self.poll_timeout);
-        State::Polling(Box::pin(
-            async move { bucket.poll_range(pk, &range, seen.as_ref(), Some(timeout)).await },
-        ))
+        StreamState::Polling(Box::pin(async move {
+            bucket.poll_range(pk, &range, seen.as_ref(), Some(timeout)).await
+        }))
     }
 }
 
@@ -144,32 +145,32 @@ impl Stream for Watch {
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         loop {
             match &mut self.state {
-                State::Idle => self.state = self.poll_server(),
-                State::Pausing(pause) => {
+                StreamState::Idle => self.state = self.poll_server(),
+                StreamState::Pausing(pause) => {
                     ready!(pause.as_mut().poll(cx));
-                    self.state = State::Idle;
+                    self.state = StreamState::Idle;
                 }
-                State::Polling(polling) => {
+                StreamState::Polling(polling) => {
                     let polled = ready!(polling.as_mut().poll(cx));
                     let client = self.bucket.client.clone();
-                    let step = self.progress.on_polled(polled, &client.inner.retry, rand::random());
-                    self.state = State::Idle;
+                    let step = self.progress.on_polled(polled, client.retry_policy(), rand::random());
+                    self.state = StreamState::Idle;
                     match step {
-                        Step::Yield(changes) => return Poll::Ready(Some(Ok(changes))),
-                        Step::PollAgain => {}
-                        Step::PauseThenPoll(error, pause) => {
-                            if let Some(hear) = &mut self.on_interruption {
-                                hear(&error);
+                        WatchStep::Yield(changes) => return Poll::Ready(Some(Ok(changes))),
+                        WatchStep::PollAgain => {}
+                        WatchStep::PauseThenPoll(error, pause) => {
+                            if let Some(callback) = &mut self.on_interruption {
+                                callback(&error);
                             }
-                            self.state = State::Pausing(Box::pin(tokio::time::sleep(pause)));
+                            self.state = StreamState::Pausing(Box::pin(tokio::time::sleep(pause)));
                         }
-                        Step::End(error) => {
-                            self.state = State::Ended;
+                        WatchStep::End(error) => {
+                            self.state = StreamState::Ended;
                             return Poll::Ready(Some(Err(error)));
                         }
                     }
                 }
-                State::Ended => return Poll::Ready(None),
+                StreamState::Ended => return Poll::Ready(None),
             }
         }
     }
@@ -189,11 +190,11 @@ impl fmt::Debug for Watch {
 impl Bucket {
     /// Watches a partition: first its whole content, then every change, tombstones included.
     ///
-    /// The stream goes on by itself after lost connections and restarts of the server, from where it was: an
-    /// item may come twice, but its latest state always comes. A program that keeps the
-    /// [marker](Changes::marker) can also go on after a restart of its own, with [`since`](Watch::since). One that was away for
-    /// more than a day, unless the server is configured otherwise, begins again: [`Changes::is_whole`] says so. The
-    /// stream ends only with an error that waiting does not cure, or if the very first poll fails.
+    /// The stream resumes automatically after lost connections and server restarts. An item may be delivered twice, but
+    /// its latest state is always delivered. A program that stores the [marker](Changes::marker) can also resume after
+    /// its own restart, with [`since`](Watch::since). If the marker is older than a day (the server's default), the
+    /// watch starts over and sets [`Changes::is_whole`]. The stream ends only on a permanent error, or if the very
+    /// first poll fails.
     ///
     /// ```no_run
     /// # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
@@ -213,8 +214,8 @@ impl Bucket {
             pk: pk.into(),
             range: PollRange::all(),
             poll_timeout: limits::WATCH_POLL_TIMEOUT,
-            progress: Progress::new(None),
-            state: State::Idle,
+            progress: WatchCore::new(None),
+            state: StreamState::Idle,
             on_interruption: None,
         }
     }
@@ -229,7 +230,7 @@ mod tests {
         Changes { items: Vec::new(), marker: marker.into(), is_whole: false }
     }
 
-    fn step(progress: &mut Progress, polled: Result<Option<Changes>, Error>) -> Step {
+    fn step(progress: &mut WatchCore, polled: Result<Option<Changes>, Error>) -> WatchStep {
         progress.on_polled(polled, &RetryPolicy::default(), 1.0)
     }
 
@@ -238,23 +239,23 @@ mod tests {
     }
 
     #[test]
-    fn an_interruption_is_waited_out_longer_and_longer_from_the_same_marker() {
-        let mut progress = Progress::new(None);
-        assert!(matches!(step(&mut progress, Ok(Some(changes("1")))), Step::Yield(_)));
+    fn an_interruption_is_retried_with_backoff_from_the_same_marker() {
+        let mut progress = WatchCore::new(None);
+        assert!(matches!(step(&mut progress, Ok(Some(changes("1")))), WatchStep::Yield(_)));
         for expected in [100, 200, 400].map(Duration::from_millis) {
-            let Step::PauseThenPoll(_, pause) = step(&mut progress, Err(timeout())) else {
+            let WatchStep::PauseThenPoll(_, pause) = step(&mut progress, Err(timeout())) else {
                 panic!("an interruption must be waited out");
             };
             assert_eq!(pause, expected);
             assert_eq!(progress.seen, Some("1".into()));
         }
-        assert!(matches!(step(&mut progress, Ok(None)), Step::PollAgain));
+        assert!(matches!(step(&mut progress, Ok(None)), WatchStep::PollAgain));
         assert_eq!((progress.failures_in_a_row, progress.seen), (0, Some("1".into())));
     }
 
     #[test]
     fn a_failure_of_the_very_first_poll_ends_the_watch() {
-        assert!(matches!(step(&mut Progress::new(None), Err(timeout())), Step::End(_)));
+        assert!(matches!(step(&mut WatchCore::new(None), Err(timeout())), WatchStep::End(_)));
     }
 
     #[test]
@@ -263,17 +264,17 @@ mod tests {
             let (status, code) = (http::StatusCode::BAD_REQUEST, "SeenMarkerExpired".to_owned());
             Error::from(RemoteError { status, code, message: String::new(), path: String::new() })
         };
-        let mut progress = Progress::new(Some("old".into()));
-        assert!(matches!(step(&mut progress, Err(expired())), Step::PollAgain));
+        let mut progress = WatchCore::new(Some("old".into()));
+        assert!(matches!(step(&mut progress, Err(expired())), WatchStep::PollAgain));
         assert_eq!(progress.seen, None);
-        assert!(matches!(step(&mut progress, Err(expired())), Step::End(_)), "there was no marker");
+        assert!(matches!(step(&mut progress, Err(expired())), WatchStep::End(_)), "there was no marker");
     }
 
     #[test]
-    fn what_waiting_does_not_cure_ends_the_watch() {
-        let mut progress = Progress::new(None);
+    fn a_permanent_error_ends_the_watch() {
+        let mut progress = WatchCore::new(None);
         step(&mut progress, Ok(Some(changes("1"))));
         let refused = Error::ResponseTooLarge { bytes_max: 1 };
-        assert!(matches!(step(&mut progress, Err(refused)), Step::End(_)));
+        assert!(matches!(step(&mut progress, Err(refused)), WatchStep::End(_)));
     }
 }

@@ -1,5 +1,5 @@
-# What the nodes of one cluster share, and the first key of its clients. Not to be applied as it is: make it of new random
-# numbers instead, and keep them.
+# The cluster's shared secret and its first access key. Do not apply this file: create the secret from new random values
+# instead, and keep them.
 #
 #   kubectl create secret generic troupe --from-literal=rpc_secret="$(openssl rand -hex 32)" \
 #     --from-literal=default_key="GK$(openssl rand -hex 12):$(openssl rand -hex 32)"

@@ -1,8 +1,8 @@
-# Three nodes, each with a copy of everything. Make the secret first, see secret.example.yaml; then
+# Three nodes, each with a copy of everything. Create the secret first, see secret.example.yaml; then
 #
 #   kubectl apply -f deploy/kubernetes/troupe.yaml
 #
-# The image is the one of deploy/Dockerfile, pushed to where the cluster finds it. The pods find each other by their names, make the
+# The image is the one of deploy/Dockerfile, pushed to where the cluster finds it. The pods find each other by their names, create the
 # first layout, and then the bucket `data` and the key. Clients inside the cluster use http://troupe:3904.
 apiVersion: v1
 kind: ConfigMap
@@ -23,7 +23,7 @@ data:
     [k2v_api]
     api_bind_addr = "[::]:3904"
 
-    # For probes and Prometheus. Without a token it tells nothing but health and metrics.
+    # For probes and Prometheus. Without a token it serves only health and metrics.
     [admin]
     api_bind_addr = "[::]:3903"
 
@@ -31,7 +31,7 @@ data:
     bootstrap_expect = 3
     capacity = "10G"
 ---
-# The names of the pods. Nodes reach each other before they are ready: they get ready by it.
+# The names of the pods. Nodes must reach each other before they are ready, because readiness needs a quorum.
 apiVersion: v1
 kind: Service
 metadata:
@@ -47,7 +47,7 @@ spec:
     - name: rpc
       port: 3901
 ---
-# What clients use: any ready node answers any request.
+# The service for clients: any ready node answers any request.
 apiVersion: v1
 kind: Service
 metadata:
@@ -93,7 +93,7 @@ spec:
             matchLabels:
               kubernetes.io/metadata.name: monitoring
 ---
-# A quorum of two stays while machines are drained.
+# Keep a quorum of two while machines are drained.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -132,7 +132,7 @@ spec:
     spec:
       # Nodes never call the Kubernetes API.
       automountServiceAccountToken: false
-      # It is not ready for five seconds, then drains for ten at most.
+      # A stopping node reports that it is not ready for five seconds, then drains for ten at most.
       terminationGracePeriodSeconds: 40
       securityContext:
         runAsNonRoot: true
@@ -164,14 +164,14 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
-            # Machines fail one at a time: each is a zone of its own. It counts for the first layout.
+            # Machines fail independently, so each is its own zone. This applies to the first layout.
             - name: TROUPE_ZONE
               valueFrom:
                 fieldRef:
                   fieldPath: spec.nodeName
             - name: TROUPE_RPC_PUBLIC_ADDR
               value: $(POD_NAME).troupe-nodes:3901
-            # No request is sent to a node that is about to stop: what the readiness probe and the services' rules take to follow.
+            # The time that the readiness probe and the services need to stop sending requests to a stopping node.
             - name: TROUPE_STOP_DELAY_SECONDS
               value: "5"
             - name: TROUPE_DEFAULT_BUCKET
@@ -185,14 +185,14 @@ spec:
               containerPort: 3903
             - name: k2v
               containerPort: 3904
-          # A store may first have a journal to replay: ten minutes.
+          # Allow ten minutes, because a store may first have to replay its journal.
           startupProbe:
             httpGet:
               path: /livez
               port: admin
             periodSeconds: 5
             failureThreshold: 120
-          # The process answers. What other nodes do is not its fault: a restart would not help.
+          # Checks only that the process responds. A restart would not help with failures of other nodes.
           livenessProbe:
             httpGet:
               path: /livez
@@ -200,7 +200,7 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # It reaches a quorum, and is not about to stop.
+          # Checks that the node reaches a quorum and is not about to stop.
           readinessProbe:
             httpGet:
               path: /readyz?readOnly=true

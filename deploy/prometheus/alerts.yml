@@ -3,12 +3,12 @@ groups:
   - name: troupe
     rules:
       - alert: TroupeUnavailable
-        # Nodes that were removed, or are not part of it yet, see no cluster.
+        # Ignore nodes that were removed or have not joined yet: they see no cluster.
         expr: min(cluster_available unless on (instance) (troupe_findings{finding=~"removed|no_layout|no_role"} > 0)) == 0
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: A part of the shards has no quorum as {{ $value }} of the nodes sees it
+          summary: Some shards have no quorum, as seen by at least one node
       - alert: TroupeCritical
         expr: max by (finding) (troupe_findings{severity="critical", finding!="not_served"}) > 0
         for: 1m
@@ -50,7 +50,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} nodes with a capacity are away: another one may make shards unavailable"
+          summary: "{{ $value }} storage nodes are down: another failure may make shards unavailable"
       - alert: TroupeQuorumFailures
         expr: sum by (instance) (rate(troupe_quorum_failures_total[5m])) > 0
         for: 5m
@@ -82,7 +82,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: Anti-entropy of {{ $labels.instance }} goes on giving rounds up
+          summary: Anti-entropy of {{ $labels.instance }} keeps aborting rounds
       - alert: TroupeNotCompared
         expr: troupe_entropy_oldest_seconds > 3600
         for: 10m

@@ -186,7 +186,7 @@ fn each_command_finds_the_node_that_answers() {
     assert_eq!(ok("export").text().lines().count(), 2);
     ok("rm pk sk other");
     let found = program.run("--request-timeout 1 doctor");
-    assert!(found.code == 7 && found.text().contains("says nothing"), "{found:?}");
+    assert!(found.code == 7 && found.text().contains("did not respond"), "{found:?}");
     assert!(found.text().contains("round trip"), "the other node works: {found:?}");
 }
 

@@ -136,7 +136,7 @@ fn an_export_that_was_interrupted_goes_on_and_never_mixes_with_another() {
     assert_eq!(fs::read(&partial).unwrap(), kept, "what is refused changes nothing");
 
     let ran = program.ok_args(&arguments);
-    assert!(ran.err.contains("going on with the export that was started "), "{ran:?}");
+    assert!(ran.err.contains("resuming the export that was started "), "{ran:?}");
     assert!(ran.err.contains("20000 items exported"), "{ran:?}");
     assert_eq!(fs::read_to_string(&file).unwrap(), whole);
     let names: Vec<_> = fs::read_dir(home.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
@@ -275,7 +275,7 @@ fn an_import_into_a_full_store_counts_what_was_acknowledged_and_no_more() {
     let program = Program::at(&node, "full");
     let lines: String = (0..1_000).map(|number| line(&format!("{number:04}"), &"A".repeat(20_000))).collect();
     let ran = program.run_with_input(&["import", "--skip-errors"], lines.as_bytes());
-    assert!(ran.code == 6 && ran.err.contains("Make room on the server's disk"), "{ran:?}");
+    assert!(ran.code == 6 && ran.err.contains("Free space on the server's disk"), "{ran:?}");
     let items = program.ok("du -o json").json()["total"]["entries"].as_u64().unwrap();
     assert!(ran.err.contains(&format!("{items} items read: {items} written, 0 the same already")), "{ran:?}");
     assert!(ran.err.contains(&format!("Lines {} to ", items + 1)), "{ran:?}");

@@ -14,7 +14,7 @@ pub struct BatchInsertOp<'a> {
     pub partition_key: &'a str,
     /// The sort key.
     pub sort_key: &'a str,
-    /// What the writer has seen of the item; `None` adds a concurrent value.
+    /// The token of the last read of the item; `None` adds a concurrent value.
     pub causality: Option<CausalityToken>,
     /// The new value; a tombstone deletes.
     pub value: K2vValue,
@@ -36,13 +36,13 @@ impl From<&BatchInsertOp<'_>> for BatchInsert {
 pub struct BatchReadOp<'a> {
     /// The partition to read.
     pub partition_key: &'a str,
-    /// Which sort keys of it.
+    /// The range of sort keys.
     pub filter: Filter<'a>,
     /// Only the item whose sort key is the filter's `start`.
     pub single_item: bool,
     /// Only items with several concurrent values.
     pub conflicts_only: bool,
-    /// Also items that hold nothing but tombstones.
+    /// Include items that hold only tombstones.
     pub tombstones: bool,
 }
 
@@ -67,7 +67,7 @@ pub struct BatchDeleteOp<'a> {
     pub prefix: Option<&'a str>,
     /// The first sort key to delete, included.
     pub start: Option<&'a str>,
-    /// Where to stop, excluded.
+    /// The end of the range, excluded.
     pub end: Option<&'a str>,
     /// Only the item whose sort key is `start`.
     pub single_item: bool,

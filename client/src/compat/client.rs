@@ -13,7 +13,7 @@ use super::listing::{Filter, PaginatedRange, PartitionInfo, PollRangeFilter, Pol
 use super::value::CausalValue;
 use crate::batch::{BatchDelete, BatchInsert, BatchRead};
 use crate::bucket::Bucket;
-use crate::builder::ClientBuilder;
+use crate::client::ClientBuilder;
 use crate::http_client::HttpClient;
 use crate::poll::PollRange;
 use crate::token::{CausalityToken, SeenMarker};
@@ -21,7 +21,7 @@ use crate::token::{CausalityToken, SeenMarker};
 /// The body of a request, as a hyper client for [`K2vClient::new_with_client`] must send it.
 pub type Body = Full<Bytes>;
 
-/// What a client needs to know.
+/// The configuration of a client.
 #[derive(Clone)]
 pub struct K2vClientConfig {
     /// The server, such as `http://localhost:3902`.
@@ -38,7 +38,7 @@ pub struct K2vClientConfig {
     pub user_agent: Option<String>,
 }
 
-/// The secret is never shown.
+/// Omits the secret.
 impl std::fmt::Debug for K2vClientConfig {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("K2vClientConfig")
@@ -68,8 +68,8 @@ impl K2vClientConfig {
 
 /// A client of one bucket. Clones share their connections.
 ///
-/// The connector of the HTTP client underneath is not part of the type: a program names its fields `K2vClient`, however the
-/// client is made.
+/// The connector of the underlying HTTP client is not part of the type, so a field of type `K2vClient` can hold any
+/// client.
 ///
 /// ```
 /// use hyper_rustls::HttpsConnectorBuilder;
@@ -108,8 +108,8 @@ impl K2vClient {
         Self::over(config, |builder| builder)
     }
 
-    /// A client that uses the connections of `client`, whichever connector makes them: `hyper-util`'s own, that of any version of
-    /// `hyper-rustls` which is built on `hyper-util`, or another.
+    /// A client that uses the connections of `client`, with any connector: that of `hyper-util`, that of any
+    /// `hyper-rustls` version built on `hyper-util`, or another.
     ///
     /// # Errors
     /// If the endpoint is not a URL.
@@ -136,8 +136,8 @@ impl K2vClient {
         Ok(self.bucket.read_item(partition_key, sort_key).await?.into())
     }
 
-    /// Waits until an item holds something that the token does not cover. `None` if nothing happened within
-    /// the timeout (the server's default is 300 s).
+    /// Waits until an item has a value that the token does not cover. `None` if nothing changed within the timeout (the
+    /// server's default is 300 s).
     pub async fn poll_item(
         &self,
         partition_key: &str,
@@ -164,7 +164,7 @@ impl K2vClient {
         Ok(polled.map(PollRangeResult::from))
     }
 
-    /// Writes one value: in the place of what the token covers, or beside what is there.
+    /// Writes one value, which replaces the values that the token covers, or is added as a concurrent value.
     pub async fn insert_item(
         &self,
         partition_key: &str,

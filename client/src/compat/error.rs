@@ -15,10 +15,10 @@ pub enum Error {
     /// `NoSuchBucket`.)
     #[error("there is no such item")]
     NotFound,
-    /// No answer within the time allowed.
+    /// The call timed out.
     #[error("no answer within the time allowed")]
     Timeout,
-    /// The answer is not one that a K2V server gives.
+    /// The response is not a valid K2V response.
     #[error("invalid response")]
     InvalidResponse(#[source] crate::InvalidResponse),
     /// The server could not be reached, or the arguments could not be sent.

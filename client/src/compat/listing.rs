@@ -15,11 +15,11 @@ use crate::range::{KeyRange, Page};
 pub struct Filter<'a> {
     /// The first key wanted, included.
     pub start: Option<&'a str>,
-    /// Where to stop, excluded.
+    /// The end of the range, excluded.
     pub end: Option<&'a str>,
     /// Only keys that begin with this.
     pub prefix: Option<&'a str>,
-    /// At most so many.
+    /// The maximum number of results.
     pub limit: Option<u64>,
     /// From the highest key down.
     pub reverse: bool,
@@ -42,7 +42,7 @@ impl From<Filter<'_>> for KeyRange {
 pub struct PollRangeFilter<'a> {
     /// The first sort key, included.
     pub start: Option<&'a str>,
-    /// Where to stop, excluded.
+    /// The end of the range, excluded.
     pub end: Option<&'a str>,
     /// Only sort keys that begin with this.
     pub prefix: Option<&'a str>,
@@ -61,7 +61,7 @@ impl From<PollRangeFilter<'_>> for PollRange {
 /// One page of a list, by key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PaginatedRange<V> {
-    /// What was listed.
+    /// The results, by key.
     pub items: BTreeMap<String, V>,
     /// The `start` of the next page; `None` if this was the last.
     pub next_start: Option<String>,
@@ -83,12 +83,12 @@ impl From<Page<Partition>> for PaginatedRange<PartitionInfo> {
     }
 }
 
-/// What changed of a range.
+/// The changes in a range.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PollRangeResult {
     /// The items as they are now, by sort key.
     pub items: BTreeMap<String, CausalValue>,
-    /// Give it to the next poll to get later changes only.
+    /// Pass it to the next poll to get only later changes.
     pub seen_marker: String,
 }
 

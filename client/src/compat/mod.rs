@@ -24,7 +24,7 @@
 //! # }
 //! ```
 //!
-//! Retries, timeouts and encoding are those of [`crate::K2vClient`]. New programs have more from that one.
+//! Retries, timeouts and encoding are those of [`crate::K2vClient`], which new programs should prefer.
 
 mod batch;
 mod client;

@@ -22,10 +22,10 @@ pub enum InvalidArgument {
     MissingVariable {
         /// The variable.
         name: &'static str,
-        /// What it should hold.
+        /// A description of its expected value.
         meaning: &'static str,
     },
-    /// An environment variable holds bytes that are not UTF-8. There is no source: it would show the secret.
+    /// An environment variable is not UTF-8. The source error is omitted, because it would reveal the secret.
     #[error("the environment variable {name} is not UTF-8")]
     VariableNotUnicode {
         /// The variable.
@@ -34,16 +34,16 @@ pub enum InvalidArgument {
     /// The region, the id or the secret of the access key is empty.
     #[error("the {what} is empty")]
     EmptySetting {
-        /// Which of them.
+        /// The name of the setting.
         what: &'static str,
     },
-    /// The region, the id or the secret of the access key holds a line end or another control character. There is no source: it would show
-    /// the secret.
+    /// The region, the id or the secret of the access key contains a line end or another control character. The source
+    /// error is omitted, because it would reveal the secret.
     #[error(
         "the {what} holds a line end or another control character: is there more in its file or variable?"
     )]
     SeveralLines {
-        /// Which of them.
+        /// The name of the setting.
         what: &'static str,
     },
     /// The region, key or secret holds characters that cannot be sent.
@@ -79,7 +79,7 @@ pub enum InvalidArgument {
     /// The query cannot be written as JSON.
     #[error("the query cannot be written as JSON")]
     Json(#[source] serde_json::Error),
-    /// TLS offers no version that both the library and its cryptography know.
+    /// The TLS library and its cryptography provider have no protocol version in common.
     #[error("TLS offers no usable protocol version")]
     TlsVersions(#[source] rustls::Error),
     /// The requested address is too long for a URL.

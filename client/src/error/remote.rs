@@ -1,4 +1,4 @@
-//! Errors in the server's own words, and what they mean to a caller.
+//! Errors that the server reports, and their classification.
 
 use std::fmt;
 
@@ -11,11 +11,11 @@ use super::Error;
 pub struct RemoteError {
     /// The HTTP status.
     pub status: StatusCode,
-    /// The server's code for the error, such as `NoSuchKey`; empty if the answer held none.
+    /// The server's error code, such as `NoSuchKey`; empty if the response had none.
     pub code: String,
-    /// The server's explanation; empty if the answer held none.
+    /// The server's message; empty if the response had none.
     pub message: String,
-    /// The path of the request; empty if the answer held none.
+    /// The path of the request; empty if the response had none.
     pub path: String,
 }
 
@@ -34,7 +34,7 @@ impl fmt::Display for RemoteError {
 
 impl std::error::Error for RemoteError {}
 
-/// Sorts an error answer by its code, or by its status where a proxy answered without one.
+/// Classifies an error response by its code, or by its status if a proxy responded without a code.
 impl From<RemoteError> for Error {
     fn from(remote: RemoteError) -> Self {
         let kind = match (remote.status.as_u16(), remote.code.as_str()) {
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_become_the_error_that_says_what_to_do() {
+    fn error_responses_are_classified_by_code_and_status() {
         check(404, "NoSuchKey", Error::NoSuchKey);
         check(404, "NoSuchBucket", Error::NoSuchBucket);
         check(404, "", Error::InvalidRequest);

@@ -1,8 +1,8 @@
-//! Answers that no K2V server gives.
+//! Responses that violate the K2V protocol.
 
 use http::StatusCode;
 
-/// Why an answer is not one that a K2V server gives.
+/// Why a response is not a valid K2V response.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidResponse {
@@ -18,7 +18,7 @@ pub enum InvalidResponse {
     /// The JSON does not have the shape that the call promises.
     #[error("the JSON does not have the shape that the call promises")]
     Json(#[from] serde_json::Error),
-    /// The answer to a batch holds another number of results than the batch has queries.
+    /// A batch response has a different number of results than the batch has queries.
     #[error("{sent} queries were sent, {received} results came back")]
     ResultCount {
         /// The number of queries.
@@ -26,13 +26,13 @@ pub enum InvalidResponse {
         /// The number of results.
         received: usize,
     },
-    /// A page says that the next one starts no further than it started itself.
+    /// The next page does not start after the current one.
     #[error("the listing does not move on")]
     NoProgress,
     /// An item without any value, not even a tombstone.
     #[error("the item has no value, not even a tombstone")]
     NoValues,
-    /// More was announced, but not where it starts.
+    /// The response announces more results but not where they start.
     #[error("the answer says that there is more, but not where it starts")]
     NoNextStart,
 }

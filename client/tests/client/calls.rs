@@ -1,4 +1,4 @@
-//! The nine calls, each seen from both ends.
+//! The nine calls, checked at both the client and the server.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ const SOON: Option<Duration> = Some(Duration::from_secs(1));
 const LATER: Option<Duration> = Some(Duration::from_secs(600));
 
 #[tokio::test]
-async fn an_item_goes_through_its_life() {
+async fn an_item_is_written_read_and_deleted() {
     let server = Server::start().await;
     let bucket = server.bucket();
     assert!(matches!(bucket.read_item("p", "s").await, Err(Error::NoSuchKey(_))));
@@ -188,7 +188,7 @@ async fn a_wrong_secret_or_region_is_told_apart() {
 }
 
 #[tokio::test]
-async fn each_refusal_keeps_the_words_of_the_server() {
+async fn each_refusal_keeps_the_message_of_the_server() {
     let server = Server::start().await;
     let bucket = server.bucket();
     server.inject(&[Fault::Refuse(409, "TooManyConcurrentValues")]);

@@ -1,4 +1,4 @@
-//! A program in the words of the older client.
+//! Programs that use the compatible API.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -51,7 +51,7 @@ async fn items_are_inserted_read_polled_and_deleted() {
 }
 
 #[tokio::test]
-async fn batches_and_the_index_speak_in_maps() {
+async fn batches_and_the_index_return_maps() {
     let server = Server::start().await;
     let client = K2vClient::new(config(&server)).unwrap();
     let op = |sort_key, value| BatchInsertOp { partition_key: "p", sort_key, causality: None, value };
@@ -92,7 +92,7 @@ async fn ranges_are_polled() {
     assert_eq!(none, None);
 }
 
-/// What a program keeps: its field names no connector.
+/// A program's state, whose field type names no connector.
 struct Program {
     client: K2vClient,
 }

@@ -1,4 +1,4 @@
-//! Several nodes of one cluster: calls go on at another one when theirs is away.
+//! Several nodes of one cluster: calls fail over when their node is down.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use k2v_client::{Bucket, CausalityToken, ClientBuilder, Error, RepeatWrites, Ret
 
 use crate::server::{BUCKET, Fault, Server, Store};
 
-/// Servers of one store, which stands for a cluster.
+/// Servers that share one store, as a stand-in for a cluster.
 async fn cluster(count: usize) -> (Arc<Store>, Vec<Server>) {
     let store = Arc::new(Store::default());
     let mut servers = Vec::new();
@@ -17,7 +17,7 @@ async fn cluster(count: usize) -> (Arc<Store>, Vec<Server>) {
     (store, servers)
 }
 
-/// A client of all of them, in this order, that repeats without pauses.
+/// A client of all servers, in this order, that retries without pauses.
 fn builder(servers: &[Server]) -> ClientBuilder {
     let (first, others) = servers.split_first().unwrap();
     others.iter().fold(first.builder(), |builder, server| builder.also_at(&server.endpoint()))
@@ -32,7 +32,7 @@ fn arrived(servers: &[Server]) -> Vec<usize> {
 }
 
 #[tokio::test]
-async fn the_first_that_is_there_is_asked_and_a_failed_one_left_alone() {
+async fn the_first_healthy_endpoint_is_used_and_a_failed_one_avoided() {
     let (_, servers) = cluster(3).await;
     let bucket = bucket(&servers);
     bucket.insert_item("p", "s", "v", None).await.unwrap();
@@ -61,10 +61,10 @@ async fn a_failed_one_is_tried_again_and_preferred_once_it_answers() {
     assert_eq!(arrived(&servers)[1], elsewhere);
 }
 
-/// A call that waits for this limit fails its story.
+/// A timeout that no call may reach.
 const NEVER: Duration = Duration::from_secs(3_600);
 
-/// No story takes so long.
+/// The time limit of a test.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 async fn soon<T>(story: impl Future<Output = T>) -> T {
@@ -72,7 +72,7 @@ async fn soon<T>(story: impl Future<Output = T>) -> T {
 }
 
 #[tokio::test]
-async fn a_new_client_writes_and_reads_where_somebody_answers() {
+async fn a_new_client_uses_an_endpoint_that_responds() {
     let (_, servers) = cluster(3).await;
     servers[0].freeze(true);
     servers[1].freeze(true);
@@ -115,7 +115,7 @@ async fn a_poll_leaves_a_server_that_hangs_and_not_one_that_waits() {
         let bucket = builder(servers).build().unwrap().bucket(BUCKET);
         bucket.insert_item("p", "s", "one", None).await.unwrap();
         let token = bucket.read_item("p", "s").await.unwrap().token;
-        // The server takes each second for a millisecond.
+        // The test server treats each second as a millisecond.
         bucket.poll_item("p", "s", &token, Some(Duration::from_secs(100_000))).await
     };
     let story = async {
@@ -138,7 +138,7 @@ async fn a_poll_leaves_a_server_that_hangs_and_not_one_that_waits() {
 }
 
 #[tokio::test]
-async fn a_server_that_says_nothing_costs_one_call_its_timeout() {
+async fn a_silent_server_costs_one_call_its_timeout() {
     let (_, servers) = cluster(2).await;
     let brief = Duration::from_millis(500);
     let bucket = builder(&servers).request_timeout(brief).build().unwrap().bucket(BUCKET);
@@ -178,7 +178,7 @@ async fn a_write_that_was_not_sent_goes_elsewhere_and_one_of_unknown_outcome_as_
 }
 
 #[tokio::test]
-async fn what_one_refuses_is_not_asked_of_another() {
+async fn a_refused_call_does_not_fail_over() {
     let (_, servers) = cluster(2).await;
     let bucket = bucket(&servers);
     servers[0].inject(&[Fault::Refuse(403, "AccessDenied"), Fault::Refuse(507, "InsufficientStorage")]);
@@ -189,7 +189,7 @@ async fn what_one_refuses_is_not_asked_of_another() {
 }
 
 #[tokio::test]
-async fn if_none_is_there_the_error_is_that_of_the_last_attempt() {
+async fn if_all_are_down_the_error_is_that_of_the_last_attempt() {
     let (_, servers) = cluster(2).await;
     let bucket = bucket(&servers);
     for server in servers {
@@ -207,7 +207,7 @@ async fn a_rolling_restart_is_not_seen_by_readers_nor_by_writers_with_tokens() {
     let counting = tokio::spawn({
         let bucket = bucket.clone();
         async move {
-            // Ends when the restarts do, and with the first error.
+            // Ends when the restarts do, or on the first error.
             loop {
                 let seen = bucket.read_item("p", "s").await?;
                 if seen.values.contains(&"stop".into()) {
@@ -219,7 +219,7 @@ async fn a_rolling_restart_is_not_seen_by_readers_nor_by_writers_with_tokens() {
     });
     for index in 0..servers.len() {
         let address = servers[index].address;
-        // Somebody is always at work there, or on the way there, when it ends.
+        // This keeps a call in flight whenever a server is stopped.
         bucket.read_item("p", "s").await.unwrap();
         let server = servers.remove(index);
         let store = server.kill().await;

@@ -10,7 +10,7 @@ use tokio::net::TcpListener;
 
 use crate::server::{BUCKET, Fault, KEY, REGION, SECRET, Server};
 
-/// As many attempts as a call is given.
+/// The number of attempts per call.
 const ALL: usize = limits::ATTEMPTS_MAX as usize;
 
 /// The bucket of a client with this policy for writes.
@@ -56,7 +56,7 @@ async fn reads_are_given_up_in_the_end() {
 }
 
 #[tokio::test]
-async fn what_would_fail_alike_is_not_repeated() {
+async fn permanent_failures_are_not_retried() {
     let server = Server::start().await;
     let bucket = server.bucket();
     for fault in [
@@ -128,7 +128,7 @@ async fn a_closed_port_is_a_connect_error_and_nothing_was_applied() {
 }
 
 #[tokio::test]
-async fn something_that_is_not_k2v_is_told_as_such() {
+async fn a_response_that_is_not_k2v_is_reported_as_invalid() {
     let server = Server::start().await;
     server.inject(&[Fault::Nonsense, Fault::Nonsense, Fault::Proxy(404)]);
     let bucket = server.bucket();

@@ -1,4 +1,4 @@
-//! Keys of any content come back as they went.
+//! Keys with any content survive a round trip.
 
 use k2v_client::{BatchInsert, BatchRead, KeyRange};
 use proptest::prelude::*;

@@ -14,7 +14,7 @@ async fn fill(bucket: &Bucket) {
     bucket.insert_batch(&ops).await.unwrap();
 }
 
-/// Checks which sort keys come, and in how many requests.
+/// Checks the returned sort keys and the number of requests.
 async fn check(
     server: &Server,
     items: impl Stream<Item = Result<Entry, Error>>,
@@ -65,7 +65,7 @@ async fn a_lost_page_is_fetched_again() {
 }
 
 #[tokio::test]
-async fn a_listing_that_fails_says_so_and_ends() {
+async fn a_failed_listing_yields_its_error_and_ends() {
     let server = Server::start().await;
     let bucket = server.bucket();
     fill(&bucket).await;

@@ -1,4 +1,4 @@
-//! TLS: who is trusted, and what is spoken.
+//! TLS: trusted certificates and protocol negotiation.
 
 use std::error::Error as _;
 use std::sync::Arc;
@@ -46,7 +46,7 @@ async fn the_server_chooses_the_http_version() {
 }
 
 #[tokio::test]
-async fn a_stranger_is_not_trusted_and_nothing_is_sent() {
+async fn an_unknown_certificate_is_not_trusted_and_nothing_is_sent() {
     let (server, _) = start(&[]).await;
     let (_, other_certificate) = start(&[]).await;
     let error = bucket(&server, &other_certificate).read_item("p", "s").await.unwrap_err();
@@ -56,7 +56,7 @@ async fn a_stranger_is_not_trusted_and_nothing_is_sent() {
 }
 
 #[tokio::test]
-async fn a_server_without_tls_is_told_as_such() {
+async fn a_server_without_tls_is_a_tls_error() {
     let server = Server::start().await;
     let (_, certificate) = start(&[]).await;
     let endpoint = server.endpoint().replace("http://", "https://");
@@ -70,7 +70,7 @@ async fn a_server_without_tls_is_told_as_such() {
 }
 
 #[test]
-fn what_is_not_a_certificate_is_refused_when_building() {
+fn an_invalid_certificate_is_refused_when_building() {
     let builder = |pem: &str| {
         let builder = K2vClient::builder(REGION, "https://localhost", KEY, SECRET);
         builder.root_certificates_pem(pem).build().err()

@@ -77,7 +77,7 @@ async fn a_change_is_applied_once_however_many_rounds_it_takes() {
 async fn a_lost_answer_to_the_write_leaves_one_value() {
     let server = Server::start().await;
     let bucket = server.bucket();
-    // The read that finds nothing, the write that is applied unheard.
+    // The read finds nothing, and the write is applied but its response is lost.
     server.inject(&[Fault::Refuse(404, "NoSuchKey"), Fault::HangUpAfterwards]);
     assert_eq!(add(&bucket, "a").await, "a\n".into());
     assert_eq!(held(&server), [Some(b"a\n".to_vec())]);

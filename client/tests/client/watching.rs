@@ -1,4 +1,4 @@
-//! Watching a partition while the server comes and goes.
+//! Watching a partition across server restarts.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -34,10 +34,10 @@ async fn the_content_comes_first_then_each_change() {
 }
 
 #[tokio::test]
-async fn a_watch_outlasts_polls_without_news() {
+async fn a_watch_outlasts_polls_without_changes() {
     let server = Server::start().await;
     let bucket = server.bucket();
-    // Two polls of a second, which the server takes for a millisecond, run out before the write.
+    // Two polls of a second, which the test server treats as a millisecond, time out before the write.
     let mut watch = bucket.watch("p").poll_timeout(std::time::Duration::from_secs(1));
     next(&mut watch).await;
     let write = async {
@@ -52,7 +52,7 @@ async fn a_watch_outlasts_polls_without_news() {
 }
 
 #[tokio::test]
-async fn a_watch_goes_on_where_another_one_stopped() {
+async fn a_watch_resumes_where_another_one_stopped() {
     let server = Server::start().await;
     let bucket = server.bucket();
     bucket.insert_item("p", "one", "v", None).await.unwrap();
@@ -76,7 +76,7 @@ async fn every_final_state_is_seen_though_the_server_is_killed_meanwhile() {
         for n in 0..WRITES {
             if n % 100 == 50 {
                 let store = server.kill().await;
-                // Some writes while nobody listens, as those of other nodes.
+                // Some writes while the server is down, as if through other nodes.
                 store.write("p", "meanwhile", 0, Some(n.to_string().into()));
                 server = Server::start_with(store, address).await;
             }
@@ -106,7 +106,7 @@ async fn every_final_state_is_seen_though_the_server_is_killed_meanwhile() {
 }
 
 #[tokio::test]
-async fn interruptions_are_told_and_what_waiting_does_not_cure_ends_the_watch() {
+async fn interruptions_are_reported_and_a_permanent_error_ends_the_watch() {
     let server = Server::start().await;
     let bucket = server.bucket();
     let errors = Arc::new(Mutex::new(Vec::new()));
@@ -114,7 +114,7 @@ async fn interruptions_are_told_and_what_waiting_does_not_cure_ends_the_watch() 
     let mut watch =
         bucket.watch("p").on_interruption(move |error| heard.lock().unwrap().push(error.to_string()));
     next(&mut watch).await;
-    // One call with its repeats, then the refusal.
+    // One call with its retries, then the refusal.
     server.inject(&[Fault::Refuse(503, "ServiceUnavailable"); limits::ATTEMPTS_MAX as usize]);
     server.inject(&[Fault::Refuse(403, "AccessDenied")]);
     assert!(matches!(watch.next().await, Some(Err(Error::AccessDenied(_)))));

@@ -1,4 +1,4 @@
-//! Which item a command means: `PK SK`, or `--partition PK --sort-key SK`.
+//! The item that a command addresses: `PK SK`, or `--partition PK --sort-key SK`.
 
 use clap::Args;
 

@@ -1,8 +1,8 @@
-//! The command line: what may stand before every command, and the commands.
+//! The command line: the global options and the commands.
 //!
-//! Programs written for Garage's older `k2v-cli` put short options in two places: `-b`, `-e`, `-k`, `-r` and `-s` before
-//! the command say where the server is, the same letters after the command mean something else. So the short
-//! forms belong to the root command alone, and the long forms are accepted on either side.
+//! Scripts for Garage's older `k2v-cli` use short options in two places. Before the command, `-b`, `-e`, `-k`, `-r` and
+//! `-s` are connection options. After it, the same letters mean something else. So the short forms belong to the root
+//! command alone, and the long forms are accepted on either side.
 
 use std::ffi::OsString;
 
@@ -11,9 +11,9 @@ use clap::{Arg, CommandFactory, FromArgMatches, Parser, Subcommand};
 use crate::bench;
 use crate::globals::Globals;
 use crate::help;
+use crate::interactive;
 use crate::manual;
-use crate::misread;
-use crate::people;
+use crate::mistyped_options;
 use crate::scripting;
 
 const EXIT_CODES: &str = "\
@@ -31,7 +31,7 @@ Where the server is:
   `k2v-cli profile` keeps profiles, in ~/.config/k2v/config.toml.
   `k2v-cli doctor` says what is used, and whether it works.";
 
-/// Reads and writes K2V servers: for scripts, and for people
+/// Reads and writes K2V servers, from scripts or interactively
 #[derive(Debug, Parser)]
 #[command(name = "k2v-cli", version, after_help = EXIT_CODES, arg_required_else_help = true)]
 pub(crate) struct Cli {
@@ -44,19 +44,19 @@ pub(crate) struct Cli {
 /// Every command.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    Get(people::get::Get),
-    Put(people::put::Put),
-    Rm(people::rm::Rm),
-    Ls(people::ls::Ls),
-    Du(people::du::Du),
-    Watch(people::watch::Watch),
-    Conflicts(people::conflicts::Conflicts),
-    Resolve(people::resolve::Resolve),
-    Export(people::export::Export),
-    Import(people::import::Import),
-    Copy(people::copy::Copy),
-    Doctor(people::doctor::Doctor),
-    Profile(people::profile::Profiles),
+    Get(interactive::get::Get),
+    Put(interactive::put::Put),
+    Rm(interactive::rm::Rm),
+    Ls(interactive::ls::Ls),
+    Du(interactive::du::Du),
+    Watch(interactive::watch::Watch),
+    Conflicts(interactive::conflicts::Conflicts),
+    Resolve(interactive::resolve::Resolve),
+    Export(interactive::export::Export),
+    Import(interactive::import::Import),
+    Copy(interactive::copy::Copy),
+    Doctor(interactive::doctor::Doctor),
+    Profile(interactive::profile::Profiles),
     Bench(bench::Bench),
 
     Insert(scripting::insert::Insert),
@@ -77,24 +77,24 @@ pub(crate) enum Command {
 pub(crate) fn parse(arguments: &[OsString]) -> Result<Cli, clap::Error> {
     let mut matches = help::with_groups(command())
         .try_get_matches_from(arguments)
-        .map_err(|error| misread::explain(error, command(), arguments))?;
-    misread::check(&command(), &matches, arguments)?;
+        .map_err(|error| mistyped_options::explain(error, command(), arguments))?;
+    mistyped_options::check(&command(), &matches, arguments)?;
     Cli::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command()))
 }
 
-/// The definition of the command line. Options that a command would ignore are not in its help; they are understood all the same, so
-/// that an alias with options in it works with every command.
+/// The definition of the command line. Options that a command ignores are hidden from its help but still accepted, so
+/// that a shell alias with options works with every command.
 pub(crate) fn command() -> clap::Command {
     let command = help::with_examples(Cli::command());
     let globals: Vec<Arg> = command.get_arguments().cloned().collect();
-    // A command's own option of the same name takes the place of the one for all commands.
+    // A command's own option overrides the global option of the same name.
     let hide = |subcommand: clap::Command, useless: &[&str]| {
         let hidden = globals.iter().filter(|arg| useless.contains(&arg.get_id().as_str()));
         subcommand.args(hidden.map(|arg| arg.clone().hide(true)))
     };
     command.mut_subcommands(|subcommand| match subcommand.get_name() {
         "completions" | "man" => hide(subcommand, &CONNECTION),
-        // It speaks plain http only.
+        // `bench` supports only plain HTTP.
         "bench" => hide(subcommand, &["ca_file"]),
         "profile" => subcommand.mut_subcommands(|subcommand| match subcommand.get_name() {
             "add" => hide(subcommand, &["profile"]),
@@ -104,7 +104,7 @@ pub(crate) fn command() -> clap::Command {
     })
 }
 
-/// The ids of the options that say where the server is.
+/// The ids of the connection options.
 const CONNECTION: [&str; 8] =
     ["profile", "endpoint", "region", "key_id", "secret", "bucket", "ca_file", "request_timeout"];
 
@@ -149,12 +149,12 @@ mod tests {
     }
 
     #[test]
-    fn the_definitions_contradict_nothing() {
+    fn the_argument_definitions_are_consistent() {
         command().debug_assert();
     }
 
     #[test]
-    fn a_command_offers_no_option_that_it_ignores_and_takes_it_all_the_same() {
+    fn a_command_hides_the_options_that_it_ignores_but_accepts_them() {
         let mut command = command();
         command.build();
         let mut help = |name: &str| {
@@ -175,9 +175,9 @@ mod tests {
         assert!(help("read-range").contains("--tombstones") && help("get").contains("--endpoint"));
         assert!(help("bench").contains("--endpoint"));
         let globals = check("k2v-cli --bucket b man --endpoint http://h:1 --request-timeout 5 directory");
-        assert_eq!(globals.place.bucket.as_deref(), Some("b"));
+        assert_eq!(globals.options.bucket.as_deref(), Some("b"));
         assert_eq!(
-            (globals.place.endpoint.as_deref(), globals.place.request_timeout),
+            (globals.options.endpoint.as_deref(), globals.options.request_timeout),
             (Some("http://h:1"), Some(5))
         );
     }
@@ -197,11 +197,11 @@ mod tests {
         check("k2v-cli read --bucket my-bucket --partition part1 --sort-key key1");
         check("k2v-cli list --bucket my-bucket --partition part1");
         let globals = check("k2v-cli delete --bucket my-bucket --partition part1 --sort-key key1");
-        assert_eq!(globals.place.bucket.as_deref(), Some("my-bucket"));
+        assert_eq!(globals.options.bucket.as_deref(), Some("my-bucket"));
     }
 
     #[test]
-    fn short_options_mean_the_place_before_the_command_and_the_filter_after_it() {
+    fn short_options_mean_the_connection_before_the_command_and_the_filter_after_it() {
         let globals = check(
             "k2v-cli -r garage -e http://h:1 -k GK1 -s hush -b bucket read-range pk -p x -s xa -e xb -l 3 -r -c -t -j",
         );
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_word_that_is_not_understood_never_becomes_data() {
+    fn an_unknown_option_never_becomes_data() {
         for option in ["--blnd", "--force", "--yes", "--version", "--dry-run", "-y", "-blind", "--flie=x"] {
             check_refused(&format!("k2v-cli put carts ann {option}"), ErrorKind::UnknownArgument);
             check_refused(&format!("k2v-cli put carts {option} ann"), ErrorKind::UnknownArgument);
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn what_contradicts_itself_is_wrong_usage() {
+    fn contradictory_arguments_are_a_usage_error() {
         check_refused("k2v-cli read pk", ErrorKind::MissingRequiredArgument);
         check_refused("k2v-cli read pk sk --partition p --sort-key s", ErrorKind::ArgumentConflict);
         check_refused("k2v-cli read --partition p", ErrorKind::MissingRequiredArgument);

@@ -1,4 +1,4 @@
-//! Text files as other programs write them.
+//! Reads text files that other programs wrote: byte order marks and other encodings.
 
 use std::fs;
 use std::io;
@@ -7,15 +7,15 @@ use std::path::Path;
 /// The byte order mark of UTF-8, which some editors write at the start of a file.
 const MARK: &[u8] = b"\xef\xbb\xbf";
 
-/// Bytes without the byte order mark before them.
+/// Strips a leading byte order mark.
 pub(crate) fn without_mark(bytes: &[u8]) -> &[u8] {
     bytes.strip_prefix(MARK).unwrap_or(bytes)
 }
 
-/// What a file is, if it is no text that this program reads, and the command that makes such a text of it.
+/// If a file has an unsupported encoding, its name and the command that converts it.
 pub(crate) fn foreign(start: &[u8]) -> Option<&'static str> {
     match start {
-        // With its own byte order mark, or known by the zero byte in each letter of ASCII.
+        // UTF-16 is recognised by its byte order mark, or by the zero byte in each ASCII character.
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, 1..=127, ..] | [1..=127, 0, ..] => Some(
             "UTF-16, as some shells write it (PowerShell's `>`): `iconv -f UTF-16 -t UTF-8 OLD > NEW` makes a file that can be read",
         ),
@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_byte_order_mark_is_no_text_and_other_encodings_are_named() {
+    fn a_byte_order_mark_is_stripped_and_other_encodings_are_named() {
         assert_eq!(text_of(b"\xef\xbb\xbfhush").unwrap(), "hush");
         assert_eq!(text_of(b"hush").unwrap(), "hush");
         assert_eq!(text_of(b"").unwrap(), "");

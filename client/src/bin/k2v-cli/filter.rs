@@ -1,4 +1,4 @@
-//! Which keys a command is about: FILTER of the commands for scripts, and the parts of it that people need.
+//! The options that select keys: FILTER of the scripting commands, and the subset that the other commands use.
 
 use clap::Args;
 use k2v_client::{BatchDelete, BatchRead, KeyRange, PollRange};
@@ -13,13 +13,14 @@ pub(crate) struct Span {
     /// The first key, included
     #[arg(short, long, value_name = "KEY", allow_negative_numbers = true)]
     pub(crate) start: Option<String>,
-    /// Where to stop, excluded
+    /// The end of the range, excluded
     #[arg(short, long, value_name = "KEY", allow_negative_numbers = true)]
     pub(crate) end: Option<String>,
 }
 
 impl Span {
-    /// Whether nothing narrows the choice. An empty text does not: a script whose variable is empty must not delete everything.
+    /// Whether no option restricts the range. An empty value is no restriction, so that a script with an empty variable
+    /// is refused instead of deleting everything.
     pub(crate) fn is_everything(&self) -> bool {
         let is_empty = |text: &Option<String>| text.as_ref().is_none_or(String::is_empty);
         is_empty(&self.prefix) && is_empty(&self.start) && self.end.is_none()
@@ -44,7 +45,7 @@ impl Span {
     }
 }
 
-/// Items to list, whichever options have chosen them.
+/// The items to list, independent of the options that selected them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Selection {
     pub(crate) range: KeyRange,
@@ -52,7 +53,7 @@ pub(crate) struct Selection {
     pub(crate) tombstones: bool,
 }
 
-/// A range of keys, or all of them, said so.
+/// A range of keys, or `--all`.
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct Keys {
     #[command(flatten)]
@@ -74,7 +75,7 @@ impl Keys {
 pub(crate) struct Paged {
     #[command(flatten)]
     pub(crate) keys: Keys,
-    /// At most so many
+    /// The maximum number of results
     #[arg(short, long, value_name = "N", help_heading = "Filter")]
     pub(crate) limit: Option<u64>,
     /// From the highest key down: --start is the highest, --end a lower one
@@ -83,8 +84,8 @@ pub(crate) struct Paged {
 }
 
 impl Paged {
-    /// Whether the range is listed as it comes: to its end, and in the order of the keys.
-    pub(crate) fn is_straight(&self) -> bool {
+    /// Whether the range can be streamed: it has no limit and is in ascending order.
+    pub(crate) fn is_streamable(&self) -> bool {
         self.limit.is_none() && !self.reverse
     }
 
@@ -101,7 +102,7 @@ pub(crate) struct Filter {
     /// Only items with concurrent values
     #[arg(short, long, help_heading = "Filter")]
     conflicts_only: bool,
-    /// Also items that are deleted
+    /// Include deleted items
     #[arg(short, long, help_heading = "Filter")]
     tombstones: bool,
 }

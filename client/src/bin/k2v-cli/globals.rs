@@ -2,18 +2,19 @@
 
 use clap::Args;
 
-use crate::connection::{Place, ShortPlace};
+use crate::connection::{ConnectionOptions, ShortConnectionOptions};
 use crate::output::{ColorChoice, Format};
 
-/// What may stand before any command, and in its long form after it too.
+/// The global options. They may precede any command, and their long forms may also follow it.
 #[derive(Debug, Default, Args)]
 pub(crate) struct Globals {
     #[command(flatten)]
-    pub(crate) place: Place,
+    pub(crate) options: ConnectionOptions,
     #[command(flatten)]
-    pub(crate) short: ShortPlace,
+    pub(crate) short: ShortConnectionOptions,
 
-    /// How to print results [default: what suits the command]; with json and jsonl, a failure is a JSON object on the standard error
+    /// The output format [default: depends on the command]; with json and jsonl, a failure is a JSON object on the
+    /// standard error
     #[arg(short, long, global = true, value_enum, value_name = "FORMAT", help_heading = "Output")]
     pub(crate) output: Option<Format>,
     /// When to use colours; NO_COLOR is honoured
@@ -29,7 +30,7 @@ pub(crate) struct Globals {
     /// No progress bar, no remarks; errors are still printed
     #[arg(short, long, global = true, help_heading = "Output")]
     pub(crate) quiet: bool,
-    /// Say where each setting comes from, and all causes of an error; secrets stay hidden
+    /// Print the source of each setting, and all causes of an error; secrets stay hidden
     #[arg(long, global = true, help_heading = "Output")]
     pub(crate) debug: bool,
 }

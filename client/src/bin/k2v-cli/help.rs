@@ -1,11 +1,11 @@
-//! What `--help` says beyond the definitions: the commands in groups, and two examples for each.
+//! Additions to `--help`: the commands in groups, and two examples for each.
 
 use std::fmt::Write as _;
 
 use clap::builder::StyledStr;
 use clap::{Arg, ArgAction, Command};
 
-/// The commands as a person looks for them.
+/// The commands, grouped by purpose.
 const GROUPS: [(&str, &[&str]); 5] = [
     ("Items", &["get", "put", "rm", "ls", "du", "watch"]),
     ("Concurrent values", &["conflicts", "resolve"]),
@@ -100,7 +100,7 @@ fn with_examples_of(name: &str, command: Command) -> Command {
     command.after_help(StyledStr::from(text))
 }
 
-/// Shows the commands in their groups when the program itself is asked for help.
+/// Lists the commands by group in the top-level help.
 pub(crate) fn with_groups(command: Command) -> Command {
     let styles = command.get_styles().clone();
     let (heading, literal) = (styles.get_header(), styles.get_literal());

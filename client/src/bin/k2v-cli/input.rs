@@ -5,8 +5,7 @@ use std::io::{self, Read};
 
 use crate::failure::Failure;
 
-/// The largest value that is read into memory: more than any server's limit, so that the server can say
-/// what its limit is.
+/// The largest value that is read into memory. It exceeds any server's limit, so that the server can report its own.
 const VALUE_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
 /// The content of a file, or of the standard input for `-`.

@@ -1,7 +1,7 @@
-//! `k2v-cli`: K2V servers from the command line, for scripts and for people.
+//! `k2v-cli`: K2V servers from the command line, for scripts and for interactive use.
 //!
-//! Every command is a file: its arguments, its help, and what it does. [`scripting`] holds the commands whose syntax and output
-//! scripts rely on; [`people`] those that do the tedious parts for a person.
+//! Each command has one file with its arguments, its help and its implementation. [`scripting`] holds the commands
+//! whose syntax and output scripts rely on. [`interactive`] holds the higher-level commands for interactive use.
 
 mod address;
 mod args;
@@ -13,10 +13,10 @@ mod filter;
 mod globals;
 mod help;
 mod input;
+mod interactive;
 mod manual;
-mod misread;
+mod mistyped_options;
 mod output;
-mod people;
 mod scripting;
 mod session;
 mod terminal;
@@ -42,11 +42,11 @@ fn main() -> ExitCode {
         Ok(runtime) => runtime.block_on(run(cli.command, &mut session)),
         Err(error) => Err(Failure::io("start")(error)),
     };
-    // What was printed before a failure is printed all the same.
+    // Flush the output even after a failure.
     let flushed = session.out.flush();
     match done.and(flushed) {
         Ok(()) => ExitCode::SUCCESS,
-        // The reader of the output has read enough.
+        // The reader closed the output early, which is not an error.
         Err(Failure::OutputClosed) => ExitCode::SUCCESS,
         Err(failure) => {
             if session.globals.debug {
@@ -58,7 +58,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Prints why the arguments are not understood, or the help that they ask for.
+/// Prints the usage error, or the requested help.
 fn refuse(error: &clap::Error, arguments: &[OsString]) -> ExitCode {
     if error.use_stderr() && args::ask_for_json(arguments) {
         Terminal::new(false, true).failure(&Failure::usage(args::sentence(error)));

@@ -15,7 +15,7 @@ use crate::session::Session;
 
 const NAME: &str = "k2v-cli";
 
-/// The variable by which the script of [`Completions`] asks this program what fits.
+/// The variable through which the script of [`Completions`] requests candidates from this program.
 const COMPLETE: &str = "K2V_CLI_COMPLETE";
 
 /// Print the completions of a shell
@@ -43,7 +43,7 @@ impl Completions {
     }
 }
 
-/// Answers the script of [`Completions`], if it is the one who asks, and ends the program.
+/// If the script of [`Completions`] started this process, prints the candidates and exits.
 pub(crate) fn complete(command: fn() -> Command) {
     CompleteEnv::with_factory(command).var(COMPLETE).bin(NAME).completer(NAME).complete();
 }
@@ -63,14 +63,14 @@ pub(crate) fn profile_names() -> ArgValueCandidates {
 /// `k2v-cli man ~/.local/share/man/man1`, then `man k2v-cli`.
 #[derive(Debug, Args)]
 pub(crate) struct Man {
-    /// The directory; it is made if it does not exist
+    /// The directory; it is created if it does not exist
     #[arg(value_name = "DIR")]
     directory: PathBuf,
 }
 
 impl Man {
     pub(crate) fn run(self, command: Command) -> Result<(), Failure> {
-        // `man get` asks other programs for a page.
+        // Users may type `man get` to read a page, as in other programs.
         if !self.directory.exists()
             && let Some(name) = self.directory.to_str()
             && command.find_subcommand(name).is_some()

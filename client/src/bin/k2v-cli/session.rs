@@ -1,4 +1,4 @@
-//! What every command works with: the server, the standard output, the terminal.
+//! The context of every command: the connection, the standard output and the terminal.
 
 use k2v_client::Bucket;
 
@@ -23,44 +23,44 @@ impl Session {
         Self { globals, terminal, out }
     }
 
-    /// Where the server is and who asks.
+    /// Resolves the connection settings.
     pub(crate) fn connection(&self) -> Result<Connection, Failure> {
-        let place = self.globals.place.or_short(&self.globals.short);
+        let options = self.globals.options.or_short(&self.globals.short);
         let terminal = self.terminal;
-        let settled = connection::settle(&place, NAMES, &connection::environment, &mut |remark| {
+        let resolved = connection::resolve(&options, NAMES, &connection::environment, &mut |remark| {
             terminal.remark(&remark);
         })?;
-        self.debug(&settled);
-        Ok(settled)
+        self.debug(&resolved);
+        Ok(resolved)
     }
 
-    /// The bucket that the command is about.
+    /// The bucket that the command works on.
     pub(crate) fn bucket(&self) -> Result<Bucket, Failure> {
         let connection = self.connection()?;
         let name = connection.bucket_name()?.to_owned();
         Ok(connection.client()?.bucket(name))
     }
 
-    /// The bucket, over a client that waits out a server that is away and repeats every write: for work that compares before it
-    /// writes, where a repeat is harmless.
+    /// The bucket, with a client that waits out server downtime and retries every write. For commands that compare
+    /// before they write, where a retry is harmless.
     pub(crate) fn persistent_bucket(&self) -> Result<Bucket, Failure> {
         let connection = self.connection()?;
         let name = connection.bucket_name()?.to_owned();
         Ok(connection.persistent_client()?.bucket(name))
     }
 
-    fn debug(&self, settled: &Connection) {
+    fn debug(&self, resolved: &Connection) {
         if !self.globals.debug {
             return;
         }
         let line = |what: &str, value: &str, origin: connection::Origin| {
             self.terminal.remark(&format!("debug: {what} is {value}, {}", origin.describe()));
         };
-        line("the endpoint", &settled.endpoint.value, settled.endpoint.origin);
-        line("the region", &settled.region.value, settled.region.origin);
-        line("the key id", &settled.key_id.value, settled.key_id.origin);
-        line("the secret", "set", settled.secret.origin);
-        if let Some(bucket) = &settled.bucket {
+        line("the endpoint", &resolved.endpoint.value, resolved.endpoint.origin);
+        line("the region", &resolved.region.value, resolved.region.origin);
+        line("the key id", &resolved.key_id.value, resolved.key_id.origin);
+        line("the secret", "set", resolved.secret.origin);
+        if let Some(bucket) = &resolved.bucket {
             line("the bucket", &bucket.value, bucket.origin);
         }
     }

@@ -1,5 +1,4 @@
-//! Talking with the person at the terminal: remarks, progress, questions. Everything goes to the standard error, so that
-//! results stay clean.
+//! Messages, progress bars and prompts. All go to the standard error, so that results stay clean.
 
 use std::fmt;
 use std::io::{self, BufRead, IsTerminal, Write};
@@ -10,11 +9,12 @@ use indicatif::{HumanCount, ProgressBar, ProgressDrawTarget, ProgressState, Prog
 use crate::failure::Failure;
 use crate::output::{stderr_width, style, wrap};
 
-/// How much a command says besides its results.
+/// The standard error of a command, with its verbosity.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Terminal {
     is_quiet: bool,
-    /// Whether the standard error is read by a program: it holds one JSON object if the command fails, and nothing else.
+    /// Whether a program reads the standard error. It then holds one JSON object if the command fails, and nothing
+    /// else.
     is_json: bool,
     is_interactive: bool,
     has_colours: bool,
@@ -31,23 +31,23 @@ impl Terminal {
         }
     }
 
-    /// Whether somebody is there to answer a question.
+    /// Whether a user can answer a prompt.
     pub(crate) fn is_interactive(self) -> bool {
         self.is_interactive
     }
 
-    /// A line that is good to know, and no result.
+    /// Prints an informational line.
     pub(crate) fn remark(self, text: &str) {
         if !self.is_quiet {
-            self.say(text);
+            self.print_line(text);
         }
     }
 
-    /// Why the command failed, and what to do next.
+    /// Prints why the command failed, and the next step.
     pub(crate) fn failure(self, failure: &Failure) {
         if self.is_json {
             if let Ok(json) = serde_json::to_string(&failure.to_json()) {
-                self.say(&json);
+                self.print_line(&json);
             }
             return;
         }
@@ -57,7 +57,7 @@ impl Terminal {
         }
     }
 
-    /// An error that does not end the command.
+    /// Prints an error that does not end the command.
     pub(crate) fn error(self, text: &str) {
         if self.is_json {
             return;
@@ -67,28 +67,28 @@ impl Terminal {
         } else {
             "error".to_owned()
         };
-        self.say_after(&head, "error", text);
+        self.print_labelled(&head, "error", text);
     }
 
     fn hint(self, text: &str) {
         let head =
             if self.has_colours { format!("{}hint{:#}", style::KEY, style::KEY) } else { "hint".to_owned() };
-        self.say_after(&head, "hint", text);
+        self.print_labelled(&head, "hint", text);
     }
 
-    /// Prints a text after its label, broken between words where the terminal ends.
-    fn say_after(self, head: &str, label: &str, text: &str) {
+    /// Prints a text after its label, wrapped to the terminal's width.
+    fn print_labelled(self, head: &str, label: &str, text: &str) {
         let width = io::stderr().is_terminal().then(stderr_width);
         let text = wrap(&format!("{label}: {text}"), width).join("\n");
-        self.say(&text.replacen(label, head, 1));
+        self.print_line(&text.replacen(label, head, 1));
     }
 
     /// A closed standard error is not an error.
-    fn say(self, text: &str) {
+    fn print_line(self, text: &str) {
         let _ = writeln!(io::stderr(), "{text}");
     }
 
-    /// Asks before something is destroyed. Only for a terminal that [is interactive](Self::is_interactive).
+    /// Asks for confirmation of a destructive action. Only for a terminal that [is interactive](Self::is_interactive).
     pub(crate) fn confirm(self, question: &str) -> Result<(), Failure> {
         let answer = ask(&format!("{question} [y/N] "))?;
         match answer.to_ascii_lowercase().as_str() {
@@ -97,13 +97,13 @@ impl Terminal {
         }
     }
 
-    /// A bar for a number of things that is known; silent where there is no terminal.
+    /// A progress bar for a known number of things; hidden without a terminal.
     pub(crate) fn bar(self, total: u64, noun: &'static str) -> ProgressBar {
         let template = format!("{{wide_bar}} {{human_pos}}/{{human_len}} {noun}, {{rate}}, {{eta}} left");
         styled(self.progress(Some(total)), &template)
     }
 
-    /// A bar for a number of bytes that is known.
+    /// A progress bar for a known number of bytes.
     pub(crate) fn byte_bar(self, total: u64) -> ProgressBar {
         let template =
             "{wide_bar} {binary_bytes}/{binary_total_bytes}, {binary_bytes_per_sec}, {eta} left".to_owned();
@@ -121,7 +121,7 @@ impl Terminal {
         styled(self.progress(None), "{spinner} {binary_bytes}, {binary_bytes_per_sec}, {elapsed} so far")
     }
 
-    /// Whether a bar would be seen, so that it is worth finding out how long the work is.
+    /// Whether a progress bar would be visible, so that it is worth computing its total.
     pub(crate) fn shows_progress(self) -> bool {
         !self.is_quiet && io::stderr().is_terminal()
     }

@@ -1,4 +1,4 @@
-//! Routing and the nine calls, after `the K2V protocol` as the project writes it down.
+//! Routing and the nine calls, as the project's description of the K2V protocol defines them.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ pub(super) fn refusal(status: u16, code: &str) -> Response<Full<Bytes>> {
     json_answer(status, &body)
 }
 
-/// A page for people, as proxies send them.
+/// An HTML error page, as proxies send.
 pub(super) fn page(status: u16) -> Response<Full<Bytes>> {
     let answer = Response::builder().status(status).header("content-type", "text/html");
     answer.body("<html>something else</html>".into()).unwrap()
@@ -101,13 +101,13 @@ async fn poll_range(pk: &str, body: &[u8], store: &Store) -> Answer {
     if !wait(store, timeout, is_changed).await {
         return Ok(empty(304));
     }
-    // The marker first: a write in between then comes twice, never not at all.
+    // Take the marker first, so that a concurrent write is returned twice instead of never.
     let marker = token(store.count());
     let items: Json = changed().iter().map(|(sk, item)| entry(sk, item)).collect();
     Ok(json_answer(200, &json!({"seenMarker": marker, "items": items})))
 }
 
-/// Waits until something holds; `false` if it did not in time.
+/// Waits until `holds` is true. Returns false on timeout.
 async fn wait(store: &Store, seconds: u64, holds: impl Fn() -> bool) -> bool {
     let mut written = store.subscribe();
     let timeout = SECOND * u32::try_from(seconds).unwrap();
@@ -223,7 +223,7 @@ impl Range {
         is_above && is_below && key.starts_with(self.prefix.as_deref().unwrap_or_default())
     }
 
-    /// What of `entries` is listed, and where the next page starts.
+    /// The listed part of `entries`, and the start of the next page.
     fn list(&self, mut entries: Vec<(String, Json)>) -> (Vec<Json>, Option<String>) {
         entries.retain(|(key, _)| self.holds(key));
         if self.reverse {

@@ -44,7 +44,7 @@ pub(crate) enum Fault {
     HangUpAfterwards,
     /// No answer ever comes.
     Stall,
-    /// A page of something else, with status 200.
+    /// A response with status 200 that is not K2V.
     Nonsense,
 }
 
@@ -55,7 +55,7 @@ pub(crate) struct Arrived {
     pub(crate) user_agent: String,
 }
 
-/// What connections share.
+/// The state that all connections share.
 struct Shared {
     store: Arc<Store>,
     faults: Mutex<VecDeque<Fault>>,
@@ -65,7 +65,7 @@ struct Shared {
     is_frozen: watch::Sender<bool>,
 }
 
-/// A request that is being answered, until its answer is made or its client gone.
+/// Counts a request until it is answered or its client disconnects.
 struct InFlight(Arc<Shared>);
 
 impl InFlight {
@@ -120,7 +120,7 @@ impl Server {
         Self { shared, address, scheme, tasks }
     }
 
-    /// Stops at once, connections and all; what was stored can be served again.
+    /// Stops at once and closes all connections. The returned store can be served again.
     pub(crate) async fn kill(mut self) -> Arc<Store> {
         self.tasks.shutdown().await;
         Arc::clone(&self.shared.store)
@@ -131,12 +131,12 @@ impl Server {
         self.shared.faults.lock().unwrap().extend(faults);
     }
 
-    /// As a process that is stopped: connections are taken, and nothing is answered until it goes on.
+    /// Imitates a stopped process: connections are accepted, but nothing is answered until it is unfrozen.
     pub(crate) fn freeze(&self, is_frozen: bool) {
         self.shared.is_frozen.send_replace(is_frozen);
     }
 
-    /// All requests so far, without the trials by which a client finds out whether the server answers.
+    /// All requests so far, without the client's probes.
     pub(crate) fn arrived(&self) -> Vec<Arrived> {
         self.shared.arrived.lock().unwrap().clone()
     }
@@ -146,7 +146,7 @@ impl Server {
         self.shared.connections.load(Ordering::Relaxed)
     }
 
-    /// Waits until so many requests are being answered.
+    /// Waits until `wanted` requests are in flight.
     pub(crate) async fn until_in_flight(&self, wanted: usize) {
         let mut in_flight = self.shared.in_flight.subscribe();
         in_flight.wait_for(|count| *count == wanted).await.unwrap();
@@ -160,7 +160,7 @@ impl Server {
         format!("{}://{}", self.scheme, self.address)
     }
 
-    /// A client that repeats without pauses.
+    /// A client that retries without pauses.
     pub(crate) fn builder(&self) -> ClientBuilder {
         let no_pause = std::time::Duration::ZERO;
         K2vClient::builder(REGION, self.endpoint(), KEY, SECRET)
@@ -199,7 +199,7 @@ where
 {
     let service = service_fn(move |request| serve(request, Arc::clone(&shared)));
     let builder = auto::Builder::new(TokioExecutor::new());
-    // An injected fault ends the connection with an error; the client is who has to notice.
+    // An injected fault ends the connection with an error, which the client has to notice.
     let _ended = builder.serve_connection(TokioIo::new(stream), service).await;
 }
 
@@ -214,7 +214,7 @@ async fn serve(request: Request<Incoming>, shared: Arc<Shared>) -> Result<Respon
     let body = body.collect().await.map_err(|_| Broken)?.to_bytes();
     let mut is_frozen = shared.is_frozen.subscribe();
     is_frozen.wait_for(|is_frozen| !is_frozen).await.map_err(|_| Broken)?;
-    // Trials meet no fault: those are meant for the calls of a story.
+    // Probes get no faults, which are meant for the calls of the test.
     if head.uri.path().ends_with("/k2v-client-trial") {
         return Ok(answer::refusal(404, "NoSuchKey"));
     }

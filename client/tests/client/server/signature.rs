@@ -1,4 +1,4 @@
-//! Signs what arrived once more, with another implementation, and compares.
+//! Signs each received request again with another implementation, and compares the signatures.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -47,7 +47,7 @@ fn signed_again(head: &Parts, body: &[u8], signed_names: &str, time: SystemTime)
         .build()
         .unwrap()
         .into();
-    // What signing adds by itself is left to it, so that it is compared as well.
+    // Headers that the signer adds are left to it, so that they are compared too.
     let headers = signed_names
         .split(';')
         .filter(|name| !["x-amz-date", "x-amz-content-sha256"].contains(name))

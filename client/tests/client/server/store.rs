@@ -1,5 +1,5 @@
-//! What the server holds. There is one replica, so one counter orders all writes, and a token is the
-//! counter's value when an item was read.
+//! The server's data. There is one replica, so one counter orders all writes, and a token is the counter's value at the
+//! time of the read.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -44,7 +44,7 @@ struct Contents {
     count: u64,
 }
 
-/// Everything the server keeps over a restart.
+/// The data that survives a restart of the server.
 #[derive(Default)]
 pub(crate) struct Store {
     contents: Mutex<Contents>,
@@ -52,7 +52,7 @@ pub(crate) struct Store {
 }
 
 impl Store {
-    /// Writes beside everything that came after `seen`.
+    /// Writes a value, keeping the values that were written after `seen`.
     pub(crate) fn write(&self, pk: &str, sk: &str, seen: u64, value: Stored) {
         let mut contents = self.contents.lock().unwrap();
         contents.count += 1;
@@ -87,7 +87,7 @@ impl Store {
         keys
     }
 
-    /// Tells of writes.
+    /// Subscribes to writes.
     pub(crate) fn subscribe(&self) -> watch::Receiver<()> {
         self.written.subscribe()
     }

@@ -1,4 +1,4 @@
-//! Whether an answer is the right one.
+//! Checks the responses of a benchmark.
 
 use k2v_client::Value;
 use serde::Deserialize;
@@ -27,7 +27,7 @@ struct RangeItem {
 }
 
 impl Checker {
-    /// An error is a sentence that the report counts.
+    /// Checks one response. The report counts the errors by their text.
     pub(crate) fn check(&self, kind: Kind, number: u64, status: u16, body: &[u8]) -> Result<(), String> {
         let expected = match kind {
             Kind::Read | Kind::Range(_) => 200,
@@ -51,14 +51,16 @@ impl Checker {
     fn check_range(&self, number: u64, limit: u64, body: &[u8]) -> Result<(), String> {
         let answers: Vec<RangeAnswer> =
             serde_json::from_slice(body).map_err(|error| format!("a range is not JSON: {error}"))?;
-        let [answer] = answers.as_slice() else { return Err("a range has not one result".into()) };
+        let [answer] = answers.as_slice() else {
+            return Err("a range response does not have exactly one result".into());
+        };
         let partition = number % self.keys.partitions();
         let expected: Vec<u64> = (0..limit)
             .map(|index| partition + index * self.keys.partitions())
             .take_while(|item| *item < self.populated)
             .collect();
         if answer.items.len() != expected.len() {
-            return Err("a range has not as many items as were written".into());
+            return Err("a range does not have as many items as were written".into());
         }
         for (item, expected) in answer.items.iter().zip(expected) {
             if item.sk != Keyspace::sk(expected) || item.v != [Value::from(self.keys.value(expected))] {
@@ -69,7 +71,7 @@ impl Checker {
     }
 }
 
-/// The start of an error's body: enough to know it.
+/// The start of an error body, enough to identify the error.
 fn excerpt(body: &[u8]) -> String {
     #[derive(Deserialize)]
     struct ErrorBody {
@@ -102,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_status_is_an_error_with_the_servers_words() {
+    fn a_wrong_status_is_an_error_with_the_servers_message() {
         let body = br#"{"code":"ServiceUnavailable","message":"no quorum"}"#;
         let error = checker().check(Kind::Insert, 1, 503, body).unwrap_err();
         assert_eq!(error, "status 503: ServiceUnavailable: no quorum");

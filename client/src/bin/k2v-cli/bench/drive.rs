@@ -1,4 +1,4 @@
-//! Driving a workload: as many connections as asked for, each one request at a time, until time or requests run out.
+//! Runs a workload over several connections, each with one request at a time, until time or requests run out.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -20,7 +20,7 @@ use crate::failure::Failure;
 /// Latencies in microseconds, up to a minute, to three digits.
 pub(crate) type Latencies = Histogram<u64>;
 
-/// The longest latency that is told apart.
+/// The longest latency that the histogram resolves.
 const LATENCY_MAX_US: u64 = 60_000_000;
 
 /// How many different errors are kept.
@@ -32,15 +32,15 @@ pub(crate) fn latencies() -> Result<Latencies, Failure> {
         .map_err(|error| Failure::other(format!("cannot make a histogram: {error}")))
 }
 
-/// Whole microseconds, at least one: what a histogram can hold.
+/// Converts to whole microseconds, at least one, as the histogram requires.
 pub(crate) fn microseconds(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX).max(1)
 }
 
-/// What a connection sends next.
+/// The source of a connection's requests.
 #[derive(Debug)]
 pub(crate) enum Source {
-    /// Any of these requests, as often as one likes.
+    /// Random requests from this pool, with repetition.
     Random(Pool),
     /// Each of these requests once.
     Each { pool: Pool, next: AtomicU64 },
@@ -86,20 +86,20 @@ impl Source {
 pub(crate) struct Job {
     /// One source, or two to choose between.
     pub(crate) sources: Vec<Source>,
-    /// How many of a hundred requests come from the first source.
+    /// The percentage of requests from the first source.
     pub(crate) first_share_percent: u32,
     pub(crate) checker: Checker,
     pub(crate) stop: Stop,
 }
 
-/// When driving ends.
+/// The conditions that end a job.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Until {
     pub(crate) duration: Duration,
     pub(crate) requests: u64,
 }
 
-/// What came of it.
+/// The results of a job.
 #[derive(Debug)]
 pub(crate) struct Outcome {
     pub(crate) latencies: Latencies,
@@ -143,9 +143,9 @@ impl Outcome {
     }
 }
 
-/// What the connections of a job share.
+/// The state that the connections of a job share.
 #[derive(Debug)]
-struct Shared {
+struct JobState {
     job: Arc<Job>,
     address: String,
     deadline: Instant,
@@ -167,7 +167,7 @@ pub(crate) async fn drive(
         );
     }
     let started = Instant::now();
-    let shared = Arc::new(Shared {
+    let shared = Arc::new(JobState {
         job: Arc::clone(job),
         address: address.to_owned(),
         deadline: started + until.duration,
@@ -188,7 +188,7 @@ pub(crate) async fn drive(
 }
 
 /// One connection, from its first request to its last.
-async fn work(mut wire: Wire, shared: Arc<Shared>) -> Result<Outcome, Failure> {
+async fn work(mut wire: Wire, shared: Arc<JobState>) -> Result<Outcome, Failure> {
     let job = &shared.job;
     let mut outcome = Outcome::new()?;
     let mut rng = SmallRng::seed_from_u64(rand::random());

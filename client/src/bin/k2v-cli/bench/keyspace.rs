@@ -1,16 +1,17 @@
-//! The items of a benchmark: a number gives key and value, so nothing has to be remembered.
+//! The items of a benchmark. Key and value are derived from the item's number, so nothing has to be stored.
 
 /// How many digits a partition's number has in its key: keys of one length make requests of one length.
 const PARTITION_DIGITS: usize = 6;
 /// How many digits an item's number has in its sort key.
 const ITEM_DIGITS: usize = 12;
-/// A value begins with so many digits of its item's number. A multiple of three, so that they keep to themselves in base64.
+/// A value starts with this many digits of its item's number. It is a multiple of three, so that base64 encodes them
+/// separately from the rest.
 pub(crate) const VALUE_DIGITS: usize = 15;
 
 /// The largest number of partitions.
 pub(crate) const PARTITIONS_MAX: u64 = 1_000_000;
 
-/// Which items there are, and what is in them.
+/// The keys and values of a set of items.
 #[derive(Clone, Debug)]
 pub(crate) struct Keyspace {
     prefix: String,
@@ -19,7 +20,7 @@ pub(crate) struct Keyspace {
 }
 
 impl Keyspace {
-    /// Items spread over `partitions` partitions whose keys begin with `prefix`, with values of so many bytes.
+    /// Items spread over `partitions` partitions whose keys start with `prefix`, with values of `value_bytes` bytes.
     pub(crate) fn new(prefix: String, partitions: u64, value_bytes: usize) -> Self {
         Self { prefix, partitions: partitions.clamp(1, PARTITIONS_MAX), filler: filler(value_bytes) }
     }
@@ -33,7 +34,7 @@ impl Keyspace {
         format!("{}{partition:0PARTITION_DIGITS$}", self.prefix)
     }
 
-    /// The key of the partition that an item is in. Neighbours are in different ones.
+    /// The partition key of an item. Consecutive items are in different partitions.
     pub(crate) fn pk(&self, item: u64) -> String {
         self.partition_key(item % self.partitions)
     }
@@ -42,7 +43,7 @@ impl Keyspace {
         format!("{item:0ITEM_DIGITS$}")
     }
 
-    /// The item's number, as its value begins with it.
+    /// The start of an item's value: its number.
     pub(crate) fn value_head(item: u64) -> [u8; VALUE_DIGITS] {
         let mut head = [b'0'; VALUE_DIGITS];
         let (mut rest, mut at) = (item, VALUE_DIGITS);

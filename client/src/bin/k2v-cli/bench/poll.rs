@@ -1,8 +1,8 @@
-//! The poll workload: how long after a write its poller wakes.
+//! The poll workload: the delay from a write to the wake-up of its poller.
 //!
-//! Every connection has an item of its own. It polls the item with the token it knows and writes to it at once: the time from
-//! the write's start to the poll's answer is what is measured. Tokens are not known ahead, so these requests are
-//! made by the client library as they come.
+//! Every connection has its own item. It polls the item with its current token and writes to it at once. The measured
+//! time runs from the start of the write to the poll's response. Tokens are not known in advance, so the client library
+//! builds these requests on the fly.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

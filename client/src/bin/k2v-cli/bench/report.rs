@@ -1,4 +1,4 @@
-//! The result of a workload, for people and for programs.
+//! The result of a workload, as a table row and as JSON.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ pub(crate) struct Report {
     requests_per_second: f64,
     items_per_second: f64,
     latency_us: LatencyUs,
-    /// What went wrong, and how often.
+    /// The number of failures, by message.
     failures: BTreeMap<String, u64>,
 }
 

@@ -1,8 +1,9 @@
-//! Requests that are ready before they are sent.
+//! Pre-signed requests.
 //!
-//! All requests of a workload have the same length and differ in a few places: keys, the head of the value, the digest of the
-//! body, the signature. So one request is rendered as a template, and of every other only digest and signature are kept, 64 bytes.
-//! To send one costs a few copies; hashing and signing are done before the clock starts.
+//! All requests of a workload have the same length and differ in only a few places: the keys, the head of the value,
+//! the digest of the body and the signature. So one request is rendered as a template, and for each other one only the
+//! digest and signature are kept (64 bytes). Sending one costs a few copies, because hashing and signing happen before
+//! the clock starts.
 
 use std::num::NonZero;
 use std::ops::Range;
@@ -27,9 +28,9 @@ pub(crate) enum Kind {
     Read,
     /// Inserts the item.
     Insert,
-    /// Inserts as many items as this, all of one partition.
+    /// Inserts this many items into one partition.
     Batch(u64),
-    /// Reads so many items of the partition.
+    /// Reads this many items of the partition.
     Range(u64),
 }
 
@@ -38,7 +39,7 @@ impl Kind {
     fn first_item(self, keys: &Keyspace, number: u64) -> u64 {
         match self {
             Self::Read | Self::Insert | Self::Range(_) => number,
-            // The items of a batch lie a round of partitions apart, so that they share one.
+            // The numbers of a batch's items differ by the number of partitions, so that they share one.
             Self::Batch(size) => {
                 let round = number / keys.partitions();
                 round * keys.partitions() * size + number % keys.partitions()
@@ -76,16 +77,16 @@ impl Kind {
     }
 }
 
-/// Where a template changes from request to request.
+/// A position at which the template differs between requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Patch {
     /// The partition key.
     PartitionKey(usize),
-    /// The sort key of the so-manyth item.
+    /// The sort key of the nth item.
     SortKey(usize, u64),
-    /// The head of the so-manyth item's value, as it is.
+    /// The head of the nth item's value, as raw bytes.
     Value(usize, u64),
-    /// The head of the so-manyth item's value, in base64.
+    /// The head of the nth item's value, in base64.
     Base64Value(usize, u64),
     Digest(usize),
     Signature(usize),
@@ -99,9 +100,9 @@ pub(crate) struct Template {
     patches: Vec<Patch>,
 }
 
-/// What has to be computed for each request.
+/// The digest and signature of one request.
 #[derive(Clone, Copy, Debug)]
-struct Seal {
+struct Signing {
     digest: [u8; 32],
     signature: [u8; 32],
 }
@@ -112,7 +113,7 @@ pub(crate) struct Pool {
     pub(crate) template: Template,
     keys: Keyspace,
     first: u64,
-    seals: Vec<Seal>,
+    signings: Vec<Signing>,
 }
 
 impl Pool {
@@ -126,37 +127,37 @@ impl Pool {
     ) -> Result<Self, Failure> {
         let now = SystemTime::now();
         let template = Template::new(client, bucket, kind, keys, numbers.start, now)?;
-        let seal = |number| -> Result<Seal, Failure> {
+        let signing = |number| -> Result<Signing, Failure> {
             let call = kind.call(bucket, keys, number).map_err(k2v_client::Error::from)?;
-            seal_of(&client.signed_request_at(&call, now)?)
+            signing_of(&client.signed_request_at(&call, now)?)
         };
         let cores = thread::available_parallelism().map_or(1, NonZero::get) as u64;
         let share = (numbers.end - numbers.start).div_ceil(cores).max(1);
-        let seals = thread::scope(|scope| {
+        let signings = thread::scope(|scope| {
             let workers: Vec<_> = (0..cores)
                 .map(|core| {
                     let start = (numbers.start + core * share).min(numbers.end);
                     let end = (start + share).min(numbers.end);
-                    scope.spawn(move || (start..end).map(seal).collect::<Result<Vec<_>, _>>())
+                    scope.spawn(move || (start..end).map(signing).collect::<Result<Vec<_>, _>>())
                 })
                 .collect();
-            let mut seals = Vec::new();
+            let mut signings = Vec::new();
             for worker in workers {
                 let signed = worker.join().map_err(|_| Failure::other("a signing thread failed"))?;
-                seals.extend(signed?);
+                signings.extend(signed?);
             }
-            Ok::<_, Failure>(seals)
+            Ok::<_, Failure>(signings)
         })?;
-        Ok(Self { template, keys: keys.clone(), first: numbers.start, seals })
+        Ok(Self { template, keys: keys.clone(), first: numbers.start, signings })
     }
 
     pub(crate) fn numbers(&self) -> Range<u64> {
-        self.first..self.first + self.seals.len() as u64
+        self.first..self.first + self.signings.len() as u64
     }
 
-    /// Makes `buffer`, which holds a request of this pool, the request of another number.
+    /// Patches `buffer`, which holds a request of this pool, into the request with `number`.
     pub(crate) fn render(&self, number: u64, buffer: &mut [u8]) {
-        let seal = &self.seals[usize::try_from(number - self.first).unwrap_or(usize::MAX)];
+        let signing = &self.signings[usize::try_from(number - self.first).unwrap_or(usize::MAX)];
         let kind = self.template.kind;
         let first = kind.first_item(&self.keys, number);
         let item = |index: u64| first + index * self.keys.partitions();
@@ -168,8 +169,8 @@ impl Pool {
                 Patch::Base64Value(at, index) => {
                     put(buffer, at, STANDARD.encode(Keyspace::value_head(item(index))).as_bytes());
                 }
-                Patch::Digest(at) => put(buffer, at, hex::encode(seal.digest).as_bytes()),
-                Patch::Signature(at) => put(buffer, at, hex::encode(seal.signature).as_bytes()),
+                Patch::Digest(at) => put(buffer, at, hex::encode(signing.digest).as_bytes()),
+                Patch::Signature(at) => put(buffer, at, hex::encode(signing.signature).as_bytes()),
             }
         }
     }
@@ -199,7 +200,7 @@ impl Template {
     ) -> Result<Self, Failure> {
         let call = kind.call(bucket, keys, number).map_err(k2v_client::Error::from)?;
         let request = client.signed_request_at(&call, now)?;
-        let seal = seal_of(&request)?;
+        let signing = signing_of(&request)?;
         let (bytes, body_at) = render(request);
         let mut search = Search { bytes: &bytes, at: 0, patches: Vec::new() };
         let first = kind.first_item(keys, number);
@@ -211,7 +212,7 @@ impl Template {
             }
             Kind::Batch(_) | Kind::Range(_) => {}
         }
-        search.seals(&seal);
+        search.signings(&signing);
         search.at = body_at;
         match kind {
             Kind::Insert if keys.values_have_heads() => search.patches.push(Patch::Value(body_at, 0)),
@@ -233,7 +234,7 @@ impl Template {
     }
 }
 
-/// Looks for the places to patch, from front to back.
+/// Finds the positions to patch, from front to back.
 struct Search<'a> {
     bytes: &'a [u8],
     at: usize,
@@ -250,15 +251,15 @@ impl Search<'_> {
     }
 
     /// Digest and signature may come in any order, and the digest is not always there twice.
-    fn seals(&mut self, seal: &Seal) {
+    fn signings(&mut self, signing: &Signing) {
         let start = self.at;
-        self.find(hex::encode(seal.digest).as_bytes(), Patch::Digest);
+        self.find(hex::encode(signing.digest).as_bytes(), Patch::Digest);
         self.at = start;
-        self.find(hex::encode(seal.signature).as_bytes(), Patch::Signature);
+        self.find(hex::encode(signing.signature).as_bytes(), Patch::Signature);
     }
 }
 
-/// The request as it goes over the wire, and where its body begins.
+/// The wire bytes of a request, and the offset of its body.
 fn render(request: Request<Full<Bytes>>) -> (Vec<u8>, usize) {
     let (head, body) = request.into_parts();
     let body = body.collect().now_or_never().and_then(Result::ok).map(http_body_util::Collected::to_bytes);
@@ -280,14 +281,14 @@ fn render(request: Request<Full<Bytes>>) -> (Vec<u8>, usize) {
     (bytes, body_at)
 }
 
-fn seal_of(request: &Request<Full<Bytes>>) -> Result<Seal, Failure> {
+fn signing_of(request: &Request<Full<Bytes>>) -> Result<Signing, Failure> {
     let header = |name: &str| request.headers().get(name).and_then(|value| value.to_str().ok());
     let digest = header("x-amz-content-sha256").and_then(decode);
     let signature = header("authorization")
         .and_then(|text| text.rsplit_once("Signature="))
         .and_then(|(_, hex)| decode(hex));
     match (digest, signature) {
-        (Some(digest), Some(signature)) => Ok(Seal { digest, signature }),
+        (Some(digest), Some(signature)) => Ok(Signing { digest, signature }),
         (None, _) | (_, None) => Err(Failure::other("the signed request has no digest or no signature")),
     }
 }
@@ -303,7 +304,7 @@ const _: () = assert!(VALUE_DIGITS.is_multiple_of(3), "base64 would mix the head
 mod tests {
     use super::*;
 
-    /// Renders a request from the pool, and anew: both must be the same bytes.
+    /// Checks that a request from the pool has the same bytes as a freshly rendered one.
     fn check(kind: Kind, value_bytes: usize) {
         let client = K2vClient::new("garage", "http://h:1", "GK1", "hush").unwrap();
         let keys = Keyspace::new("run-".into(), 7, value_bytes);
@@ -313,7 +314,7 @@ mod tests {
         for number in [39, 10, 25, 24] {
             pool.render(number, &mut buffer);
             let fresh = Pool::sign(&client, "b", kind, &keys, number..number + 1).unwrap();
-            // The two were signed at different times: what differs may only be the time and its signature.
+            // The two were signed at different times, so only the time and the signature may differ.
             let text = String::from_utf8_lossy(&buffer);
             let fresh_text = String::from_utf8_lossy(&fresh.template.bytes).into_owned();
             for (line, fresh_line) in text.split("\r\n").zip(fresh_text.split("\r\n")) {
@@ -321,13 +322,13 @@ mod tests {
                     assert_eq!(line, fresh_line);
                 }
             }
-            let seal = pool.seals[usize::try_from(number - 10).unwrap()];
-            assert!(text.contains(&hex::encode(seal.signature)), "{text}");
+            let signing = pool.signings[usize::try_from(number - 10).unwrap()];
+            assert!(text.contains(&hex::encode(signing.signature)), "{text}");
         }
     }
 
     #[test]
-    fn a_request_from_the_pool_is_the_request_itself() {
+    fn a_pooled_request_equals_a_freshly_rendered_one() {
         check(Kind::Read, 256);
         check(Kind::Insert, 256);
         check(Kind::Insert, 3);

@@ -1,4 +1,4 @@
-//! Ending a run early, without leaving anything behind.
+//! Ends a run early and still cleans up.
 
 use std::io;
 use std::process;
@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use crate::failure::Exit;
 use crate::terminal::Terminal;
 
-/// Set by SIGINT or SIGTERM. Every connection checks it before each request and ends, so that no request is in flight when the
-/// clean-up begins: what arrived after it would stay.
+/// Set by SIGINT or SIGTERM. Every connection checks it before each request, so that no request is in flight when the
+/// clean-up starts. A write that arrived later would not be deleted.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Stop(Arc<AtomicBool>);
 

@@ -1,4 +1,4 @@
-//! One connection: HTTP/1.1 by hand, one request at a time, so that the load generator costs as little as it can.
+//! A minimal HTTP/1.1 connection with one request at a time, which keeps the load generator cheap.
 
 use std::io;
 use std::time::Duration;
@@ -43,7 +43,7 @@ pub(crate) struct Wire {
     pub(crate) body: Vec<u8>,
 }
 
-/// How an answer's body ends.
+/// How the end of a response body is marked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Framing {
     Length(usize),
@@ -66,7 +66,7 @@ impl Wire {
         Ok(Self { stream, received: Vec::with_capacity(64 * 1024), body: Vec::new() })
     }
 
-    /// Sends a request and reads the answer; its status is returned, its body kept.
+    /// Sends a request and reads the response. Returns its status and keeps its body.
     pub(crate) async fn exchange(&mut self, request: &[u8]) -> Result<u16, WireError> {
         timeout(REQUEST_TIMEOUT, self.exchange_untimed(request)).await.map_err(|_| WireError::Timeout)?
     }
@@ -141,8 +141,8 @@ fn parse_head(bytes: &[u8]) -> Result<Option<Head>, WireError> {
     Ok(Some(Head { status, length, framing }))
 }
 
-/// Where a chunk's data lies and where the next chunk begins; `None` until all of it is there. Trailers, which no K2V
-/// server sends, are not understood.
+/// The range of a chunk's data and the start of the next chunk; `None` until it is complete. Trailers are not
+/// supported, because no K2V server sends them.
 fn chunk(bytes: &[u8], at: usize) -> Result<Option<(std::ops::Range<usize>, usize)>, WireError> {
     let parsed = httparse::parse_chunk_size(&bytes[at..]).map_err(|_| WireError::NoLength)?;
     let httparse::Status::Complete((head, length)) = parsed else { return Ok(None) };
@@ -169,7 +169,7 @@ mod tests {
                 let mut request = [0; 4];
                 stream.read_exact(&mut request).await.unwrap();
                 for piece in answer.chunks(piece) {
-                    // A client that has seen enough may be gone.
+                    // The client may already have disconnected.
                     if stream.write_all(piece).await.is_err() {
                         return;
                     }
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_not_an_answer_is_an_error() {
+    async fn an_invalid_response_is_an_error() {
         check(b"SSH-2.0-OpenSSH\r\n\r\n", Err("not HTTP")).await;
         check(b"HTTP/1.1 200 OK\r\n\r\n", Err("length cannot be told")).await;
         check(b"HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nhel", Err("closed")).await;

@@ -1,8 +1,8 @@
-//! What is measured.
+//! The workloads of a benchmark.
 
 use clap::ValueEnum;
 
-/// What is measured.
+/// A workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Workload {
     /// One value a request, each under a new key
@@ -34,7 +34,7 @@ impl Workload {
         }
     }
 
-    /// Whether it reads items that must be there.
+    /// Whether the workload reads items that must already exist.
     pub(crate) fn reads(self) -> bool {
         match self {
             Self::Read | Self::Mixed | Self::Range => true,

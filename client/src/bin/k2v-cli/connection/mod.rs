@@ -1,10 +1,10 @@
-//! Where the server is and who asks: options, profiles and the environment, settled.
+//! Resolves the connection settings from options, profiles and the environment.
 //!
-//! From strong to weak: options; a profile that is named; the environment; the default profile; built-in defaults. A
-//! named profile is stronger than the environment so that `--profile work` never signs with the keys of
-//! another server which happen to be exported.
+//! The order of precedence is: options, a named profile, the environment, the default profile, built-in defaults. A
+//! named profile overrides the environment so that `--profile work` never signs with the exported keys of another
+//! server.
 
-mod place;
+mod options;
 mod profile;
 mod profile_edit;
 mod secret;
@@ -17,7 +17,7 @@ use k2v_client::{K2vClient, RepeatWrites, RetryPolicy};
 
 use crate::failure::Failure;
 
-pub(crate) use place::{Place, ShortPlace};
+pub(crate) use options::{ConnectionOptions, ShortConnectionOptions};
 pub(crate) use profile::{Profile, load as load_profiles, path as profile_path};
 pub(crate) use profile_edit::{add as add_profile, set_default as set_default_profile};
 pub(crate) use secret::Secret;
@@ -51,7 +51,7 @@ impl Origin {
     }
 }
 
-/// What a client needs, complete but for the bucket.
+/// The resolved settings of a client. Only the bucket may be missing.
 #[derive(Clone, Debug)]
 pub(crate) struct Connection {
     pub(crate) endpoint: Setting<String>,
@@ -63,7 +63,7 @@ pub(crate) struct Connection {
     pub(crate) request_timeout: Option<Duration>,
 }
 
-/// The variables of one end of the wire. `copy` has two ends, with names of their own.
+/// The names of the environment variables of one connection. `copy` has two connections with different names.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Names {
     pub(crate) profile: &'static str,
@@ -84,44 +84,48 @@ pub(crate) const NAMES: Names = Names {
     bucket: "K2V_BUCKET",
 };
 
-/// The environment, read one variable at a time. A line end after a value is no part of it, and a variable that holds nothing else counts as
-/// unset.
+/// Reads an environment variable. A trailing line end is removed, and an empty variable counts as unset.
 pub(crate) fn environment(name: &str) -> Option<String> {
     std::env::var(name).ok().map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())
 }
 
-/// Settles where to go. `remark` is called with what is odd but not an error.
-pub(crate) fn settle(
-    place: &Place,
+/// Resolves the settings. `remark` is called with warnings.
+pub(crate) fn resolve(
+    options: &ConnectionOptions,
     names: Names,
     env: &dyn Fn(&str) -> Option<String>,
     remark: &mut dyn FnMut(String),
 ) -> Result<Connection, Failure> {
-    let (named, default) = profiles(place, names, env, remark)?;
+    let (named, default) = profiles(options, names, env, remark)?;
     let named_secret = named.secret().map_err(|error| Failure::Settings(error.to_string()))?;
     let default_secret = default.secret().map_err(|error| Failure::Settings(error.to_string()))?;
-    let timeout = place.request_timeout.or(named.request_timeout).or(default.request_timeout);
+    let timeout = options.request_timeout.or(named.request_timeout).or(default.request_timeout);
     let missing = |what, option, variable| {
         Failure::Settings(format!(
             "{what} is not known: give {option}, set {variable}, or write it into a profile of ~/.config/k2v/config.toml"
         ))
     };
     Ok(Connection {
-        endpoint: first([&place.endpoint, &named.endpoint, &env(names.endpoint), &default.endpoint])
+        endpoint: first([&options.endpoint, &named.endpoint, &env(names.endpoint), &default.endpoint])
             .ok_or_else(|| missing("the server's address", "--endpoint http://HOST:PORT", names.endpoint))?,
-        region: first([&place.region, &named.region, &env(names.region), &default.region])
+        region: first([&options.region, &named.region, &env(names.region), &default.region])
             .unwrap_or(Setting { value: "garage".into(), origin: Origin::BuiltIn }),
-        key_id: first([&place.key_id, &named.key_id, &env(names.key_id), &default.key_id])
+        key_id: first([&options.key_id, &named.key_id, &env(names.key_id), &default.key_id])
             .ok_or_else(|| missing("the id of the access key", "--key-id ID", names.key_id))?,
-        secret: first([&place.secret, &named_secret, &env(names.secret).map(Secret::from), &default_secret])
-            .ok_or_else(|| missing("the secret of the access key", "--secret SECRET", names.secret))?,
-        bucket: first([&place.bucket, &named.bucket, &env(names.bucket), &default.bucket]),
-        ca_file: place.ca_file.clone().or(named.ca_file).or(default.ca_file),
+        secret: first([
+            &options.secret,
+            &named_secret,
+            &env(names.secret).map(Secret::from),
+            &default_secret,
+        ])
+        .ok_or_else(|| missing("the secret of the access key", "--secret SECRET", names.secret))?,
+        bucket: first([&options.bucket, &named.bucket, &env(names.bucket), &default.bucket]),
+        ca_file: options.ca_file.clone().or(named.ca_file).or(default.ca_file),
         request_timeout: timeout.map(Duration::from_secs),
     })
 }
 
-/// The first of the four sources that has something, from strong to weak.
+/// The value of the first of the four sources that has one, in order of precedence.
 fn first<T: Clone>([option, named, environment, default]: [&Option<T>; 4]) -> Option<Setting<T>> {
     [
         (option, Origin::Option),
@@ -133,15 +137,15 @@ fn first<T: Clone>([option, named, environment, default]: [&Option<T>; 4]) -> Op
     .find_map(|(value, origin)| Some(Setting { value: value.clone()?, origin }))
 }
 
-/// The profile that is named and the default one; one of the two is empty.
+/// The named profile and the default profile. One of the two is empty.
 fn profiles(
-    place: &Place,
+    options: &ConnectionOptions,
     names: Names,
     env: &dyn Fn(&str) -> Option<String>,
     remark: &mut dyn FnMut(String),
 ) -> Result<(Profile, Profile), Failure> {
     let usage = |error: profile::ProfileError| Failure::Settings(error.to_string());
-    let name = place.profile.clone().or_else(|| env(names.profile));
+    let name = options.profile.clone().or_else(|| env(names.profile));
     let Some(path) = profile::path(env) else {
         return match name {
             Some(name) => Err(Failure::Settings(format!(
@@ -163,7 +167,7 @@ fn profiles(
 }
 
 impl Connection {
-    /// Each node by itself, where the endpoint is a list.
+    /// One connection for each node in the endpoint list.
     pub(crate) fn nodes(&self) -> impl Iterator<Item = Self> {
         let Setting { value, origin } = &self.endpoint;
         value.split(',').map(|node| {
@@ -177,7 +181,7 @@ impl Connection {
         self.client_with(RetryPolicy::default())
     }
 
-    /// A client that repeats every write: for commands that compare afterwards what was written.
+    /// A client that retries every write, for commands that verify the result afterwards.
     pub(crate) fn persistent_client(&self) -> Result<K2vClient, Failure> {
         self.client_with(RetryPolicy {
             repeat_writes: RepeatWrites::Always,
@@ -186,8 +190,8 @@ impl Connection {
         })
     }
 
-    /// A client that tells every failure at once.
-    pub(crate) fn impatient_client(&self) -> Result<K2vClient, Failure> {
+    /// A client that reports every failure at once.
+    pub(crate) fn no_retry_client(&self) -> Result<K2vClient, Failure> {
         self.client_with(RetryPolicy::none())
     }
 
@@ -221,7 +225,7 @@ impl Connection {
     }
 }
 
-/// How often a long job tries one request: about a minute of a server that is away.
+/// Attempts per request in a long job, which span about a minute of server downtime.
 const PERSISTENT_ATTEMPTS_MAX: u32 = 20;
 
 #[cfg(test)]

@@ -25,13 +25,13 @@ use crate::encoding::read_text;
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ProfileFile {
-    /// The profile that is used where nothing else says more.
+    /// The profile that supplies settings which are not given otherwise.
     pub(crate) default: Option<String>,
     #[serde(default)]
     pub(crate) profile: BTreeMap<String, Profile>,
 }
 
-/// One server, or one bucket of it. What is missing comes from the environment or from options.
+/// The settings for one server or bucket. Missing ones come from the environment or from options.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Profile {
@@ -76,7 +76,7 @@ pub(crate) fn path(env: &dyn Fn(&str) -> Option<String>) -> Option<PathBuf> {
     Some(config.join("k2v").join("config.toml"))
 }
 
-/// Reads the file; no file is as good as an empty one.
+/// Reads the file. A missing file counts as empty.
 pub(crate) fn load(path: &Path) -> Result<ProfileFile, ProfileError> {
     match read_text(path) {
         Ok(text) => parse(path, &text),
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn two_secrets_are_one_too_many() {
+    fn a_profile_with_two_secrets_is_refused() {
         let text = "[profile.a]\nsecret = \"hush\"\nsecret_file = \"f\"\n";
         let file = parse(Path::new(FILE), text).unwrap();
         assert!(matches!(file.get("a", Path::new(FILE)), Err(ProfileError::TwoSecrets { .. })));

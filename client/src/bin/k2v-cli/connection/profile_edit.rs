@@ -1,4 +1,4 @@
-//! Changing the file of profiles, with its comments and its order kept.
+//! Edits the profile file, preserving its comments and order.
 
 use std::fs;
 use std::io::{self, Write};
@@ -15,9 +15,9 @@ use crate::failure::Failure;
 pub(crate) enum EditError {
     #[error(transparent)]
     Profile(#[from] ProfileError),
-    #[error("there is a profile {name:?} already: --replace takes its place")]
+    #[error("there is a profile {name:?} already: use --replace to overwrite it")]
     Exists { name: String },
-    #[error("{} cannot be changed: `profile` is no table", path.display())]
+    #[error("{} cannot be changed: `profile` is not a table", path.display())]
     NoTable { path: PathBuf },
     #[error("cannot write {}: {source}", path.display())]
     Write {
@@ -39,7 +39,7 @@ impl From<EditError> for Failure {
     }
 }
 
-/// Adds a profile; the first one becomes the default. Says whether it is the default now.
+/// Adds a profile. The first one becomes the default. Returns whether it is the default now.
 pub(crate) fn add(
     path: &Path,
     name: &str,

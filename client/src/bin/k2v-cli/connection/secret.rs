@@ -1,4 +1,4 @@
-//! A secret that does not show itself.
+//! A secret that is redacted in debug output.
 
 use std::fmt;
 use std::str::FromStr;

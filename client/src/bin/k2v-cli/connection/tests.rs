@@ -1,8 +1,8 @@
 use super::*;
 
-/// Settles with an environment of these variables, and this text as the file of profiles.
-fn settle_with(
-    place: &Place,
+/// Resolves the settings with these environment variables and this profile file.
+fn resolve_with(
+    options: &ConnectionOptions,
     variables: &[(&str, &str)],
     profiles: &str,
 ) -> Result<(Connection, Vec<String>), Failure> {
@@ -15,9 +15,9 @@ fn settle_with(
         set.or_else(|| (name == "XDG_CONFIG_HOME").then(|| home.display().to_string()))
     };
     let mut remarks = Vec::new();
-    let settled = settle(place, NAMES, &env, &mut |remark| remarks.push(remark));
+    let resolved = resolve(options, NAMES, &env, &mut |remark| remarks.push(remark));
     fs::remove_dir_all(&home).unwrap();
-    settled.map(|connection| (connection, remarks))
+    resolved.map(|connection| (connection, remarks))
 }
 
 const VARIABLES: [(&str, &str); 4] = [
@@ -33,7 +33,7 @@ const PROFILES: &str = "default = \"home\"\n\
 
 #[test]
 fn the_environment_is_enough() {
-    let (connection, _) = settle_with(&Place::default(), &VARIABLES, "").unwrap();
+    let (connection, _) = resolve_with(&ConnectionOptions::default(), &VARIABLES, "").unwrap();
     assert_eq!(connection.endpoint, Setting { value: "http://env".into(), origin: Origin::Environment });
     assert_eq!(connection.region, Setting { value: "garage".into(), origin: Origin::BuiltIn });
     assert_eq!(connection.bucket_name().unwrap(), "env-bucket");
@@ -41,13 +41,13 @@ fn the_environment_is_enough() {
 
 #[test]
 fn options_win_and_a_named_profile_wins_over_the_environment() {
-    let place = Place {
+    let options = ConnectionOptions {
         profile: Some("work".into()),
         bucket: Some("mine".into()),
         endpoint: Some("http://option".into()),
-        ..Place::default()
+        ..ConnectionOptions::default()
     };
-    let (connection, _) = settle_with(&place, &VARIABLES, PROFILES).unwrap();
+    let (connection, _) = resolve_with(&options, &VARIABLES, PROFILES).unwrap();
     assert_eq!(connection.endpoint, Setting { value: "http://option".into(), origin: Origin::Option });
     assert_eq!(connection.key_id, Setting { value: "GKwork".into(), origin: Origin::NamedProfile });
     assert_eq!(connection.secret.value.reveal(), "hush-work");
@@ -56,7 +56,7 @@ fn options_win_and_a_named_profile_wins_over_the_environment() {
 
 #[test]
 fn the_default_profile_is_weaker_than_the_environment() {
-    let (connection, _) = settle_with(&Place::default(), &VARIABLES[..1], PROFILES).unwrap();
+    let (connection, _) = resolve_with(&ConnectionOptions::default(), &VARIABLES[..1], PROFILES).unwrap();
     assert_eq!(connection.endpoint.origin, Origin::Environment);
     assert_eq!(connection.key_id, Setting { value: "GKhome".into(), origin: Origin::DefaultProfile });
     assert_eq!(connection.region.value, "moon");
@@ -65,31 +65,32 @@ fn the_default_profile_is_weaker_than_the_environment() {
 #[test]
 fn a_profile_may_be_named_by_the_environment() {
     let variables = [("K2V_PROFILE", "work"), ("AWS_ACCESS_KEY_ID", "GKenv")];
-    let (connection, _) = settle_with(&Place::default(), &variables, PROFILES).unwrap();
+    let (connection, _) = resolve_with(&ConnectionOptions::default(), &variables, PROFILES).unwrap();
     assert_eq!(connection.key_id.value, "GKwork");
 }
 
 #[test]
-fn what_is_missing_is_a_usage_error_that_says_how_to_give_it() {
-    let failure = settle_with(&Place::default(), &VARIABLES[1..], "").unwrap_err();
+fn a_missing_setting_is_a_usage_error_that_says_how_to_give_it() {
+    let failure = resolve_with(&ConnectionOptions::default(), &VARIABLES[1..], "").unwrap_err();
     assert_eq!(failure.exit(), crate::failure::Exit::Usage);
     assert!(failure.to_string().contains("K2V_ENDPOINT"), "{failure}");
-    let place = Place { profile: Some("nobody".into()), ..Place::default() };
-    let failure = settle_with(&place, &VARIABLES, PROFILES).unwrap_err();
+    let options = ConnectionOptions { profile: Some("nobody".into()), ..ConnectionOptions::default() };
+    let failure = resolve_with(&options, &VARIABLES, PROFILES).unwrap_err();
     assert!(failure.to_string().contains("it has home, work"), "{failure}");
 }
 
 #[test]
 fn nothing_that_can_be_printed_holds_a_secret() {
-    let (connection, _) = settle_with(&Place::default(), &VARIABLES, PROFILES).unwrap();
+    let (connection, _) = resolve_with(&ConnectionOptions::default(), &VARIABLES, PROFILES).unwrap();
     assert!(!format!("{connection:?}").contains("hush"));
-    let place = Place { secret: Some("hush".to_owned().into()), ..Place::default() };
-    assert!(!format!("{place:?}").contains("hush"));
+    let options =
+        ConnectionOptions { secret: Some("hush".to_owned().into()), ..ConnectionOptions::default() };
+    assert!(!format!("{options:?}").contains("hush"));
 }
 
 #[cfg(unix)]
 #[test]
-fn secrets_that_others_can_read_are_remarked_on() {
-    let (_, remarks) = settle_with(&Place::default(), &VARIABLES, PROFILES).unwrap();
+fn secrets_that_others_can_read_cause_a_warning() {
+    let (_, remarks) = resolve_with(&ConnectionOptions::default(), &VARIABLES, PROFILES).unwrap();
     assert!(remarks[0].contains("chmod 600"), "{remarks:?}");
 }

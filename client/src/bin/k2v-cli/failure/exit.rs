@@ -1,4 +1,4 @@
-//! Exit codes: a promise to scripts.
+//! Exit codes. Scripts depend on them, so they must not change.
 
 use std::process::ExitCode;
 
@@ -45,7 +45,7 @@ impl From<&Error> for Exit {
 }
 
 impl Exit {
-    /// The code as a word, for errors that have none of the server's.
+    /// The name of the exit code, for errors without a server error code.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Other => "Failed",

@@ -1,10 +1,10 @@
-//! What to do about each error of the library.
+//! The next step to suggest for each error of the library.
 
 use k2v_client::Error;
 
-/// What a call was for. The same error asks for different steps after a read and after a write.
+/// Whether a call was a read or a write. The same error needs different advice for each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Act {
+pub(crate) enum CallKind {
     Read,
     Write,
 }
@@ -14,23 +14,24 @@ const CHECK_ENDPOINT: &str = "Check the endpoint (--endpoint or K2V_ENDPOINT), a
 const SHORTEN_KEYS: &str = "Shorten the keys: the server's limits are in its manual.";
 
 /// The next step after an error, if there is one to name.
-pub(crate) fn hint_of(error: &Error, act: Act) -> Option<&'static str> {
-    Some(match (error, act) {
+pub(crate) fn hint_of(error: &Error, kind: CallKind) -> Option<&'static str> {
+    Some(match (error, kind) {
         (Error::NoSuchKey(_), _) => {
             "Check both keys: `k2v-cli ls` lists the partitions, `k2v-cli ls PK` their items."
         }
         (Error::NoSuchBucket(_), _) => {
-            "Check --bucket or K2V_BUCKET; on the server, `bucket list` shows the buckets, `bucket create` makes one."
+            "Check --bucket or K2V_BUCKET; on the server, `bucket list` shows the buckets, `bucket create` creates \
+             one."
         }
         (Error::AccessDenied(remote), _) if remote.code == "HostRewritten" => {
             "The key and its secret are right. In nginx, set `proxy_set_header Host $http_host;`. Troupe's \
              docs/operating.md has recipes for other proxies."
         }
-        (Error::AccessDenied(_), Act::Read) => {
+        (Error::AccessDenied(_), CallKind::Read) => {
             "Check the key id, the secret, the bucket's name, and that the key may read this bucket \
              (on the server: `bucket allow BUCKET --read --key KEY`). `k2v-cli doctor` narrows it down."
         }
-        (Error::AccessDenied(_), Act::Write) => {
+        (Error::AccessDenied(_), CallKind::Write) => {
             "Check the key id, the secret, the bucket's name, and that the key may write to this bucket \
              (on the server: `bucket allow BUCKET --write --key KEY`). `k2v-cli doctor` narrows it down."
         }
@@ -41,33 +42,35 @@ pub(crate) fn hint_of(error: &Error, act: Act) -> Option<&'static str> {
             "Give the region of the server's configuration (`s3_region`, by default `garage`) with --region or AWS_REGION."
         }
         (Error::Conflict(_), _) => {
-            "`k2v-cli conflicts ls PK` shows such items, `k2v-cli resolve PK SK` makes one value of theirs."
+            "`k2v-cli conflicts ls PK` shows such items, `k2v-cli resolve PK SK` merges the values of one."
         }
         (Error::StillConflicting { .. }, _) => "Other writers are faster: try again, or stop them first.",
         (Error::InvalidToken(_), _) => {
             "Read the item again and give the token that comes with it, whole and unchanged."
         }
         (Error::TooLarge(remote), _) if remote.code == "KeyTooLong" => SHORTEN_KEYS,
-        (Error::TooLarge(_), Act::Read) => SHORTEN_KEYS,
-        (Error::TooLarge(_), Act::Write) => {
+        (Error::TooLarge(_), CallKind::Read) => SHORTEN_KEYS,
+        (Error::TooLarge(_), CallKind::Write) => {
             "Split the value, or ask the operator to raise the server's limit."
         }
-        (Error::Unavailable(_), Act::Read) => "Try again; if it stays so, look at the server's log.",
-        (Error::Unavailable(_), Act::Write) => {
-            "The write may have been applied: read before you try again. If it stays so, look at the server's log."
+        (Error::Unavailable(_), CallKind::Read) => "Try again; if it persists, check the server's log.",
+        (Error::Unavailable(_), CallKind::Write) => {
+            "The write may have been applied: read before you try again. If it persists, check the server's log."
         }
         (Error::InsufficientStorage(_), _) => {
-            "Nothing was written. Make room on the server's disk or in the bucket's quota, then try again."
+            "Nothing was written. Free space on the server's disk or raise the bucket's quota, then try again."
         }
-        (Error::Timeout { .. }, Act::Read) => "Try again, or allow more time with --request-timeout.",
-        (Error::Timeout { .. }, Act::Write) => {
+        (Error::Timeout { .. }, CallKind::Read) => "Try again, or allow more time with --request-timeout.",
+        (Error::Timeout { .. }, CallKind::Write) => {
             "The write may have been applied: read before you try again. --request-timeout allows more time."
         }
         (Error::Connect { .. }, _) => CHECK_ENDPOINT,
         (Error::Tls { .. }, _) => "Give the authority that signed the server's certificate with --ca-file.",
-        (Error::Disconnected(_), Act::Read) => "Try again; if it stays so, look at the server's log.",
-        (Error::Disconnected(_), Act::Write) => "The write may have been applied: read before you try again.",
-        (Error::ResponseTooLarge { .. }, Act::Read) => {
+        (Error::Disconnected(_), CallKind::Read) => "Try again; if it persists, check the server's log.",
+        (Error::Disconnected(_), CallKind::Write) => {
+            "The write may have been applied: read before you try again."
+        }
+        (Error::ResponseTooLarge { .. }, CallKind::Read) => {
             "Ask for less at once: a narrower range, or fewer items."
         }
         (Error::InvalidResponse(_), _) => {
@@ -91,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_read_is_never_told_about_writes() {
+    fn the_hint_for_a_read_never_mentions_writes() {
         let remote = || {
             let status = http::StatusCode::SERVICE_UNAVAILABLE;
             Box::new(RemoteError { status, code: "C".into(), message: "m".into(), path: "/".into() })
@@ -103,9 +106,9 @@ mod tests {
             Error::Timeout { after: Duration::ZERO },
             Error::Disconnected("reset".into()),
         ] {
-            let hint = |act| hint_of(&error, act).unwrap().to_lowercase();
-            assert!(!hint(Act::Read).contains("writ"), "{error}: {}", hint(Act::Read));
-            assert_ne!(hint(Act::Read), hint(Act::Write), "{error}");
+            let hint = |kind| hint_of(&error, kind).unwrap().to_lowercase();
+            assert!(!hint(CallKind::Read).contains("writ"), "{error}: {}", hint(CallKind::Read));
+            assert_ne!(hint(CallKind::Read), hint(CallKind::Write), "{error}");
         }
     }
 }

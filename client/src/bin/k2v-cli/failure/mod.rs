@@ -1,4 +1,4 @@
-//! How a command can fail: a sentence, the next step, and an exit code.
+//! The failure of a command: a message, the next step and an exit code.
 
 mod exit;
 mod hint;
@@ -10,30 +10,30 @@ use k2v_client::Error;
 use serde::Serialize;
 
 pub(crate) use exit::Exit;
-use hint::{Act, hint_of};
+use hint::{CallKind, hint_of};
 
-/// Why a command did not do what it was asked.
+/// Why a command failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
-    /// The library's error, of the server or of the way there.
+    /// An error of the library: from the server or from the transport.
     #[error("{}", Sentence(.error))]
-    K2v { error: Error, act: Act },
-    /// The arguments contradict each other, or something is missing in them.
+    K2v { error: Error, kind: CallKind },
+    /// The arguments are contradictory or incomplete.
     #[error("{0}")]
     Usage(String),
     /// The server, the key or the bucket is not known, or a profile cannot be used.
     #[error("{0}")]
     Settings(String),
-    /// What the command is about does not exist.
+    /// The requested item does not exist.
     #[error("{0}")]
     NotFound(String),
-    /// Concurrent values, where one was wanted.
+    /// The item has concurrent values, but the command needs a single one.
     #[error("{message}")]
     Conflict { message: String, hint: String },
     /// The server cannot be reached.
     #[error("{0}")]
     Unavailable(String),
-    /// A file, a pipe or a child process.
+    /// An I/O error of a file, a pipe or a child process.
     #[error("cannot {doing}: {source}")]
     Io {
         doing: String,
@@ -46,21 +46,21 @@ pub(crate) enum Failure {
     /// A signal ended the work early.
     #[error("{0}")]
     Interrupted(String),
-    /// Anything else that is worth an exit code of 1.
+    /// Any other failure, with exit code 1.
     #[error("{0}")]
     Other(String),
-    /// A failure with a next step of its own.
+    /// A failure with a custom hint.
     #[error("{0}")]
     Advised(Box<Failure>, String),
-    /// A failure that has been explained already; only the code is left to give.
+    /// A failure that was already reported. Only its exit code remains.
     #[error("{}", .0.1)]
     Explained(Box<(Exit, String)>),
 }
 
-/// The library's errors are those of a read unless [`Failure::write`] says otherwise.
+/// A library error counts as that of a read. Use [`Failure::write`] for writes.
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        Self::K2v { error, act: Act::Read }
+        Self::K2v { error, kind: CallKind::Read }
     }
 }
 
@@ -85,10 +85,10 @@ impl Failure {
 
     /// For `map_err`: the error of a call that may have changed something.
     pub(crate) fn write(error: Error) -> Self {
-        Self::K2v { error, act: Act::Write }
+        Self::K2v { error, kind: CallKind::Write }
     }
 
-    /// For `map_err`: says what was being done when the error came.
+    /// For `map_err`: adds the action that failed.
     pub(crate) fn io(doing: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
         let doing = doing.into();
         move |source| Self::Io { doing, source }
@@ -103,8 +103,8 @@ impl Failure {
         }
     }
 
-    /// The same failure with another next step.
-    pub(crate) fn advised(self, hint: impl Into<String>) -> Self {
+    /// Replaces the hint of the failure.
+    pub(crate) fn with_hint(self, hint: impl Into<String>) -> Self {
         Self::Advised(Box::new(self), hint.into())
     }
 
@@ -122,15 +122,16 @@ impl Failure {
         }
     }
 
-    /// Whether the same command can succeed later: the trouble was the server, the way there, or a disk.
-    pub(crate) fn may_pass(&self) -> bool {
+    /// Whether the failure is transient, so that the same command may succeed later: it came from the server, the
+    /// network or a disk.
+    pub(crate) fn is_transient(&self) -> bool {
         matches!(self.exit(), Exit::Unavailable | Exit::Timeout) || matches!(self, Self::Io { .. })
     }
 
-    /// What to do next, if there is something to say.
+    /// The next step to suggest, if any.
     pub(crate) fn hint(&self) -> Option<String> {
         match self {
-            Self::K2v { error, act } => hint_of(error, *act).map(str::to_owned),
+            Self::K2v { error, kind } => hint_of(error, *kind).map(str::to_owned),
             Self::Usage(_) => Some("`k2v-cli help COMMAND` shows how a command is used.".into()),
             Self::Settings(_) => Some(
                 "Paste the lines that `troupe dev` prints, or keep them in a profile: `k2v-cli profile add NAME`."
@@ -184,15 +185,15 @@ struct Sentence<'a>(&'a Error);
 impl fmt::Display for Sentence<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.0)?;
-        let mut said = self.0.to_string();
+        let mut message = self.0.to_string();
         let mut cause = std::error::Error::source(self.0);
         while let Some(error) = cause {
             let text = error.to_string();
-            // Some layers repeat the words of the one below them.
-            if !said.contains(&text) {
+            // Some layers repeat the message of their cause.
+            if !message.contains(&text) {
                 write!(f, ": {text}")?;
             }
-            said = text;
+            message = text;
             cause = error.source();
         }
         Ok(())

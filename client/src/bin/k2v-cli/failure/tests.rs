@@ -41,13 +41,13 @@ fn a_sentence_names_the_cause_once() {
 }
 
 #[test]
-fn a_failure_in_json_has_the_servers_code_or_a_word_of_its_own() {
+fn a_failure_in_json_has_the_servers_code_or_the_name_of_its_exit_code() {
     let json = |failure: Failure| serde_json::to_value(failure.to_json()).unwrap();
     let refused = json(Failure::from(Error::NoSuchKey(remote())));
     assert_eq!((refused["code"].as_str(), refused["exit_code"].as_u64()), (Some("C"), Some(3)));
     assert!(refused["hint"].as_str().unwrap().contains("k2v-cli ls"));
     let usage = json(Failure::usage("no"));
     assert_eq!((usage["code"].as_str(), usage["message"].as_str()), (Some("Usage"), Some("no")));
-    let advised = json(Failure::usage("no").advised("yes"));
-    assert_eq!((advised["hint"].as_str(), advised["exit_code"].as_u64()), (Some("yes"), Some(2)));
+    let with_hint = json(Failure::usage("no").with_hint("yes"));
+    assert_eq!((with_hint["hint"].as_str(), with_hint["exit_code"].as_u64()), (Some("yes"), Some(2)));
 }

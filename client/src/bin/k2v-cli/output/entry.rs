@@ -59,13 +59,13 @@ pub(crate) fn conflict_preview(siblings: &[Value]) -> String {
     format!("{} siblings: {}", siblings.len(), previews.join(" | "))
 }
 
-/// Siblings in an order of their own, so that `--keep 2` means the same whichever server answers.
+/// Sorts siblings, so that `--keep 2` means the same whichever server responds.
 pub(crate) fn sorted(mut values: Vec<Value>) -> Vec<Value> {
     values.sort();
     values
 }
 
-/// Prints an item for a person: the token, then each value.
+/// Prints an item in human-readable form: the token, then each value.
 pub(crate) fn describe(out: &mut Out, item: &Item) -> Result<(), Failure> {
     let values = sorted(item.values.clone());
     let token = out.styled(style::FAINT, item.token.as_str());
@@ -73,7 +73,7 @@ pub(crate) fn describe(out: &mut Out, item: &Item) -> Result<(), Failure> {
     let several = values.len() > 1;
     for (index, value) in values.iter().enumerate() {
         let number = if several { format!(" {}", index + 1) } else { String::new() };
-        // What stands before the colon is never the value's own text.
+        // The text before the colon is always a label, never part of the value.
         let line = match value.data().map(|data| (data, readable(data))) {
             None => format!("value{number} is {}", out.styled(style::FAINT, "deleted")),
             Some((_, Some(text))) => format!("value{number}: {text}"),
@@ -91,7 +91,7 @@ pub(crate) fn describe(out: &mut Out, item: &Item) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Text with its lines and tabs kept and every other control character shown; `None` for what is not UTF-8.
+/// The text with all control characters escaped except line feeds and tabs; `None` if it is not UTF-8.
 pub(crate) fn readable(data: &[u8]) -> Option<String> {
     let text = std::str::from_utf8(data).ok()?;
     let line = |line: &str| line.split('\t').map(printable).collect::<Vec<_>>().join("\t");

@@ -5,7 +5,7 @@ use clap::ValueEnum;
 /// How results are printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
-    /// Columns, for people
+    /// A human-readable table
     Table,
     /// One JSON document
     Json,
@@ -16,7 +16,7 @@ pub(crate) enum Format {
 }
 
 impl Format {
-    /// Whether a program reads the results, and the error if there is one.
+    /// Whether results and errors are printed as JSON.
     pub(crate) fn is_json(self) -> bool {
         matches!(self, Self::Json | Self::Jsonl)
     }
@@ -35,7 +35,7 @@ pub(crate) enum ColorChoice {
 }
 
 impl ColorChoice {
-    /// Tells the libraries that print by themselves.
+    /// Applies the choice to the libraries that print on their own.
     pub(crate) fn apply(self) {
         let choice = match self {
             Self::Auto => anstream::ColorChoice::Auto,

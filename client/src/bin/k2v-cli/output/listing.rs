@@ -7,13 +7,13 @@ use super::out::Out;
 use super::table::{Cell, Column, Table};
 use crate::failure::Failure;
 
-/// Something that is listed. In JSON it is what it serialises to.
+/// A row of a listing. Its JSON form is its serialisation.
 pub(crate) trait Row: Serialize {
     /// The columns of the table.
     const COLUMNS: &'static [Column];
-    /// One cell a column.
+    /// One cell per column.
     fn cells(&self) -> Vec<Cell>;
-    /// What the raw format prints on a line: the key, unless a command has something better.
+    /// The line in the raw format: usually the key.
     fn raw(&self) -> String;
 }
 

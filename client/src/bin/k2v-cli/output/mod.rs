@@ -1,4 +1,4 @@
-//! Printing results: where they go, in which format, and how wide the paper is.
+//! Prints results: the output stream, the formats and the terminal width.
 
 mod entry;
 mod format;

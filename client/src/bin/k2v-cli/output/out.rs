@@ -11,8 +11,8 @@ use crate::failure::Failure;
 
 /// The standard output, as a command sees it.
 ///
-/// It writes bytes as they are: colours are left out where they are not wanted, never filtered out of what a
-/// value happens to contain.
+/// It writes bytes unchanged. Unwanted colours are never emitted in the first place, so escape sequences inside a value
+/// are not filtered out.
 pub(crate) struct Out {
     writer: BufWriter<Stdout>,
     format: Option<Format>,
@@ -20,7 +20,7 @@ pub(crate) struct Out {
     has_colours: bool,
 }
 
-/// The width of a terminal that does not tell its own.
+/// The assumed width of a terminal that does not report one.
 const WIDTH_UNKNOWN: usize = 80;
 
 /// The width of the terminal behind the standard error.
@@ -28,7 +28,7 @@ pub(crate) fn stderr_width() -> usize {
     columns(terminal_size::terminal_size_of(io::stderr()))
 }
 
-/// Some terminals do not know their size, and say 0.
+/// Some terminals report a size of 0.
 fn columns(size: Option<(Width, Height)>) -> usize {
     match size {
         Some((Width(columns), _)) if columns > 0 => usize::from(columns),
@@ -48,12 +48,12 @@ impl Out {
         }
     }
 
-    /// The format that was asked for, or what suits the command.
+    /// The requested format, or else the command's default.
     pub(crate) fn format_or(&self, default: Format) -> Format {
         self.format.unwrap_or(default)
     }
 
-    /// The format that was asked for, if any was.
+    /// The requested format, if any.
     pub(crate) fn format(&self) -> Option<Format> {
         self.format
     }
@@ -62,7 +62,7 @@ impl Out {
         self.is_terminal
     }
 
-    /// The width of the terminal; nothing is cut without a terminal.
+    /// The width of the terminal; `None` without a terminal, so that nothing is truncated.
     pub(crate) fn width(&self) -> Option<usize> {
         if !self.is_terminal {
             return None;
@@ -70,7 +70,7 @@ impl Out {
         Some(columns(terminal_size::terminal_size_of(io::stdout())))
     }
 
-    /// The lines of a text that begins at a column, broken between words where the terminal ends.
+    /// Wraps a text that starts at column `indent` to the terminal's width.
     pub(crate) fn wrapped(&self, text: &str, indent: usize) -> Vec<String> {
         wrap(text, self.width().map(|width| width.saturating_sub(indent)))
     }
@@ -104,7 +104,7 @@ impl Out {
         self.text("\n")
     }
 
-    /// One JSON value over several lines, all but the first moved in by this many spaces; no line end.
+    /// One JSON value over several lines, all but the first indented by `spaces`, without a line end.
     pub(crate) fn json_indented(&mut self, value: &impl Serialize, spaces: usize) -> Result<(), Failure> {
         let text = serde_json::to_string_pretty(value).map_err(|error| Failure::output(error.into()))?;
         // Within strings, line feeds are escaped.
@@ -121,7 +121,7 @@ impl Out {
         self.json_line(value)
     }
 
-    /// Everything printed so far becomes visible.
+    /// Flushes the output.
     pub(crate) fn flush(&mut self) -> Result<(), Failure> {
         self.writer.flush().map_err(Failure::output)
     }

@@ -1,6 +1,7 @@
-//! Keys as a shell takes them, for commands that a message proposes.
+//! Quotes keys for a shell, for the commands that messages suggest.
 
-/// The key as one word of a command: bare, in single quotes, or, if it holds what cannot be typed, as `$'…'` of bash and zsh.
+/// Quotes a key as one shell word: bare, in single quotes, or as `$'…'` (bash and zsh) if it has characters that cannot
+/// be typed.
 pub(crate) fn quoted(key: &str) -> String {
     let is_plain = !key.is_empty()
         && !key.starts_with('-')
@@ -32,7 +33,7 @@ mod tests {
         assert_eq!(quoted("line\nit's\u{200b}"), "$'line\\x0ait\\'s\\xe2\\x80\\x8b'");
     }
 
-    /// Where there is a bash, it takes them back.
+    /// If bash is installed, it must parse each quoted key back to the original.
     #[test]
     fn bash_reads_the_key_back() {
         for key in ["it's", "line\nfeed", "tab\tand '\\' 🦀", "\u{202e}", "$HOME `x`"] {

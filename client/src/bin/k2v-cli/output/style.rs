@@ -1,4 +1,4 @@
-//! The styles, few and plain.
+//! The text styles.
 
 use anstyle::{AnsiColor, Style};
 

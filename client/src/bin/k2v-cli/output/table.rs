@@ -1,4 +1,5 @@
-//! Columns. Widths come from the first rows; later ones stream, so a listing of any length needs no memory.
+//! Tables. The first rows determine the column widths and later rows are streamed, so memory does not grow with a
+//! listing.
 
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
@@ -16,11 +17,11 @@ pub(crate) struct Column {
 /// How a column behaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Shape {
-    /// Numbers: flush right, never cut.
+    /// Numbers: right-aligned, never truncated.
     Number,
-    /// Text: cut at its end where the terminal is too narrow.
+    /// Text: truncated at the end if the terminal is too narrow.
     Text,
-    /// Keys: cut in the middle, as long keys often differ in their last characters only.
+    /// Keys: truncated in the middle, because long keys often differ only in their last characters.
     Key,
 }
 
@@ -70,7 +71,7 @@ const GAP: &str = "  ";
 /// A table that is being printed.
 pub(crate) struct Table {
     columns: &'static [Column],
-    /// What no column is narrower than.
+    /// The minimum width of each column.
     widths_min: Vec<usize>,
     waiting: Vec<Vec<Cell>>,
     widths: Option<Vec<usize>>,
@@ -82,7 +83,7 @@ impl Table {
         Self { columns, widths_min, waiting: Vec::new(), widths: None }
     }
 
-    /// A table that may be printed before all of its rows are known: columns are at least this wide.
+    /// Sets minimum column widths, for a table that is printed before all of its rows are known.
     pub(crate) fn at_least(mut self, widths: &[usize]) -> Self {
         for (minimum, width) in self.widths_min.iter_mut().zip(widths) {
             *minimum = (*minimum).max(*width);
@@ -90,7 +91,7 @@ impl Table {
         self
     }
 
-    /// Prints what waits, and fixes the widths for the rows that come.
+    /// Prints the buffered rows, and fixes the widths for later ones.
     pub(crate) fn print_so_far(&mut self, out: &mut Out) -> Result<(), Failure> {
         if self.waiting.is_empty() { Ok(()) } else { self.print_waiting(out) }
     }
@@ -103,7 +104,7 @@ impl Table {
         if self.waiting.len() == ROWS_MEASURED { self.print_waiting(out) } else { Ok(()) }
     }
 
-    /// Prints what waits. A table without rows prints nothing, not even its head.
+    /// Prints the buffered rows. A table without rows prints nothing, not even its header.
     pub(crate) fn finish(mut self, out: &mut Out) -> Result<(), Failure> {
         self.print_so_far(out)
     }
@@ -160,7 +161,7 @@ fn print_row(out: &mut Out, columns: &[Column], widths: &[usize], row: &[Cell]) 
         let cell = Cell::styled(text, cell.style);
         match column.shape {
             Shape::Number => pieces.extend([padding, cell]),
-            // Spaces at the end of a line would only wrap it.
+            // Trailing spaces would only make the line wrap.
             Shape::Text | Shape::Key if index == last => pieces.push(cell),
             Shape::Text | Shape::Key => pieces.extend([cell, padding]),
         }
@@ -175,7 +176,7 @@ fn print_row(out: &mut Out, columns: &[Column], widths: &[usize], row: &[Cell]) 
     out.line(&line)
 }
 
-/// Cuts a line that is too wide all the same, because its numbers are: a line that wraps is harder to read than one that is cut.
+/// Truncates a line that is still too wide because of its numbers. A wrapped line would be harder to read.
 fn cut_line(pieces: &mut Vec<Cell>, available: usize) {
     let mut room = available;
     for index in 0..pieces.len() {

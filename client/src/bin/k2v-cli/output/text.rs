@@ -1,12 +1,12 @@
-//! Text that is safe to print, and numbers that are pleasant to read.
+//! Formats untrusted text and numbers for a terminal.
 
 use std::borrow::Cow;
 
 use k2v_client::Value;
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
-/// Text with every control character escaped. Keys and values come from anybody: printed as they are, they
-/// could move the cursor, hide lines or rename the window.
+/// Escapes every control character. Keys and values are untrusted: printed raw, they could move the cursor, hide lines
+/// or rename the window.
 pub(crate) fn printable(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for character in text.chars() {
@@ -19,26 +19,27 @@ pub(crate) fn printable(text: &str) -> String {
     out
 }
 
-/// Whether a terminal prints the character and does nothing else. The directional overrides of Unicode
-/// are no control characters, but make text read other than it is.
+/// Whether a terminal only prints the character. Unicode's directional overrides are not control characters, but they
+/// reorder the displayed text.
 fn is_harmless(character: char) -> bool {
     !character.is_control()
         && !matches!(character, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// A key as a table or a sentence shows it: as it is where nothing about it can be misread, in quotes and with escapes otherwise.
-/// No two keys have the same form.
+/// Formats a key for a table or a message: unchanged if it is unambiguous, otherwise quoted and escaped. No two keys
+/// have the same form.
 ///
-/// Quotes are used for empty keys, for spaces that would not be seen (at an end, or two in a row), for characters that are not
-/// seen, that join the one before them or that the tables use themselves (`…`, and `"` or `(` at the start).
+/// Quotes are used for empty keys, for spaces that would be invisible (at an end, or two in a row), and for characters
+/// that are invisible, that combine with the previous one, or that the tables use themselves (`…`, and `"` or `(` at
+/// the start).
 pub(crate) fn key(text: &str) -> Cow<'_, str> {
     if is_unmistakable(text) { Cow::Borrowed(text) } else { Cow::Owned(in_quotes(text)) }
 }
 
-/// The longest key that a sentence quotes whole.
+/// The longest key that a message quotes in full.
 const KEY_CHARS_MAX: usize = 60;
 
-/// A key within a sentence: as [`key`], but cut if it is long.
+/// Like [`key`], but truncates a long key.
 pub(crate) fn short_key(text: &str) -> Cow<'_, str> {
     match text.char_indices().nth(KEY_CHARS_MAX) {
         None => key(text),
@@ -54,7 +55,7 @@ fn is_unmistakable(text: &str) -> bool {
         && can_be_typed(text)
 }
 
-/// Whether a person sees every character of a text, and can tell it from any other text.
+/// Whether every character of a text is visible and unambiguous.
 pub(super) fn can_be_typed(text: &str) -> bool {
     text.chars().all(|character| character == ' ' || is_visible(character))
 }
@@ -73,10 +74,10 @@ fn in_quotes(text: &str) -> String {
     out
 }
 
-/// Whether a terminal prints a mark of its own for the character, and does nothing else.
+/// Whether a terminal prints a distinct glyph for the character and does nothing else.
 ///
-/// Left out are control characters, white space, the directional marks that make text read other than it is, what has no width
-/// (joiners, combining accents, variation selectors), letters that are blank, and the ellipsis that stands for a cut.
+/// This excludes control characters, white space, directional marks, zero-width characters (joiners, combining accents,
+/// variation selectors), blank letters, and the ellipsis that marks a truncation.
 fn is_visible(character: char) -> bool {
     match character {
         '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{206f}' => false,
@@ -86,16 +87,17 @@ fn is_visible(character: char) -> bool {
     }
 }
 
-/// The longest preview that makes sense in a table that nothing bounds.
+/// The longest preview in a table without a width limit.
 const PREVIEW_CHARS_MAX: usize = 200;
 
-/// One line that gives an idea of a value. What is in parentheses is never the value's own text: that would be in quotes.
+/// A one-line preview of a value. Text in parentheses is always a description, because a value that starts with one is
+/// quoted.
 pub(crate) fn preview(value: &Value) -> String {
     let Some(data) = value.data() else { return "(deleted)".into() };
     if data.is_empty() {
         return "(empty)".into();
     }
-    // Text may be cut within a character: then the rest is still text.
+    // The cut may fall inside a character. The bytes before it are still text.
     let head = &data[..data.len().min(PREVIEW_CHARS_MAX * 4)];
     let text = match std::str::from_utf8(head) {
         Ok(text) => text,
@@ -106,13 +108,13 @@ pub(crate) fn preview(value: &Value) -> String {
     };
     let shown: String = text.chars().take(PREVIEW_CHARS_MAX).collect();
     let dots = if shown.len() < data.len() { "…" } else { "" };
-    // What a row with several values consists of.
+    // Quote text that resembles the separators of a row with several values.
     let looks_like_siblings = shown.contains(" | ") || shown.contains(" siblings: ");
     let shown = if looks_like_siblings { Cow::Owned(in_quotes(&shown)) } else { key(&shown) };
     format!("{shown}{dots}")
 }
 
-/// A text in lines of at most this width, broken between words; lines that it has already stay apart.
+/// Wraps a text between words to at most `width` columns, keeping its line breaks.
 pub(crate) fn wrap(text: &str, width: Option<usize>) -> Vec<String> {
     let width = width.unwrap_or(usize::MAX);
     let mut lines: Vec<String> = Vec::new();
@@ -135,7 +137,7 @@ pub(crate) fn wrap(text: &str, width: Option<usize>) -> Vec<String> {
     lines
 }
 
-/// A number of bytes with a unit of 1,024s.
+/// Formats a number of bytes with a binary unit.
 pub(crate) fn bytes(count: u64) -> String {
     const UNITS: [&str; 6] = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
     if count < 1024 {
@@ -163,12 +165,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn control_characters_are_shown_and_not_obeyed() {
+    fn control_characters_are_escaped() {
         assert_eq!(printable("a\x1b[2Jb\n\u{202e}c é🦀"), "a\\u{1b}[2Jb\\n\\u{202e}c é🦀");
     }
 
     #[test]
-    fn keys_that_look_alike_are_printed_apart() {
+    fn similar_keys_are_printed_differently() {
         for plain in ["a", "a b", "it's", "C:\\dir", "日本語", "é", "a\"b", "a(b)", "🦀"] {
             assert_eq!(key(plain), plain);
         }
@@ -192,7 +194,7 @@ mod tests {
     }
 
     proptest! {
-        /// The alphabet is what escapes and quotes are made of.
+        /// The alphabet consists of the characters of escapes and quotes.
         #[test]
         fn no_two_keys_have_the_same_form(
             one in r#"[a n"\\( u{}0…\n\u{200b}]{0,6}"#,

@@ -9,10 +9,10 @@ use crate::filter::Keys;
 use crate::output::Format;
 use crate::session::Session;
 
-/// Delete the items of a partition that a filter chooses
+/// Delete the items of a partition that a filter selects
 ///
-/// --prefix, --start and --end choose; --all chooses the whole partition. Prints how many items were deleted. Nothing is asked:
-/// scripts run at terminals, too. (`rm` asks.)
+/// --prefix, --start and --end select a range, and --all the whole partition. Prints how many items were deleted. It
+/// never asks for confirmation, because scripts also run at terminals. (`rm` asks.)
 #[derive(Debug, Args)]
 pub(crate) struct DeleteRange {
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! The table of `read-index`: five columns, flush left, two spaces between them.
+//! The table of `read-index`: five left-aligned columns, separated by two spaces.
 
 use k2v_client::Partition;
 use unicode_width::UnicodeWidthStr;
@@ -9,8 +9,8 @@ use crate::output::Out;
 
 const TITLES: [&str; 5] = ["partition_key", "entries", "conflicts", "values", "bytes"];
 
-/// How many rows decide on the widths of the columns. Later rows are printed as they come, so that an index of any length needs no
-/// memory: a key that is longer than all of these moves the rest of its line.
+/// How many rows determine the column widths. Later rows are streamed, so memory does not grow with the index. A later
+/// key that is longer shifts the rest of its line.
 const ROWS_MEASURED: usize = 10_000;
 
 /// A table that is being printed.
@@ -33,7 +33,7 @@ impl IndexTable {
         if self.waiting.len() == ROWS_MEASURED { self.print_waiting(out) } else { Ok(()) }
     }
 
-    /// Prints what waits. A table without rows has its titles nevertheless.
+    /// Prints the buffered rows. A table without rows still has its header.
     pub(crate) fn finish(mut self, out: &mut Out) -> Result<(), Failure> {
         if self.widths.is_none() { self.print_waiting(out) } else { Ok(()) }
     }
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_are_flush_left_by_what_a_terminal_shows() {
+    fn columns_are_left_aligned_by_display_width() {
         let widths = [6, 2, 1, 1, 1];
         assert_eq!(padded(&["ü", "1", "2", "3", "4"], &widths), "ü       1   2  3  4");
         assert_eq!(padded(&["longer than", "1", "2", "3", "4"], &widths), "longer than  1   2  3  4");

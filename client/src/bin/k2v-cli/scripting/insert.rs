@@ -10,8 +10,8 @@ use crate::session::Session;
 
 /// Write one value
 ///
-/// Without a causality token the value is added beside the values that are there. With the token of a read it takes
-/// their place. (`put` reads and passes the token by itself.)
+/// Without a causality token, the value is added as a concurrent one. With the token of a read, it replaces the values
+/// that were read. (`put` reads and passes the token automatically.)
 #[derive(Debug, Args)]
 pub(crate) struct Insert {
     #[command(flatten)]

@@ -10,7 +10,7 @@ use super::value_text::{Heading, value_line};
 use crate::failure::{Exit, Failure};
 use crate::output::{Format, Out, sorted};
 
-/// The four forms; for people if none is given.
+/// The four output forms of an item. The default is human-readable.
 #[derive(Clone, Copy, Debug, Args)]
 #[group(multiple = false)]
 pub(crate) struct ItemOutput {
@@ -20,7 +20,7 @@ pub(crate) struct ItemOutput {
     /// The bytes of the value, and nothing else; fails with 4 if there are several, with 2 if the item is deleted
     #[arg(short, long, conflicts_with = "output")]
     raw: bool,
-    /// For people: the causality token and the values
+    /// Human-readable: the causality token and the values
     #[arg(short = 'H', long, conflicts_with = "output")]
     human: bool,
     /// JSON: {"causality":TOKEN,"value":[BASE64 or null,…]}
@@ -49,7 +49,7 @@ impl ItemOutput {
         }
     }
 
-    /// The format that a letter asks for; where none does, --output may.
+    /// The format that a flag selects, or else that of `--output`.
     pub(crate) fn format(self, out: &Out) -> Format {
         match out.format() {
             _ if self.raw => Format::Raw,
@@ -81,7 +81,7 @@ fn print_base64(out: &mut Out, causality: &str, values: &[Value]) -> Result<(), 
 fn print_raw(out: &mut Out, values: &[Value]) -> Result<(), Failure> {
     match values {
         [Value::Data(data)] => out.bytes(data),
-        // Scripts tell a deleted item from a conflict by this code; the older `k2v-cli` has it.
+        // Scripts distinguish a deleted item from a conflict by this exit code, as with the older `k2v-cli`.
         [Value::Tombstone] => Err(Failure::Explained(Box::new((
             Exit::Usage,
             "the item is deleted: it has no bytes to print".to_owned(),

@@ -13,7 +13,7 @@
 //! }
 //! ```
 //!
-//! Names stand in alphabetical order, each nested value is indented by two spaces, and no line feed follows.
+//! Fields are in alphabetical order, each nested value is indented by two spaces, and no line feed follows.
 
 use k2v_client::{Entry, Partition, Value};
 use serde::Serialize;
@@ -21,7 +21,7 @@ use serde::Serialize;
 use crate::failure::Failure;
 use crate::output::{Out, sorted};
 
-/// What stands before the values of a list.
+/// The fields that precede the values of a list.
 #[derive(Clone, Debug)]
 pub(crate) enum Head {
     NextKey(Option<String>),

@@ -5,7 +5,7 @@ use clap::Args;
 use crate::address::PartitionAddress;
 use crate::failure::Failure;
 use crate::filter::Filter;
-use crate::people::ls;
+use crate::interactive::ls;
 use crate::session::Session;
 
 /// List the items of a partition

@@ -5,11 +5,11 @@ use clap::Args;
 use crate::failure::Failure;
 use crate::output::{Format, Out};
 
-/// The two forms of lists; for people if none is given.
+/// The two output forms of a list. The default is human-readable.
 #[derive(Clone, Copy, Debug, Args)]
 #[group(multiple = false)]
 pub(crate) struct ListOutput {
-    /// For people
+    /// Human-readable text
     #[arg(short = 'H', long, conflicts_with = "output")]
     human: bool,
     /// JSON
@@ -18,7 +18,7 @@ pub(crate) struct ListOutput {
 }
 
 impl ListOutput {
-    /// The format that a letter asks for; where none does, --output may.
+    /// The format that a flag selects, or else that of `--output`.
     pub(crate) fn format(self, out: &Out) -> Format {
         match (self.human, self.json) {
             (true, _) => Format::Table,
@@ -28,7 +28,7 @@ impl ListOutput {
     }
 }
 
-/// What a poll prints whose time ran out.
+/// Prints the result of a poll that timed out.
 pub(crate) fn print_unchanged(out: &mut Out, format: Format) -> Result<(), Failure> {
     match format {
         Format::Json | Format::Jsonl => out.line("null"),

@@ -1,5 +1,5 @@
-//! The commands that scripts use. Their names, options and output are a promise: `list` is that of Garage's public guide, the
-//! others answer as the older `k2v-cli` does. `tests/client/recorded` holds what it printed, and replays it.
+//! The commands for scripts. Their names, options and output must not change: `list` follows Garage's public guide, and
+//! the others match the older `k2v-cli`. `tests/client/recorded` holds its output and replays it.
 
 pub(crate) mod delete;
 pub(crate) mod delete_range;

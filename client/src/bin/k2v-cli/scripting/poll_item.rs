@@ -13,13 +13,13 @@ use crate::session::Session;
 
 /// Wait until an item changes, then print it
 ///
-/// Returns as soon as the item holds something that the token does not cover, at once if it already does. If nothing changes in
-/// time, a line says so (with --json: null), and the exit code is 0.
+/// Returns as soon as the item has a value that the token does not cover, or at once if it already has one. On a
+/// timeout it prints a line that says so (with --json: null), and the exit code is 0.
 #[derive(Debug, Args)]
 pub(crate) struct PollItem {
     #[command(flatten)]
     address: ItemAddress,
-    /// The causality token of the read whose successor is wanted
+    /// The causality token of the last read
     #[arg(short, long, value_name = "TOKEN", allow_hyphen_values = true)]
     causality: CausalityToken,
     /// How long to wait, in seconds [default: the server's, 300]

@@ -18,14 +18,14 @@ use crate::session::Session;
 
 /// Wait until items of a partition change, then print them
 ///
-/// Without a seen marker, the whole content of the range is printed at once, with a marker. With one: what has changed since, as
-/// soon as something has. If nothing changes in time, a line says so (with --json: null), and the exit code is 0. (`watch` does
-/// this again and again.)
+/// Without a seen marker, it prints the whole range at once, with a marker. With one, it prints the changes since that
+/// marker as soon as there are any. On a timeout it prints a line that says so (with --json: null), and the exit code
+/// is 0. (`watch` does this in a loop.)
 #[derive(Debug, Args)]
 pub(crate) struct PollRange {
     #[command(flatten)]
     address: PartitionAddress,
-    /// The seen marker of the poll before
+    /// The seen marker of the previous poll
     #[arg(short = 'S', long, value_name = "MARKER", allow_hyphen_values = true)]
     seen_marker: Option<SeenMarker>,
     /// How long to wait, in seconds [default: the server's, 300]
@@ -68,7 +68,7 @@ async fn print(out: &mut Out, format: Format, changes: Changes) -> Result<(), Fa
     }
 }
 
-/// The whole answer, for one line.
+/// The whole response, to print on one line.
 #[derive(Serialize)]
 struct ChangesJson {
     seen_marker: String,

@@ -10,14 +10,14 @@ use super::list_output::ListOutput;
 use super::read_range::print_head;
 use crate::failure::Failure;
 use crate::filter::Paged;
+use crate::interactive::ls;
 use crate::output::{Format, Out};
-use crate::people::ls;
 use crate::session::Session;
 
 /// List the partitions of a bucket, with counts
 ///
-/// In the order of the partition keys, with --reverse as well: it only changes what --start, --end and --limit choose. With --limit,
-/// the key is printed that the next page starts at.
+/// The output is in ascending key order even with --reverse, which only changes what --start, --end and --limit select.
+/// With --limit, the start key of the next page is printed too.
 #[derive(Debug, Args)]
 pub(crate) struct ReadIndex {
     #[command(flatten)]
@@ -34,7 +34,7 @@ impl ReadIndex {
             return ls::list_partitions(session, &bucket, self.page.key_range()).await;
         }
         let out = &mut session.out;
-        if self.page.is_straight() {
+        if self.page.is_streamable() {
             let partitions = bucket.partitions().range(self.page.key_range());
             return print(out, format, Head::NextKey(None), partitions).await;
         }
@@ -43,7 +43,7 @@ impl ReadIndex {
         print(out, format, Head::NextKey(next_start), stream::iter(items.into_iter().map(Ok))).await
     }
 
-    /// What is in memory before it is printed, as for `read-range`.
+    /// Reads the results that must be buffered before printing, as for `read-range`.
     async fn read(&self, bucket: &Bucket) -> Result<Page<Partition>, Error> {
         if self.page.limit.is_some() {
             return bucket.read_index(&self.page.key_range()).await;

@@ -10,14 +10,14 @@ use super::value_text::{Heading, key_text, value_line};
 use crate::address::PartitionAddress;
 use crate::failure::Failure;
 use crate::filter::Filter;
+use crate::interactive::ls;
 use crate::output::{Format, Out, sorted};
-use crate::people::ls;
 use crate::session::Session;
 
-/// Read the items of a partition that a filter chooses
+/// Read the items of a partition that a filter selects
 ///
-/// In the order of the sort keys, with --reverse as well: it only changes what --start, --end and --limit choose. With --limit, the
-/// key is printed that the next page starts at.
+/// The output is in ascending key order even with --reverse, which only changes what --start, --end and --limit select.
+/// With --limit, the start key of the next page is printed too.
 #[derive(Debug, Args)]
 pub(crate) struct ReadRange {
     #[command(flatten)]
@@ -37,7 +37,7 @@ impl ReadRange {
             return ls::list_items(session, &bucket, pk, self.filter.selection()).await;
         }
         let out = &mut session.out;
-        if self.filter.page.is_straight() {
+        if self.filter.page.is_streamable() {
             let items = ls::items(&bucket, pk, self.filter.selection());
             return print_entries(out, format, Head::NextKey(None), items).await;
         }
@@ -46,8 +46,8 @@ impl ReadRange {
         print_entries(out, format, Head::NextKey(next_start), stream::iter(items.into_iter().map(Ok))).await
     }
 
-    /// What is in memory before it is printed: a page of the server's, as only the server knows where the next one starts, or a whole
-    /// range that comes the wrong way round.
+    /// Reads the results that must be buffered before printing: one page, because only the server knows where the next
+    /// one starts, or a whole range in reverse order.
     async fn page(&self, bucket: &Bucket) -> Result<Page<Entry>, Error> {
         let pk = self.address.pk();
         if self.filter.page.limit.is_none() {
@@ -85,7 +85,7 @@ pub(crate) async fn print_entries(
     Ok(())
 }
 
-/// Prints the line that stands before the values of a list, if there is one.
+/// Prints the line that precedes the values of a list, if there is one.
 pub(crate) fn print_head(out: &mut Out, head: &Head) -> Result<(), Failure> {
     match head {
         Head::NextKey(None) => Ok(()),

@@ -1,4 +1,4 @@
-//! One value as text, in the words of the older `k2v-cli`.
+//! Formats one value as text, as the older `k2v-cli` does.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -6,14 +6,15 @@ use k2v_client::Value;
 
 use crate::output::{Out, printable, readable};
 
-/// What stands before a value: an item that is printed alone names the encoding only.
+/// The label before a value. For an item that is printed alone, it names only the encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Heading {
     Item,
     List,
 }
 
-/// The line of a value, without its end. Text is printed as it is, line feeds included, unless a terminal would obey it.
+/// The line of a value, without its line end. Text is printed unchanged, line feeds included, but control characters
+/// are escaped at a terminal.
 pub(crate) fn value_line(value: &Value, heading: Heading, is_terminal: bool) -> String {
     let Some(data) = value.data() else { return "  tombstone".to_owned() };
     let (encoding, text) = match std::str::from_utf8(data) {
@@ -27,7 +28,7 @@ pub(crate) fn value_line(value: &Value, heading: Heading, is_terminal: bool) -> 
     }
 }
 
-/// A key as it is, unless a terminal would obey it.
+/// A key, with control characters escaped at a terminal.
 pub(crate) fn key_text(out: &Out, key: &str) -> String {
     if out.is_terminal() { printable(key) } else { key.to_owned() }
 }

@@ -1,0 +1,136 @@
+//! Makes a target item equal to a source item, with as few writes as possible.
+//!
+//! An item is the *set* of its values. To write a set, each value is written with the same causality token, which
+//! covers the old values. The first write replaces the old values, and the others become its siblings. This is
+//! idempotent, because equal sets are skipped.
+
+use clap::ValueEnum;
+use k2v_client::{BatchInsert, Item, Value};
+
+use crate::output::Line;
+
+/// What to do with an existing item that differs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Existing {
+    /// Replace it with the imported item
+    #[default]
+    Replace,
+    /// Keep it unchanged
+    Keep,
+    /// Add the imported values as concurrent ones, to resolve later
+    Merge,
+}
+
+/// The action for one item.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Plan {
+    /// These writes make the item equal to the wanted one.
+    Write(Vec<BatchInsert>),
+    /// The item is already equal.
+    Unchanged,
+    /// The item differs, but [`Existing::Keep`] applies.
+    Kept,
+}
+
+/// The number of items by outcome.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Tally {
+    /// Written, and acknowledged by the server.
+    pub(crate) written: u64,
+    /// Already equal.
+    pub(crate) unchanged: u64,
+    /// Different, but kept.
+    pub(crate) kept: u64,
+}
+
+impl Tally {
+    pub(crate) fn total(self) -> u64 {
+        self.written + self.unchanged + self.kept
+    }
+}
+
+/// Plans the writes that make an item equal to `wanted`.
+pub(crate) fn plan(wanted: &Line, held: Option<&Item>, existing: Existing) -> Plan {
+    let goal = distinct(&wanted.v);
+    let have = held.map(|item| distinct(&item.values)).unwrap_or_default();
+    if goal == have {
+        return Plan::Unchanged;
+    }
+    let write = |value: &Value| BatchInsert::new(&wanted.pk, &wanted.sk, value.clone());
+    let writes: Vec<_> = match (held, existing) {
+        (None, Existing::Replace | Existing::Keep | Existing::Merge) => goal.iter().map(write).collect(),
+        (Some(item), Existing::Replace) => goal.iter().map(|value| write(value).token(&item.token)).collect(),
+        (Some(_), Existing::Keep) => return Plan::Kept,
+        (Some(_), Existing::Merge) => goal.iter().filter(|value| !have.contains(value)).map(write).collect(),
+    };
+    if writes.is_empty() { Plan::Unchanged } else { Plan::Write(writes) }
+}
+
+/// The values as a set.
+pub(crate) fn distinct(values: &[Value]) -> Vec<Value> {
+    let mut values = values.to_vec();
+    values.sort();
+    values.dedup();
+    values
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn line(values: &[&str]) -> Line {
+        Line { pk: "p".into(), sk: "s".into(), ct: None, v: values.iter().map(|&text| text.into()).collect() }
+    }
+
+    fn item(values: &[&str]) -> Item {
+        Item { token: "tok".into(), values: values.iter().map(|&text| text.into()).collect() }
+    }
+
+    /// The writes as text: `value` or `value@token`.
+    fn check(wanted: &[&str], held: Option<&[&str]>, existing: Existing, expected: &[&str]) {
+        let held = held.map(item);
+        let writes = match plan(&line(wanted), held.as_ref(), existing) {
+            Plan::Write(writes) => writes,
+            Plan::Unchanged | Plan::Kept => Vec::new(),
+        };
+        let writes: Vec<_> = writes
+            .iter()
+            .map(|write| {
+                let text = String::from_utf8(write.value.data().unwrap().to_vec()).unwrap();
+                let token = write.token.as_ref().map(|token| format!("@{token}")).unwrap_or_default();
+                text + &token
+            })
+            .collect();
+        assert_eq!(writes, expected);
+    }
+
+    #[test]
+    fn a_missing_item_is_written_without_a_token() {
+        check(&["a", "b"], None, Existing::Replace, &["a", "b"]);
+        check(&["a"], None, Existing::Keep, &["a"]);
+    }
+
+    #[test]
+    fn an_equal_item_is_skipped_in_any_order() {
+        check(&["a", "b"], Some(&["b", "a"]), Existing::Replace, &[]);
+        check(&["a", "a"], Some(&["a"]), Existing::Merge, &[]);
+    }
+
+    #[test]
+    fn a_differing_item_is_replaced_kept_or_merged() {
+        check(&["a", "b"], Some(&["b", "c"]), Existing::Replace, &["a@tok", "b@tok"]);
+        check(&["a", "b"], Some(&["b", "c"]), Existing::Keep, &[]);
+        check(&["a", "b"], Some(&["b", "c"]), Existing::Merge, &["a"]);
+        check(&["a"], Some(&["a", "b"]), Existing::Merge, &[]);
+    }
+
+    #[test]
+    fn a_tombstone_is_a_value_like_any_other() {
+        let wanted = Line { v: vec![Value::Tombstone, "a".into()], ..line(&[]) };
+        let Plan::Write(writes) = plan(&wanted, Some(&item(&["a"])), Existing::Replace) else {
+            panic!("it differs");
+        };
+        assert_eq!(writes.len(), 2);
+        assert!(writes[0].value.is_tombstone());
+    }
+}

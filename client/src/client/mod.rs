@@ -1,0 +1,104 @@
+//! The client: an access key and a server.
+
+mod builder;
+mod by_bucket_name;
+mod probe;
+mod send;
+
+pub use builder::ClientBuilder;
+pub(crate) use send::CallResponse;
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use http::header::{ACCEPT, CONTENT_TYPE, HOST, USER_AGENT};
+use http::{HeaderMap, HeaderValue, Request};
+use http_body_util::Full;
+
+use crate::call::{CAUSALITY_TOKEN, Call};
+use crate::endpoint::Endpoint;
+use crate::endpoint_pool::EndpointPool;
+use crate::error::Error;
+use crate::http_client::HttpClient;
+use crate::retry::RetryPolicy;
+use crate::sign::{Signer, ToSign};
+
+/// A client of one K2V server, with one access key. Clones are cheap and share their connections.
+///
+/// Each call names its bucket. A program that works with one bucket can take a [handle](Self::bucket), which also
+/// offers operations of several calls: page streams, updates and watches.
+#[derive(Clone, Debug)]
+pub struct K2vClient {
+    inner: Arc<Inner>,
+}
+
+#[derive(Debug)]
+struct Inner {
+    endpoints: EndpointPool,
+    signer: Signer,
+    user_agent: HeaderValue,
+    http: HttpClient,
+    request_timeout: Duration,
+    response_bytes_max: usize,
+    retry: RetryPolicy,
+}
+
+impl K2vClient {
+    /// The underlying HTTP client, to share its connections with another [`K2vClient`].
+    #[must_use]
+    pub fn http_client(&self) -> &HttpClient {
+        &self.inner.http
+    }
+
+    pub(crate) fn retry_policy(&self) -> &RetryPolicy {
+        &self.inner.retry
+    }
+
+    /// Signs a call with the current time, for the currently preferred endpoint. Servers accept a signature for at
+    /// least 15 minutes.
+    ///
+    /// # Errors
+    /// [`Error::InvalidArgument`] if the address gets too long for a URL, or if the access key cannot be sent
+    /// in a header.
+    pub fn signed_request(&self, call: &Call) -> Result<Request<Full<Bytes>>, Error> {
+        self.signed_request_at(call, SystemTime::now())
+    }
+
+    /// Signs a call with the given time.
+    ///
+    /// # Errors
+    /// As [`signed_request`](Self::signed_request).
+    pub fn signed_request_at(&self, call: &Call, now: SystemTime) -> Result<Request<Full<Bytes>>, Error> {
+        self.signed_for(self.inner.endpoints.preferred(), call, now)
+    }
+
+    pub(crate) fn signed_for(
+        &self,
+        endpoint: &Endpoint,
+        call: &Call,
+        now: SystemTime,
+    ) -> Result<Request<Full<Bytes>>, Error> {
+        let inner = &self.inner;
+        let mut headers = HeaderMap::new();
+        headers.insert(HOST, endpoint.host.clone());
+        // This copy lets a server name both hosts if a proxy replaces the `Host` header.
+        headers.insert("x-signed-host", endpoint.host.clone());
+        headers.insert(USER_AGENT, inner.user_agent.clone());
+        for (name, value) in
+            [(ACCEPT, &call.accept), (CONTENT_TYPE, &call.content_type), (CAUSALITY_TOKEN, &call.token)]
+        {
+            if let Some(value) = value {
+                headers.insert(name, value.clone());
+            }
+        }
+        let to_sign = ToSign { method: &call.method, path: &call.path, query: &call.query, body: &call.body };
+        inner.signer.sign(&to_sign, &mut headers, now)?;
+
+        let mut request = Request::new(Full::new(call.body.clone()));
+        *request.method_mut() = call.method.clone();
+        *request.uri_mut() = endpoint.uri(&call.path, &call.query)?;
+        *request.headers_mut() = headers;
+        Ok(request)
+    }
+}
