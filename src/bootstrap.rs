@@ -1,9 +1,9 @@
-//! What a cluster is given without an operator: its first layout, if the configuration says how many nodes to wait for, and once
-//! there is a layout, the default bucket and key.
+//! Sets up a cluster without an operator: the first layout, if the configuration gives the number of nodes to expect,
+//! and then the default bucket and key.
 //!
-//! Every node stages its own role. The staged roles spread; when as many are known as the configuration expects, the node with the
-//! smallest id has them made the first layout. Only one version can become the first one. A node that comes later, or with an
-//! emptied disk, learns of the layout from the others: what it staged is gone then.
+//! Every node stages its own role, and staged roles spread to the other nodes. When the expected number of roles is
+//! known, the node with the smallest id applies them as the first layout. Only one version can become the first. A node
+//! that joins later, or with an empty disk, receives the layout from the others, which discards its staged role.
 
 use crate::config::Config;
 use crate::provision::{Defaults, ProvisionError, provision_defaults, role_of_disk};
@@ -12,19 +12,21 @@ use troupe_actors::control::{Command, Control};
 use troupe_actors::ids::NodeId;
 use troupe_actors::layout::StagedRole;
 
-/// Between two looks at what the other nodes offer, and before a refused step is tried again.
-const LOOK_INTERVAL: Duration = Duration::from_millis(250);
+/// The interval between checks of the staged roles, and the delay before a failed step is retried.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Brings a cluster so far that it has a layout and its defaults. Ends when it does.
+/// Returns once the cluster has a layout and its default bucket and key.
 pub(crate) async fn run(config: &Config, control: Control, node: NodeId, defaults: Defaults) {
     let role = role_of_disk(&config.metadata_dir, &config.bootstrap);
     let expect = config.bootstrap.expect.map(std::num::NonZero::get);
-    let mut said = String::new();
+    let mut last_error = String::new();
     loop {
         let done = match (control.snapshot().layout.is_assigned(), expect) {
             (true, _) => provision_defaults(&control, &defaults).await.map(|()| true),
-            (false, Some(expect)) => found(&control, node, expect, &role).await.map(|()| false),
-            // An operator makes the layout.
+            (false, Some(expect)) => {
+                offer_role_or_apply_layout(&control, node, expect, &role).await.map(|()| false)
+            }
+            // The operator creates the layout.
             (false, None) => Ok(false),
         };
         match done {
@@ -32,18 +34,18 @@ pub(crate) async fn run(config: &Config, control: Control, node: NodeId, default
             Ok(false) => {}
             Err(error) => {
                 let error = error.to_string();
-                if said != error {
-                    log::warn!("the cluster has not been given everything yet: {error}");
-                    said = error;
+                if last_error != error {
+                    log::warn!("the cluster bootstrap is not finished and will be retried: {error}");
+                    last_error = error;
                 }
             }
         }
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
     }
 }
 
 /// One step towards the first layout.
-async fn found(
+async fn offer_role_or_apply_layout(
     control: &Control,
     node: NodeId,
     expect: usize,

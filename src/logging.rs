@@ -1,9 +1,9 @@
-//! The log: lines on standard error, at `info` unless `RUST_LOG` or `TROUPE_LOG` say otherwise.
+//! Logging to standard error, at `info` unless `RUST_LOG` or `TROUPE_LOG` sets another level.
 //!
 //! ```text
-//! for people      [2030-03-31T12:00:00Z WARN  troupe::http] slow request call=InsertItem status=204
+//! text            [2030-03-31T12:00:00Z WARN  troupe::http] slow request call=InsertItem status=204
 //! journald        <4>troupe::http: slow request call=InsertItem status=204
-//! for programs    {"time":"2030-03-31T12:00:00.000Z","level":"warn","target":"troupe::http","message":"slow request","call":"InsertItem","status":204}
+//! JSON            {"time":"2030-03-31T12:00:00.000Z","level":"warn","target":"troupe::http","message":"slow request","call":"InsertItem","status":204}
 //! ```
 //!
 //! Under journald a line carries its priority instead of a time, which journald notes itself. `TROUPE_LOG_FORMAT=json` asks for
@@ -24,11 +24,11 @@ use std::os::fd::AsFd;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use troupe_actors::clock::wall_now;
 
-/// What is logged by default: our own lines, and what the HTTP server warns of. Malformed HTTP from clients is no
-/// news: anybody could fill the log with it.
+/// The default filter: this program's lines and the HTTP server's warnings. Malformed HTTP is not logged, because any
+/// client could fill the log with it.
 const FILTER_DEFAULT: &str = "info,actix_server=warn,actix_http=off";
 
-/// The modules that log what operators changed. That record has no limit, or a flood could hide a change.
+/// The modules that log changes made by operators. They are exempt from the rate limit, or a flood could hide a change.
 const AUDIT_MODULES: &str = "troupe::admin::handlers";
 
 /// Starts logging, once. Needs a runtime, which ends the windows of the rate limit.
@@ -135,7 +135,7 @@ fn json_line(record: &Record<'_>) -> serde_json::Value {
     line
 }
 
-/// What a line says beside its message.
+/// The key-value fields of a log line.
 #[derive(Default)]
 struct Fields {
     text: String,

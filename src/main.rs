@@ -3,9 +3,9 @@
 use std::process::ExitCode;
 use tikv_jemallocator::Jemalloc;
 
-/// Gives free memory back: pages unused for ten seconds go to the system, and a thread of the allocator
-/// sees to it in an idle process too. The C library's allocator keeps what lies below the last block in use of each
-/// heap, so that a node stayed as large as its worst minute.
+/// Returns free memory to the system: a background thread releases pages that were unused for ten seconds, even in an
+/// idle process. The C library's allocator keeps everything below the last used block of each heap, so a node stayed at
+/// its peak size.
 #[global_allocator]
 static ALLOCATOR: Jemalloc = Jemalloc;
 

@@ -1,4 +1,4 @@
-//! The composition root: everything that a running node is made of, in the order in which it starts and stops.
+//! The composition root: the parts of a running node, in the order in which they start and stop.
 //!
 //! ```text
 //! start:  stores and lanes ─▶ identity ─▶ RPC port ─▶ control ─▶ shards ─▶ membership, links to other nodes ─▶ admin
@@ -8,8 +8,9 @@
 //! ```
 
 mod admin;
-mod answers;
+mod admin_view;
 mod archive;
+mod availability;
 mod backups;
 mod certificates;
 mod control;
@@ -33,8 +34,7 @@ mod repair;
 mod replicas;
 mod row_check;
 mod rpc;
-mod served;
-mod serving;
+mod servers;
 mod stop_signals;
 mod totals;
 mod upkeep;
@@ -43,15 +43,16 @@ mod view;
 pub(crate) mod vital;
 mod workers;
 
-use crate::admin::deletion::end_what_is_left;
-use crate::admin::health::unlike_configured;
+use crate::admin::deletion::finish_abandoned_deletions;
+use crate::admin::health::config_mismatches;
 use crate::config::Config;
-use crate::edge::Room;
+use crate::edge::ConnectionLimits;
 use crate::http::server::{self, K2vParts, K2vServer, K2vStop};
 use crate::metrics::{CallMetrics, Top};
 use crate::watchdog::Beats;
 use actix::Arbiter;
 use admin::{AdminParts, AdminServers};
+use availability::Prober;
 use certificates::Certificates;
 use data_loss::{DataLossWatch, ShardsOfNode};
 use disk::Disk;
@@ -59,8 +60,7 @@ use entropy::AntiEntropy;
 use lanes::Lanes;
 use operator::OperatorService;
 use rpc::Rpc;
-use served::Prober;
-use serving::{Closed, Door};
+use servers::{K2vPort, UnopenedPort};
 use std::net::SocketAddr;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
@@ -83,10 +83,10 @@ use variables::Variables;
 use view::StoreView;
 
 pub use error::NodeError;
-pub use new_cluster::Revival;
+pub use new_cluster::NewClusterPlan;
 
-/// Threads that run shard actors unless the configuration says otherwise. Shards do little per write; one thread keeps
-/// the cores free for HTTP and for the lanes.
+/// The default number of threads for shard actors. Shards do little work per write, so one thread leaves the cores to
+/// HTTP and the lanes.
 const SHARD_WORKERS_DEFAULT: usize = 1;
 
 /// A running node.
@@ -111,10 +111,10 @@ pub struct Node {
     entropy: AntiEntropy,
     admin: AdminServers,
     k2v: K2vStop,
-    door: Door,
-    /// Whether clients are served.
+    k2v_port: K2vPort,
+    /// Checks whether clients can be served.
     prober: Prober,
-    /// Looks after the disk, and for copies of this node.
+    /// The tasks that monitor the disk and detect duplicates of this node.
     watches: [JoinHandle<()>; 2],
     failed: mpsc::UnboundedReceiver<NodeError>,
     beats: Beats,
@@ -128,23 +128,23 @@ impl Node {
     /// Starts a node within the current actix system. It serves as soon as it can.
     ///
     /// # Errors
-    /// [`NodeError`] says what is wrong and where.
+    /// [`NodeError`] names the cause.
     pub async fn start(config: &Config) -> Result<Node, NodeError> {
         let mut node = Node::prepare(config).await?;
         node.serve();
         Ok(node)
     }
 
-    /// Starts a node but for its K2V server: who connects is refused until [`Node::serve`]. In between the node is given what
-    /// its first clients will ask for.
+    /// Starts a node without its K2V server. Clients are refused until [`Node::serve`], so the caller can provision the
+    /// node first.
     ///
     /// # Errors
-    /// [`NodeError`] says what is wrong and where.
+    /// [`NodeError`] names the cause.
     pub async fn prepare(config: &Config) -> Result<Node, NodeError> {
         let (stop_signals, beats) = (StopSignals::listen()?, Beats::default());
         let k2v_addr = config.k2v.bind_addr.as_ref().ok_or(NodeError::NoK2vAddr)?;
         let certificates = Certificates::read(config)?;
-        let room = Room::make(config.connections_max, more_threads(config))?;
+        let connection_limits = ConnectionLimits::make(config.connections_max, more_threads(config))?;
         let dir = &config.metadata_dir;
         std::fs::create_dir_all(dir)
             .map_err(|source| NodeError::MetadataDir { path: dir.clone(), source })?;
@@ -152,7 +152,7 @@ impl Node {
         let (failures, failed) = mpsc::unbounded_channel();
         let on_broken = || {
             let failures = failures.clone();
-            // Without a receiver the node is stopping already.
+            // If the receiver is gone, the node is already stopping.
             Box::new(move |failure: &CommitError| {
                 _ = failures.send(NodeError::StoreBroken(failure.clone()));
             }) as OnBroken
@@ -167,7 +167,7 @@ impl Node {
         let opened = DataLossWatch::open(dir, &rpc)?;
         let control = control::start(config, &identity, &lanes).await?;
         let configured = first_layout::parameters(config)?;
-        for warning in unlike_configured(control.snapshot().layout.version(), configured) {
+        for warning in config_mismatches(control.snapshot().layout.version(), configured) {
             log::warn!("{warning}");
         }
         let (shards, shard_arbiters) = start_shards(config, id, &rpc.peers(), &lanes, &beats)?;
@@ -222,7 +222,7 @@ impl Node {
             prober: prober.clone(),
             variables: Variables::start(dir, entropy_seen.clone(), upkeep.repairs.clone()),
             entropy: entropy_seen,
-            forgetting: entropy.forgetting.clone(),
+            tombstone_collector: entropy.tombstone_collector.clone(),
             upkeep,
             is_open: Arc::clone(&is_open),
             is_leaving: Arc::clone(&is_leaving),
@@ -231,7 +231,7 @@ impl Node {
             certificates: certificates.clone(),
             rpc: rpc.counted(),
         });
-        actix_rt::spawn(end_what_is_left(control.clone(), view.clone()));
+        actix_rt::spawn(finish_abandoned_deletions(control.clone(), view.clone()));
         let certificate = certificates.admin.clone();
         let parts = AdminParts {
             node: id,
@@ -241,9 +241,9 @@ impl Node {
             operator,
             certificate,
         };
-        let admin = AdminServers::start(config, parts, room, &failures)?;
+        let admin = AdminServers::start(config, parts, connection_limits, &failures)?;
 
-        let capacity = room.k2v();
+        let capacity = connection_limits.k2v();
         let parts = K2vParts {
             replicas,
             control: control.clone(),
@@ -260,8 +260,8 @@ impl Node {
         })?;
         let K2vServer { addrs, server, gate, stop: k2v } = k2v;
         let (rpc_addr, admin_addr, bound) = (rpc.addr, admin.addr, addrs.first().copied());
-        let k2v_shown = bound.map_or_else(|| k2v_addr.to_string(), |addr| addr.to_string());
-        let line = format!("node {id} started: K2V API on {k2v_shown}, RPC on {rpc_addr}");
+        let k2v_text = bound.map_or_else(|| k2v_addr.to_string(), |addr| addr.to_string());
+        let line = format!("node {id} started: K2V API on {k2v_text}, RPC on {rpc_addr}");
         let outlived = rpc.end_if_outlived(dir, failures.clone());
         Ok(Node {
             id,
@@ -279,7 +279,7 @@ impl Node {
             entropy,
             admin,
             k2v,
-            door: Door::new(Closed { server, gate, line, is_open, failures }),
+            k2v_port: K2vPort::new(UnopenedPort { server, gate, line, is_open, failures }),
             prober,
             watches: [watching, outlived],
             failed,
@@ -290,17 +290,17 @@ impl Node {
         })
     }
 
-    /// Opens the K2V server's port as soon as requests that come there can be served, or after a while in which they cannot.
+    /// Opens the K2V port as soon as requests can be served, or after a timeout.
     pub fn serve(&mut self) {
-        self.door.open(self.prober.clone());
+        self.k2v_port.open(self.prober.clone());
     }
 
-    /// Where the node's threads show that they make progress.
+    /// The heartbeat counters of the node's threads.
     pub(crate) fn beats(&self) -> Beats {
         self.beats.clone()
     }
 
-    /// What its ports show to clients that speak TLS.
+    /// The TLS certificates of the node's ports.
     pub(crate) fn certificates(&self) -> Certificates {
         self.certificates.clone()
     }
@@ -310,14 +310,15 @@ impl Node {
         self.shards.poller_count()
     }
 
-    /// Serves until SIGTERM or SIGINT, then stops: nothing new is accepted, waiting polls are answered, requests in
-    /// progress finish, what was accepted is durable, stores are closed. `on_stop` is called when the stop begins.
+    /// Serves until SIGTERM or SIGINT, then stops: it accepts no new requests, answers waiting polls, finishes requests
+    /// in progress, makes accepted writes durable and closes the stores. `on_stop` is called when the stop begins.
     ///
     /// # Errors
-    /// What the node could not go on after, such as [`NodeError::StoreBroken`]; [`NodeError::Open`] if one could not be closed cleanly.
+    /// A fatal failure, such as [`NodeError::StoreBroken`], or [`NodeError::Open`] if a store could not be closed
+    /// cleanly.
     pub async fn run_until_signal(mut self, on_stop: impl FnOnce()) -> Result<(), NodeError> {
         if let Err(failure) = self.wait_to_stop(on_stop).await {
-            if self.door.was_opened() {
+            if self.k2v_port.was_opened() {
                 self.k2v.stop().await;
             }
             return Err(failure);
@@ -325,7 +326,8 @@ impl Node {
         self.stop().await
     }
 
-    /// Load balancers are told first, and have the configured time to notice. A second signal ends it.
+    /// Waits for a reason to stop. After a signal, load balancers get the configured time to notice. A second signal
+    /// cuts that short.
     async fn wait_to_stop(&mut self, on_stop: impl FnOnce()) -> Result<(), NodeError> {
         let name = self.wait_for_signal().await?;
         log::info!("node {} stops: {name}", self.id);
@@ -356,18 +358,18 @@ impl Node {
             entropy,
             admin,
             k2v,
-            mut door,
+            mut k2v_port,
             watches,
             mut failed,
             shards,
             is_leaving,
             ..
         } = self;
-        // Before the port is closed: `/readyz` says so to whoever sends requests here. It also ends snapshots and repairs.
+        // Set before the port closes, so that `/readyz` warns load balancers. It also cancels snapshots and repairs.
         is_leaving.store(true, Ordering::Relaxed);
         watches.iter().for_each(JoinHandle::abort);
         // A server that never ran cannot be asked to stop.
-        if door.was_opened() {
+        if k2v_port.was_opened() {
             k2v.take_leave().await;
             k2v.stop().await;
         }
@@ -376,7 +378,7 @@ impl Node {
         data_loss.stop();
         rpc.stop().await;
         entropy.stop().await;
-        // What the shards have minted is in the lanes' queues once they answered, and no shard mints any more after.
+        // Once the shards have responded, all their writes are in the lanes' queues and they mint no more dots.
         lanes.drain().await;
         drop(shards);
         lanes::stop_and_join(shard_arbiters).await;

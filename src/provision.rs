@@ -1,7 +1,7 @@
-//! What a node or a new cluster is given at its start: a layout, a bucket, a key.
+//! Provisions a node or a new cluster at startup with a layout, a bucket and a key.
 //!
-//! The same start may be repeated, at every node: a layout is made only if there is none, and the rest happens once in the life of a
-//! cluster.
+//! Provisioning is idempotent and may run on every node: a layout is created only if there is none, and the rest
+//! happens once in the lifetime of a cluster.
 
 use crate::config::BootstrapConfig;
 use std::path::Path;
@@ -11,16 +11,16 @@ use troupe_actors::control::{
 use troupe_actors::ids::{BucketId, NodeId};
 use troupe_actors::layout::{NodeRole, StagedRole};
 
-/// An access key in full.
+/// An access key with its secret.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Credentials {
-    /// The public half.
+    /// The key id.
     pub(crate) id: KeyId,
-    /// The secret half.
+    /// The secret key.
     pub(crate) secret: SecretKey,
 }
 
-/// A bucket and a key that are made with a new node or cluster.
+/// A bucket and a key that are created with a new node or cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Defaults {
     /// The bucket's name.
@@ -29,15 +29,15 @@ pub(crate) struct Defaults {
     pub(crate) key: Option<Credentials>,
 }
 
-/// The node could not be given what it was to get.
+/// Provisioning failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ProvisionError {
-    /// A node by itself holds one copy.
+    /// A single node requires a replication factor of 1.
     #[error(
         "a single node holds one copy of everything: set `replication_factor = 1`, or start without --single-node"
     )]
     ReplicationFactor,
-    /// A layout is in force in which others hold shards.
+    /// The current layout assigns shards to other nodes.
     #[error(
         "the layout gives shards to other nodes: a node with such a layout does not start with --single-node"
     )]
@@ -50,13 +50,13 @@ pub(crate) enum ProvisionError {
 /// The zone of a node without a configured one.
 const ZONE_DEFAULT: &str = "dc1";
 
-/// What people call the default key.
+/// The name of the default key.
 const KEY_NAME: &str = "default key";
 
-/// What a node offers whose disk does not tell its size.
+/// The capacity of a node whose disk size is unknown.
 const CAPACITY_BYTES_DEFAULT: u64 = 1_000_000_000_000;
 
-/// Gives every shard to `node`, unless a layout has done so.
+/// Assigns every shard to `node`, unless the layout does so already.
 ///
 /// # Errors
 /// [`ProvisionError`] if a layout gives shards to others.
@@ -72,7 +72,7 @@ pub(crate) async fn single_node_layout(
         let holds_all = current.roles.get(&node).is_some_and(|role| role.capacity_bytes.is_some());
         return if holds_all { Ok(()) } else { Err(ProvisionError::OtherNodes) };
     }
-    // Of a layout that is there, what the configuration says differently is a warning: see `node/first_layout.rs`.
+    // If an existing layout differs from the configuration, that is only a warning: see `node/first_layout.rs`.
     if replication_factor != 1 {
         return Err(ProvisionError::ReplicationFactor);
     }
@@ -83,7 +83,7 @@ pub(crate) async fn single_node_layout(
     Ok(())
 }
 
-/// The role that a node offers: as configured, or else what its disk suggests.
+/// The role that a node offers: as configured, or else derived from its disk.
 pub(crate) fn role_of_disk(metadata_dir: &Path, configured: &BootstrapConfig) -> StagedRole {
     let capacity_bytes = configured.capacity_bytes.or_else(|| disk_bytes(metadata_dir));
     StagedRole::Assign(NodeRole {
@@ -93,8 +93,8 @@ pub(crate) fn role_of_disk(metadata_dir: &Path, configured: &BootstrapConfig) ->
     })
 }
 
-/// Makes the default bucket and key, as far as they are asked for, and lets the key do everything with the bucket. Each of these
-/// happens once in the life of a cluster: what operators changed since stays as it is.
+/// Creates the default bucket and key, if they are configured, and gives the key all permissions on the bucket. Each
+/// step happens once in the lifetime of a cluster, so later changes by operators are kept.
 ///
 /// # Errors
 /// [`ProvisionError::Control`].
@@ -110,7 +110,7 @@ pub(crate) async fn provision_defaults(control: &Control, defaults: &Defaults) -
     Ok(())
 }
 
-/// Whoever configured a bucket or key that is gone may wonder.
+/// Warns if the configured bucket or key has been deleted or has expired.
 fn warn_of_missing(control: &Control, defaults: &Defaults) {
     let snapshot = control.snapshot();
     if let Some(name) =
@@ -135,8 +135,8 @@ fn disk_bytes(folder: &Path) -> Option<u64> {
     disk.f_blocks.checked_mul(disk.f_frsize).filter(|bytes| *bytes >= 1_000_000)
 }
 
-/// A bucket called `bucket`, a key called `key`, and the right of this key to do everything with this bucket, all made if they are not
-/// there. The key's halves.
+/// Creates a bucket named `bucket` and a key named `key` with all permissions on it, unless they exist. Returns the
+/// key's credentials.
 ///
 /// # Errors
 /// [`ProvisionError`].
@@ -170,7 +170,7 @@ async fn bucket_called(control: &Control, name: &Alias) -> Result<BucketId, Prov
     Ok(id)
 }
 
-/// The key may create buckets, so a developer who mistypes a name is told that the bucket does not exist.
+/// The key may create buckets, so that a mistyped bucket name is reported as a missing bucket.
 async fn create_key(control: &Control, name: &FreeText) -> Result<Credentials, ProvisionError> {
     let (id, secret) = (KeyId(rand::random()), SecretKey::from_random(rand::random()));
     let fresh = Credentials { id, secret: secret.clone() };
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[actix_web::test]
-    async fn what_operators_changed_after_the_first_start_stays() {
+    async fn changes_by_operators_survive_a_restart() {
         let control = control().await;
         for _ in 0..2 {
             single_node_layout(&control, NODE, 1, Path::new("/")).await.unwrap();
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[actix_web::test]
-    async fn development_repairs_what_is_missing_and_gives_back_no_permission() {
+    async fn development_recreates_missing_objects_but_restores_no_permission() {
         let control = control().await;
         single_node_layout(&control, NODE, 1, Path::new("/")).await.unwrap();
         let (bucket, name) = ("dev".parse().unwrap(), "dev".parse().unwrap());

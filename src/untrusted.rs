@@ -1,7 +1,7 @@
-//! Every parser of bytes that come from outside, each behind a function that takes any bytes: what the fuzz targets and the
-//! property tests call. None may panic, loop, or accept what is forged.
+//! Entry points for the fuzz targets and property tests: one function for each parser of untrusted bytes. None may
+//! panic, loop forever or accept forged input.
 //!
-//! The first line of the input, where a parser takes several parts, is one part; the next line is the next.
+//! If a parser takes several parts, each line of the input is one part.
 
 use crate::config::Config;
 use crate::http::k2v::fuzz as k2v;
@@ -53,7 +53,7 @@ impl HeaderSource for Lines<'_> {
 /// A signed request: method, path, query, then headers, a line each.
 ///
 /// # Panics
-/// If a request is let in: signing one takes the secret.
+/// If a request is accepted, which should require the secret.
 pub fn signature(input: &[u8]) {
     let mut lines = input.split(|byte| *byte == b'\n');
     let mut line = || lines.next().unwrap_or_default();
@@ -68,23 +68,23 @@ pub fn signature(input: &[u8]) {
     let head = RequestHead { method: &method, raw_path: &raw_path, raw_query: &raw_query, headers: &headers };
     let config =
         VerifierConfig { region: "garage".to_owned(), clock_window: std::time::Duration::from_secs(900) };
-    let is_let_in = match authenticate(&head, 1_763_596_800, &config, |_| Some(Key)) {
+    let is_accepted = match authenticate(&head, 1_763_596_800, &config, |_| Some(Key)) {
         Ok(Authentication::Proven(_)) => true,
         Ok(Authentication::Unproven(unproven)) => unproven.prove(input).is_ok(),
         Err(_) => false,
     };
     let _ = (claimed_key_id(&head), diagnose(&head, input, &config, |_| Some(Key)));
-    assert!(!is_let_in, "a forged signature was accepted");
+    assert!(!is_accepted, "a forged signature was accepted");
 }
 
 /// An item as it is stored and sent.
 ///
 /// # Panics
-/// If an item that was read is written as another one.
+/// If an item does not survive a round trip.
 pub fn item(input: &[u8]) {
     let Some(item) = Item::decode(input) else { return };
     let again = item.encode();
-    assert_eq!(Item::decode(&again).as_ref(), Some(&item), "what was read is written as it was");
+    assert_eq!(Item::decode(&again).as_ref(), Some(&item), "the value survives a round trip");
     let context = item.token_context();
     assert!(item.is_covered_by(&context));
     let mut merged = item.clone();
@@ -96,7 +96,7 @@ pub fn item(input: &[u8]) {
 /// A causality token and a seen marker.
 ///
 /// # Panics
-/// If one is opened that was not sealed.
+/// If a token or marker that was never sealed is accepted.
 pub fn sealed(input: &[u8]) {
     let text = String::from_utf8_lossy(input);
     assert!(token_key().open_token(PARTITION, "sk", &text).is_err(), "a forged token was opened");
@@ -116,10 +116,10 @@ pub fn request_line(input: &[u8]) {
     k2v::parse_request_line(line(), line(), line());
 }
 
-/// What a client of HTTP/2 sends after the preface.
+/// The bytes that an HTTP/2 client sends after the preface.
 ///
 /// # Panics
-/// If the connection or one of its places outlives the client.
+/// If the connection or one of its slots outlives the client.
 pub fn http2(input: &[u8]) {
     crate::edge::serve_frames(input);
 }
@@ -127,15 +127,15 @@ pub fn http2(input: &[u8]) {
 /// A configuration file.
 pub fn config(input: &[u8]) {
     let text = String::from_utf8_lossy(input);
-    // Its outcome is a configuration or an error that can be shown; both have been made when this returns.
+    // Both a configuration and a printable error are valid outcomes.
     let outcome = Config::parse(Path::new("troupe.toml"), &text, &BTreeMap::new());
     let _ = outcome.map(|config| format!("{config:?}")).map_err(|error| error.to_string());
 }
 
-/// What another node sends over a link before and after its proof of `rpc_secret`.
+/// The bytes that another node sends over a link before and after its proof of `rpc_secret`.
 ///
 /// # Panics
-/// If a peer is admitted: that takes the secret.
+/// If a peer is admitted, which should require the secret.
 pub fn frames(input: &[u8]) {
     assert!(!admits_first_bytes(input), "a forged proof was accepted");
     feed_peer_bytes(input);
@@ -153,11 +153,11 @@ pub fn peer_message(input: &[u8]) {
     }
     states.iter().for_each(|state| item(state.encoded()));
     let _ = (replication::message::Message::decode(input), membership::Message::decode(input));
-    Envelope::decode(input).into_iter().for_each(tell_control_plane);
+    Envelope::decode(input).into_iter().for_each(send_to_control_plane);
 }
 
 /// Sends a message to a cluster of one node and one bucket, as a node of that cluster without a role.
-fn tell_control_plane(mut envelope: Envelope) {
+fn send_to_control_plane(mut envelope: Envelope) {
     let (node, now) = (NodeId([1; 32]), WallMs(1));
     let mut core = ControlCore::load(node, LayoutParameters::replicated(1), &[]).expect("there are no rows");
     let role = NodeRole { zone: "z".to_owned(), capacity_bytes: Some(1 << 30), tags: Vec::new() };
@@ -188,15 +188,15 @@ fn tell_control_plane(mut envelope: Envelope) {
     }
 }
 
-/// Rows of the control tables: keys and values by turns, a line each.
+/// Rows of the control tables: alternating keys and values, a line each.
 ///
 /// # Panics
-/// If rows that were read are written as other ones.
+/// If rows do not survive a round trip.
 pub fn control_rows(input: &[u8]) {
     let lines: Vec<_> = input.split(|byte| *byte == b'\n').map(<[u8]>::to_vec).collect();
     let rows: Vec<_> =
         lines.as_chunks::<2>().0.iter().map(|[key, value]| (key.clone(), value.clone())).collect();
     let Ok(state) = ControlState::from_rows(&rows) else { return };
     let again = ControlState::from_rows(&state.to_rows());
-    assert!(again.is_ok_and(|again| again == state), "what was read is written as it was");
+    assert!(again.is_ok_and(|again| again == state), "the value survives a round trip");
 }

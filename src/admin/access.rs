@@ -9,7 +9,7 @@ use subtle::ConstantTimeEq;
 use troupe_actors::clock::WallMs;
 use troupe_actors::control::{AdminToken, AdminTokenId, ControlSnapshot};
 
-/// How a listener tells who is calling.
+/// How a listener identifies its callers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Access {
     /// A Unix socket of mode 0600: every caller that can open it has all permissions.
@@ -18,12 +18,12 @@ pub enum Access {
     Port,
 }
 
-/// The tokens of the configuration. More of them, with scopes, live in the control plane.
+/// The tokens from the configuration file. Scoped tokens are stored in the control plane.
 #[derive(Clone, Debug, Default)]
 pub struct PortTokens {
-    /// May do everything.
+    /// Grants all permissions.
     pub admin: Option<Secret>,
-    /// May read `/metrics`.
+    /// Grants access to `/metrics`.
     pub metrics: Option<Secret>,
     /// Whether `/metrics` needs a token even if `metrics` is not set.
     pub metrics_require_token: bool,
@@ -41,7 +41,7 @@ pub(super) enum Caller {
 }
 
 impl PortTokens {
-    /// The caller of a call through a port, if it is authorised.
+    /// Authorises a call that arrived on a port, and returns its caller.
     pub(super) fn check(
         &self,
         (name, endpoint): (&str, Endpoint),
@@ -92,7 +92,7 @@ fn bearer(headers: &HeaderMap) -> Option<&str> {
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
-/// Compares hashes, so that the time it takes says nothing, not even about lengths.
+/// Compares hashes, so that timing reveals nothing about the token, not even its length.
 fn same(expected: &str, given: &str) -> bool {
     Sha256::digest(expected).ct_eq(&Sha256::digest(given)).into()
 }
@@ -105,7 +105,7 @@ fn live_token<'s>(snapshot: &'s ControlSnapshot, given: &str, now: WallMs) -> Op
     (is_right && !token.is_expired(now.0)).then_some(token)
 }
 
-/// Whether a scope holds the name of a call, or `*`.
+/// Whether a scope contains the name of a call, or `*`.
 fn allows(scope: &[String], name: &str) -> bool {
     scope.iter().any(|allowed| allowed == "*" || allowed == name)
 }

@@ -1,4 +1,4 @@
-//! The parts of a call that handlers ask for.
+//! The parts of a request that handlers use.
 
 use super::Admin;
 use super::access::Caller;
@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use troupe_actors::clock::WallMs;
 use troupe_actors::control::{Command, ControlError};
 
-/// A call that was let in.
+/// An authorised call.
 pub(super) struct Call {
     /// For calls that check their token again.
     pub(super) head: HttpRequest,
@@ -36,7 +36,7 @@ impl Call {
         Ok(Call { head: head.clone(), endpoint, query, body, caller, now })
     }
 
-    /// Asks for a change in the caller's name. The control plane checks a token again when it decides.
+    /// Submits a change on behalf of the caller. The control plane checks a token again when it decides on the change.
     pub(super) async fn change(&self, admin: &Admin, command: Command) -> Result<(), AdminError> {
         let (token, scope, expires_ms) = match &self.caller {
             Caller::Operator => return Ok(admin.control.change(command).await?),
@@ -77,7 +77,7 @@ impl Call {
         serde_json::from_slice(&self.body).map_err(|e| AdminError::Body(e.to_string()))
     }
 
-    /// The body of a call that can do without one.
+    /// Parses an optional body.
     pub(super) fn body_or_default<T: DeserializeOwned + Default>(&self) -> Result<T, AdminError> {
         if matches!(self.body.trim_ascii(), b"" | b"null") { Ok(T::default()) } else { self.body() }
     }

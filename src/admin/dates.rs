@@ -1,15 +1,15 @@
-//! Dates as the API spells them.
+//! Conversions between timestamps and the API's dates.
 
 use super::error::AdminError;
 use jiff::Timestamp;
 
-/// Milliseconds since 1970 as RFC 3339. A time beyond what it can write is shown as its last one.
+/// Formats milliseconds since 1970 as RFC 3339. Times beyond the format's range are clamped to its maximum.
 pub(super) fn rfc3339(ms: u64) -> String {
     let ms = i64::try_from(ms).unwrap_or(i64::MAX);
     Timestamp::from_millisecond(ms).unwrap_or(Timestamp::MAX).to_string()
 }
 
-/// `expiration` and `neverExpires` of a body: nothing, never, or milliseconds since 1970.
+/// Parses `expiration` and `neverExpires` of a body: unchanged, never, or milliseconds since 1970.
 pub(super) fn expiration(date: Option<&str>, never: bool) -> Result<Option<Option<u64>>, AdminError> {
     let field = "expiration";
     match (date, never) {

@@ -2,7 +2,7 @@
 
 use actix_web::http::Method;
 
-/// A call.
+/// A call of the admin API.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Endpoint {
     Health,
@@ -51,7 +51,7 @@ pub(crate) enum Endpoint {
     SetWorkerVariable,
     CreateMetadataSnapshot,
     LaunchRepairOperation,
-    // Troupe's own.
+    // This and the following calls are Troupe extensions.
     AcceptDataLoss,
     SetBucketCors,
     GetBucketTotals,
@@ -62,13 +62,13 @@ pub(crate) enum Endpoint {
     GetTop,
     ListFindings,
     DownloadSnapshot,
-    /// A call that Garage has and Troupe does not, and why.
+    /// A call of Garage that Troupe does not offer, with the reason.
     NotOffered(&'static str),
 }
 
 const NO_OBJECTS: &str = "Troupe keeps K2V items, no objects and no blocks";
 
-/// Every call: its name, which scopes hold, and its method.
+/// Every call, with its name (as used in token scopes) and its method.
 pub(super) static CALLS: [(&str, Method, Endpoint); 62] = [
     ("GetClusterStatus", Method::GET, Endpoint::GetClusterStatus),
     ("GetClusterHealth", Method::GET, Endpoint::GetClusterHealth),
@@ -134,8 +134,8 @@ pub(super) static CALLS: [(&str, Method, Endpoint); 62] = [
     ("CheckDomain", Method::GET, Endpoint::CheckDomain),
 ];
 
-/// Where a call is: the beginning of its path, and the rest. What Garage does not have is apart from what it has.
-fn place_of(name: &str) -> (&'static str, &str) {
+/// The path of a call, as a prefix and the rest. Troupe's extensions have a prefix of their own.
+fn path_parts(name: &str) -> (&'static str, &str) {
     match name {
         "Health" => ("/health", ""),
         "Live" => ("/livez", ""),
@@ -159,25 +159,25 @@ fn place_of(name: &str) -> (&'static str, &str) {
 
 /// The path of a call.
 pub(crate) fn path_of(name: &str) -> String {
-    let (start, rest) = place_of(name);
+    let (start, rest) = path_parts(name);
     format!("{start}{rest}")
 }
 
-/// Whether `path` names a call, and which: its name, its method and what it is.
+/// The name, method and endpoint of the call at `path`.
 pub(super) fn find(path: &str) -> Option<&'static (&'static str, Method, Endpoint)> {
     CALLS.iter().find(|(name, _, _)| {
-        let (start, rest) = place_of(name);
+        let (start, rest) = path_parts(name);
         path.strip_prefix(start) == Some(rest)
     })
 }
 
-/// The call of that name that answers JSON, and its method.
+/// The method and endpoint of the JSON call with this name.
 pub(crate) fn by_name(name: &str) -> Option<(Method, Endpoint)> {
     let call = json_calls().find(|(known, _, _)| *known == name);
     call.map(|(_, method, endpoint)| (method.clone(), *endpoint))
 }
 
-/// The names of the calls that answer JSON.
+/// The names of the calls that return JSON.
 pub(crate) fn names() -> impl Iterator<Item = &'static str> {
     json_calls().map(|(name, _, _)| *name)
 }
@@ -204,7 +204,7 @@ mod tests {
     fn every_call_is_documented() {
         let page = include_str!("../../docs/admin-api.md");
         for (name, _, _) in &CALLS {
-            let (start, rest) = place_of(name);
+            let (start, rest) = path_parts(name);
             let place = if rest.is_empty() { start } else { rest };
             assert!(page.contains(place), "docs/admin-api.md does not name {place}");
         }

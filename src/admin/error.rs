@@ -8,22 +8,22 @@ use troupe_actors::ids::BucketId;
 use troupe_actors::replication::ReadError;
 use troupe_actors::store::StoreError;
 
-/// Why the admin API refuses.
+/// An error of the admin API.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum AdminError {
     #[error(transparent)]
     Control(#[from] ControlError),
     #[error(transparent)]
     Name(#[from] NameError),
-    #[error("the body is not the JSON that this call takes: {0}")]
+    #[error("the body is not valid JSON for this call: {0}")]
     Body(String),
-    #[error("the body did not come within {} s", super::BODY_TIMEOUT.as_secs())]
+    #[error("the body did not arrive within {} s", super::BODY_TIMEOUT.as_secs())]
     BodyTimeout,
     #[error(
         "this caller uses its whole share of the connections: nothing was done, make fewer calls at a time"
     )]
     ShareUsedUp,
-    #[error("the query string is not what this call takes: {0}")]
+    #[error("the query string is not valid for this call: {0}")]
     Query(String),
     #[error("`{0}` is missing")]
     Missing(&'static str),
@@ -31,16 +31,16 @@ pub(super) enum AdminError {
     OneOf(&'static str),
     #[error("`{field}` must be {expected}")]
     Field { field: &'static str, expected: &'static str },
-    #[error("no bucket is called `{0}`, and no id begins like that; `troupe bucket list` lists them")]
+    #[error("no bucket is called `{0}`, and no id starts with that; `troupe bucket list` lists them")]
     NoBucketFound(String),
     #[error("{count} buckets match `{search}`: give the whole name or more of the id")]
     BucketAmbiguous { search: String, count: usize },
-    #[error("no access key is called `{0}`, and no id begins like that; `troupe key list` lists them")]
+    #[error("no access key is called `{0}`, and no id starts with that; `troupe key list` lists them")]
     NoKeyFound(String),
     #[error("{count} access keys match `{search}`: give the id")]
     KeyAmbiguous { search: String, count: usize },
     #[error(
-        "no admin token is called `{0}`, and no id begins like that; `troupe admin-token list` lists them"
+        "no admin token is called `{0}`, and no id starts with that; `troupe admin-token list` lists them"
     )]
     NoTokenFound(String),
     #[error("{count} admin tokens match `{search}`: give the id")]
@@ -50,7 +50,8 @@ pub(super) enum AdminError {
     #[error("bucket {0} is not empty: delete its items first")]
     BucketNotEmpty(BucketId),
     #[error(
-        "the port of the admin API needs a token: set `admin_token` in section [admin], or make one with the command `troupe admin-token create`"
+        "the port of the admin API needs a token: set `admin_token` in section [admin], or create one with the \
+         command `troupe admin-token create`"
     )]
     NoTokenConfigured,
     #[error("the call needs the header `Authorization: Bearer TOKEN`")]
@@ -58,14 +59,15 @@ pub(super) enum AdminError {
     #[error("the token is unknown, has expired, or its scope does not cover this call")]
     TokenRefused,
     #[error(
-        "this token makes, changes and deletes only tokens with a `scope` out of [{scope}]{expires}: for others, use a token that has more"
+        "this token can only create, change and delete tokens with a `scope` within [{scope}]{expires}: for others, \
+         use a token with more permissions"
     )]
     BeyondCaller { scope: String, expires: String },
     #[error("{endpoint} is not offered: {reason}")]
     NotOffered { endpoint: String, reason: &'static str },
     #[error("there is no such call in this API")]
     UnknownEndpoint,
-    #[error("{endpoint} takes {method}: send that")]
+    #[error("{endpoint} requires the method {method}")]
     Method { endpoint: &'static str, method: String },
     #[error("no snapshot was taken: {0}")]
     NoSnapshot(String),
@@ -88,7 +90,7 @@ impl From<UsageError> for AdminError {
 }
 
 impl AdminError {
-    /// Status and code, in one place.
+    /// The HTTP status and the error code.
     fn kind(&self) -> (StatusCode, &'static str) {
         let bad_request = (StatusCode::BAD_REQUEST, "InvalidRequest");
         match self {
@@ -126,7 +128,7 @@ impl AdminError {
         }
     }
 
-    /// The answer to a request for `path`.
+    /// The response to a request for `path`.
     pub(super) fn response(&self, region: &str, path: &str) -> HttpResponse {
         let (status, code) = self.kind();
         if let AdminError::Store(error) = self {
@@ -181,5 +183,5 @@ fn control_kind(error: &ControlError) -> (StatusCode, &'static str) {
     }
 }
 
-/// What a handler gives back.
+/// The result of a handler.
 pub(super) type AdminResult = Result<HttpResponse, AdminError>;

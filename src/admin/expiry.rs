@@ -1,10 +1,8 @@
-//! Certificates, access keys and admin tokens that are about to expire, as findings and as metrics.
+//! Certificates, access keys and admin tokens that are about to expire.
 
 use super::Admin;
-use super::findings::Finding;
-use super::limits::{CERTIFICATE_NOTICE, EXPIRING_KEYS_MAX, KEY_NOTICE};
+use super::limits::EXPIRING_KEYS_MAX;
 use crate::metrics::{Exposition, Kind};
-use std::time::Duration;
 use troupe_actors::clock::WallMs;
 use troupe_actors::control::{ControlSnapshot, FreeText};
 
@@ -16,19 +14,6 @@ pub(crate) struct ExpiringKey {
     pub(super) command: &'static str,
     pub(super) id: String,
     pub(super) name: String,
-}
-
-pub(super) fn findings(admin: &Admin, now: WallMs) -> Vec<Finding> {
-    let left = |expires_ms: u64| Duration::from_millis(expires_ms.saturating_sub(now.0));
-    let certificates = admin.view.certificates().into_iter().filter_map(|(port, WallMs(expires_ms))| {
-        if left(expires_ms).is_zero() {
-            return Some(Finding::CertificateExpired { port, expires_ms });
-        }
-        (left(expires_ms) < CERTIFICATE_NOTICE).then_some(Finding::CertificateExpires { port, expires_ms })
-    });
-    let keys = next_keys(&admin.control.snapshot(), now).into_iter();
-    let keys = keys.filter(|key| left(key.expires_ms) < KEY_NOTICE).map(Finding::KeyExpires);
-    certificates.chain(keys).collect()
 }
 
 pub(super) fn write(admin: &Admin, now: WallMs, out: &mut Exposition) {
@@ -46,7 +31,7 @@ pub(super) fn write(admin: &Admin, now: WallMs, out: &mut Exposition) {
 }
 
 /// The keys and tokens that expire next, in that order. Expired ones are left out: an expiration is also the way to disable a key.
-fn next_keys(control: &ControlSnapshot, now: WallMs) -> Vec<ExpiringKey> {
+pub(super) fn next_keys(control: &ControlSnapshot, now: WallMs) -> Vec<ExpiringKey> {
     let expiring = |command, id: &dyn ToString, name: &FreeText, expires_ms: Option<u64>| {
         let expires_ms = expires_ms.filter(|ms| *ms > now.0)?;
         Some(ExpiringKey { expires_ms, command, id: id.to_string(), name: name.to_string() })

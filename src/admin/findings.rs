@@ -1,11 +1,12 @@
-//! What an operator should know: one list, from which `troupe status`, `troupe alarms`, `/readyz`, the metrics and the log are made.
+//! Findings: the conditions that an operator should know about. `troupe status`, `troupe alarms`, `/readyz`, the
+//! metrics and the log all use this one list.
 //!
-//! Each finding is a sentence of two halves: what is so, and the next step.
+//! The text of a finding states the condition and then the next step.
 
 use super::dates::rfc3339;
-use super::expiry::{self, ExpiringKey};
-use super::health::{unlike_configured, version};
-use super::limits::DISK_AVAILABLE_PERCENT_MIN;
+use super::expiry::{ExpiringKey, next_keys};
+use super::health::{config_mismatches, version};
+use super::limits::{CERTIFICATE_NOTICE, DISK_AVAILABLE_PERCENT_MIN, KEY_NOTICE};
 use super::model::{FindingResp, FreeSpaceResp};
 use super::{Admin, PeerState};
 use crate::config::Bytes;
@@ -13,35 +14,36 @@ use crate::metrics::{Exposition, Kind};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::sleep;
-use troupe_actors::clock::wall_now;
+use troupe_actors::clock::{WallMs, wall_now};
 use troupe_actors::control::{ControlSnapshot, Readiness};
 use troupe_actors::ids::NodeId;
 use troupe_actors::limits::SHARD_COUNT;
 use troupe_actors::transport::{DiskState, Duplicate, Goodbye};
 
-/// How far apart clocks may be before somebody should know. Dots and stamps of nodes that are further ahead win over what
-/// others write later.
+/// The clock skew from which it is reported. Dots and timestamps from a node whose clock is ahead win over later writes
+/// of other nodes.
 const CLOCKS_APART_MS: u64 = 60_000;
 
-/// How often the log is brought up to date: every node asks the others for it, so that many nodes do so less often.
+/// The base interval between updates of the log. Each update queries all other nodes, so larger clusters update less
+/// often.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Longer for each other node.
+/// Added to the interval for each other node.
 const LOG_INTERVAL_PER_NODE: Duration = Duration::from_millis(100);
 
-/// How bad it is.
+/// The severity of a finding.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Severity {
     /// Clients are refused, or data is in danger.
     Critical,
     /// One more failure, or some time, makes it critical.
     Warning,
-    /// It waits for an operator.
+    /// An operator has to act, but nothing is at risk.
     Notice,
 }
 
 impl Severity {
-    /// As labels and lines name it.
+    /// The name used in metric labels and log lines.
     pub(crate) fn word(self) -> &'static str {
         match self {
             Severity::Critical => "critical",
@@ -51,116 +53,117 @@ impl Severity {
     }
 }
 
-/// A node as people know it.
+/// A node, as messages name it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) struct Named {
+pub(crate) struct NodeLabel {
     id: NodeId,
     hostname: Option<String>,
 }
 
-impl std::fmt::Display for Named {
+impl std::fmt::Display for NodeLabel {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "node {}", self.id)?;
         self.hostname.as_ref().map_or(Ok(()), |name| write!(f, " ({name})"))
     }
 }
 
-/// Something that an operator should know. The most urgent come first.
+/// A condition that an operator should know about. The most urgent variants come first.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, thiserror::Error)]
 pub(crate) enum Finding {
     /// Two processes have one identity.
     #[error(
-        "{0}: empty the `metadata_dir` of the copy, which makes it a node of its own, or leave it stopped; if the copy is the one \
-         that goes on, stop it and start the original again"
+        "{0}: empty the `metadata_dir` of the copy, which turns it into a new node, or leave it stopped; to keep the \
+         copy instead, stop it and start the original again"
     )]
     Duplicate(Duplicate),
     /// Clients are refused.
     #[error(
-        "{served} of {SHARD_COUNT} shards can be read and written through this node: start the nodes that are away, or mend the \
-         network to them"
+        "{served} of {SHARD_COUNT} shards can be read and written through this node: start the nodes that are down, \
+         or repair the network to them"
     )]
     NotServed {
-        /// Shards.
+        /// The number of shards that are served.
         served: usize,
     },
-    /// It agreed with a majority, and not lately.
+    /// This node has lost contact with the majority.
     #[error(
-        "this node has not heard from a majority of the nodes with a role for a minute, and refuses all requests: mend its \
-         network, or start the others"
+        "this node has not heard from a majority of the nodes with a role for a minute, and refuses all requests: \
+         repair its network, or start the others"
     )]
     CutOff,
-    /// It knows peers and has heard from none, or not from enough.
+    /// This node knows peers but has not yet heard from enough of them.
     #[error(
-        "this node waits until it has heard from the others, and serves nothing yet: start them, or name one that runs with \
-         `troupe node connect ID@HOST:PORT`"
+        "this node is waiting for contact with the other nodes and serves no requests yet: start them, or connect to \
+         a running one with `troupe node connect ID@HOST:PORT`"
     )]
     Joining,
-    /// Peers refuse its proof.
+    /// A peer refuses this node's proof of the secret.
     #[error("the node at {addr} has another `rpc_secret`: give both the same one, and start them again")]
     WrongSecret {
-        /// Where.
+        /// The peer's address.
         addr: String,
     },
-    /// Peers have another first layout.
+    /// A peer has a different first layout.
     #[error(
-        "the node at {addr} belongs to another cluster: to have one of the two join the other's, stop it, empty its `metadata_dir` \
-         (what only it holds is lost) and start it; else take the address out of `bootstrap_peers`"
+        "the node at {addr} belongs to another cluster: to move one of the two nodes to the other's cluster, stop it, \
+         empty its `metadata_dir` (data that only it holds is lost) and start it; otherwise remove the address from \
+         `bootstrap_peers`"
     )]
     OtherCluster {
-        /// Where.
+        /// The peer's address.
         addr: String,
     },
-    /// No common language.
-    #[error("the node at {addr} speaks no version that this one speaks: upgrade the older one")]
+    /// A peer has no protocol version in common with this node.
+    #[error("the node at {addr} has no protocol version in common with this one: upgrade the older one")]
     OtherVersion {
-        /// Where.
+        /// The peer's address.
         addr: String,
     },
-    /// A disk has no room. `None`: this node's.
+    /// A disk is full. `None` means this node's disk.
     #[error(
-        "the disk of {} is full, and it stores nothing new: make room on it, raise `lmdb_map_size`, or give the node less \
-         capacity with `troupe layout assign`", of(.0)
+        "the disk of {} is full, and it stores nothing new: free space on it, raise `lmdb_map_size`, or give the node \
+         less capacity with `troupe layout assign`", of(.0)
     )]
-    DiskFull(Option<Named>),
-    /// A disk hangs. `None`: this node's.
+    DiskFull(Option<NodeLabel>),
+    /// A disk hangs. `None` means this node's disk.
     #[error(
-        "the disk of {} has answered no write for seconds: look into the machine's kernel log, and replace the disk or start the \
-         machine again", of(.0)
+        "the disk of {} has completed no write for seconds: check the machine's kernel log, and replace the disk or \
+         start the machine again", of(.0)
     )]
-    DiskStuck(Option<Named>),
-    /// A node with a role does not run, or is not reached.
+    DiskStuck(Option<NodeLabel>),
+    /// A node with a role is down or unreachable.
     #[error(
         "{node} has a role and is {state}: start it, or replace it with `troupe layout replace {} NEW`{}", .node.id,
         or_withdraw(*.under_way)
     )]
     NodeAway {
-        /// Which.
-        node: Named,
-        /// How it is.
+        /// The node.
+        node: NodeLabel,
+        /// Its state.
         state: &'static str,
         /// The newest layout version, if withdrawing it would take the node's role away.
         under_way: Option<u64>,
     },
-    /// This node votes in no read, or not in all.
-    #[error("{0}: start its peers, or accept that something is missing with `troupe repair lost-data`")]
-    LostMemory(String),
-    /// The file asks for something else than the layout, which counts.
+    /// This node is excluded from some or all read quorums.
+    #[error("{0}: start its peers, or accept the data loss with `troupe repair lost-data`")]
+    DataLoss(String),
+    /// The configuration file differs from the layout, which takes precedence.
     #[error("{0}")]
     OtherConfiguration(String),
     /// A clock is wrong.
-    #[error("the clock of {node} is {seconds} s {side} this node's: have both follow a time server")]
+    #[error("the clock of {node} is {seconds} s {side} this node's: synchronise both with a time server")]
     ClockOff {
-        /// Whose.
-        node: Named,
-        /// By how much.
+        /// The node whose clock differs.
+        node: NodeLabel,
+        /// The difference.
         seconds: u64,
         /// `ahead of` or `behind`.
         side: &'static str,
     },
     /// This node's disk is nearly full. Holds the available bytes.
     #[error(
-        "the disk of this node has {} available, less than {DISK_AVAILABLE_PERCENT_MIN} %: make room on it or add a node; \
-         `troupe bucket list` shows what fills it", Bytes(*.0)
+        "the disk of this node has {} available, less than {DISK_AVAILABLE_PERCENT_MIN} %: free space on it or add a \
+         node; `troupe bucket list` shows what fills it", Bytes(*.0)
     )]
     DiskLow(u64),
     /// Clients refuse the certificate of a port.
@@ -180,24 +183,24 @@ pub(crate) enum Finding {
         command = .0.command, id = .0.id, name = .0.name, at = rfc3339(.0.expires_ms)
     )]
     KeyExpires(ExpiringKey),
-    /// A bucket is about to go.
+    /// A bucket is being deleted.
     #[error(
-        "bucket {0} is being deleted and takes no writes: `troupe bucket delete {0}` ends that now, else it ends by itself once enough \
-         nodes say whether it is empty"
+        "bucket {0} is being deleted and takes no writes: `troupe bucket delete {0}` finishes that now; otherwise it \
+         finishes once enough nodes report whether the bucket is empty"
     )]
     BucketClosed(String),
-    /// An upgrade is half way.
+    /// An upgrade is incomplete.
     #[error("{node} runs {theirs}, this one {}: upgrade the older one", version())]
     OtherProgram {
-        /// Which.
-        node: Named,
-        /// What.
+        /// The node.
+        node: NodeLabel,
+        /// The version that it runs.
         theirs: String,
     },
-    /// An operator took this node out of the layout.
+    /// An operator removed this node from the layout.
     #[error(
-        "this node was removed from the layout, and the others do not speak to it: stop it, or have a node of the cluster take it in \
-         again with `troupe node connect {0}`, and give it a role"
+        "this node was removed from the layout, and the others refuse its connections: stop it, or run `troupe node \
+         connect {0}` on a node of the cluster and give it a role again"
     )]
     Removed(String),
     /// There is no layout.
@@ -213,11 +216,11 @@ pub(crate) enum Finding {
     NoRole(NodeId),
 }
 
-fn of(node: &Option<Named>) -> String {
-    node.as_ref().map_or_else(|| "this node".to_owned(), Named::to_string)
+fn of(node: &Option<NodeLabel>) -> String {
+    node.as_ref().map_or_else(|| "this node".to_owned(), NodeLabel::to_string)
 }
 
-/// Every kind of finding, as metrics name it: alerts can rely on a series for each.
+/// Every kind of finding, by its name in the metrics. Each has a series, so alerts can rely on it.
 const KINDS: [(&str, Severity); 22] = [
     ("duplicate", Severity::Critical),
     ("not_served", Severity::Critical),
@@ -244,7 +247,7 @@ const KINDS: [(&str, Severity); 22] = [
 ];
 
 impl Finding {
-    /// Its name and how bad it is.
+    /// The name and severity of the finding.
     pub(crate) fn kind(&self) -> (&'static str, Severity) {
         KINDS[match self {
             Finding::Duplicate(_) => 0,
@@ -257,7 +260,7 @@ impl Finding {
             Finding::DiskFull(_) => 7,
             Finding::DiskStuck(_) => 8,
             Finding::NodeAway { .. } => 9,
-            Finding::LostMemory(_) => 10,
+            Finding::DataLoss(_) => 10,
             Finding::OtherConfiguration(_) => 11,
             Finding::ClockOff { .. } => 12,
             Finding::BucketClosed(_) => 13,
@@ -272,11 +275,11 @@ impl Finding {
         }]
     }
 
-    /// The same without what changes while it lasts.
+    /// The finding without the details that change while it lasts.
     fn subject(&self) -> Finding {
         match self.clone() {
             Finding::NotServed { .. } => Finding::NotServed { served: 0 },
-            Finding::LostMemory(_) => Finding::LostMemory(String::new()),
+            Finding::DataLoss(_) => Finding::DataLoss(String::new()),
             Finding::ClockOff { node, side, .. } => Finding::ClockOff { node, seconds: 0, side },
             Finding::NodeAway { node, .. } => Finding::NodeAway { node, state: "", under_way: None },
             Finding::DiskLow(_) => Finding::DiskLow(0),
@@ -286,8 +289,7 @@ impl Finding {
 }
 
 fn or_withdraw(version: Option<u64>) -> String {
-    let advice =
-        |version| format!(", or take the change back with `troupe layout withdraw --version {version}`");
+    let advice = |version| format!(", or undo the change with `troupe layout withdraw --version {version}`");
     version.map(advice).unwrap_or_default()
 }
 
@@ -302,48 +304,48 @@ impl From<&Finding> for FindingResp {
     }
 }
 
-/// Keeps the log up to date: a line when something begins, and one when it ends. What passes within seconds, as after a start, is not
-/// told. Runs for ever.
+/// Logs a line when a finding appears and another when it is resolved. Findings that last only seconds, as after a
+/// start, are not logged. Runs forever.
 pub(crate) async fn keep_logging(admin: Admin) {
-    let (mut before, mut told) = (BTreeSet::new(), BTreeSet::new());
+    let (mut before, mut logged) = (BTreeSet::new(), BTreeSet::new());
     loop {
         let others = u32::try_from(admin.view.peers().len()).unwrap_or(u32::MAX);
         sleep(LOG_INTERVAL.saturating_add(LOG_INTERVAL_PER_NODE.saturating_mul(others))).await;
         let findings = all(&admin).await;
         for finding in findings.iter().filter(|finding| before.contains(&finding.subject())) {
-            if told.insert(finding.subject()) {
+            if logged.insert(finding.subject()) {
                 let (name, severity) = finding.kind();
                 let level = if severity == Severity::Notice { log::Level::Info } else { log::Level::Warn };
                 log::log!(level, "{}, {name}: {finding}", severity.word());
             }
         }
         let now: BTreeSet<Finding> = findings.iter().map(Finding::subject).collect();
-        told.extract_if(.., |finding| !now.contains(finding)).for_each(|finding| {
+        logged.extract_if(.., |finding| !now.contains(finding)).for_each(|finding| {
             let (name, severity) = finding.kind();
-            log::info!("{}, {name}: it is over", severity.word());
+            log::info!("{}, {name}: resolved", severity.word());
         });
         before = now;
     }
 }
 
-/// Everything that an operator should know now, the most urgent first. The replicas are asked.
+/// All current findings, the most urgent first. Queries the replicas.
 pub(crate) async fn all(admin: &Admin) -> Vec<Finding> {
     let served = admin.view.served().await.by_quorum;
     let mut findings = BTreeSet::new();
     findings.extend(admin.view.duplicates().into_iter().map(Finding::Duplicate));
     if is_removed(admin) {
-        // Whatever it sees of the cluster is of the past.
-        let place = format!("{}@{}", admin.identity.node, admin.identity.rpc_addr);
-        return findings.into_iter().chain([Finding::Removed(place)]).collect();
+        // A removed node's view of the cluster is outdated.
+        let peer_addr = format!("{}@{}", admin.identity.node, admin.identity.rpc_addr);
+        return findings.into_iter().chain([Finding::Removed(peer_addr)]).collect();
     }
-    findings.extend(of_standing(admin, served));
+    findings.extend(not_serving_finding(admin, served));
     findings.extend(admin.view.turned_away().into_iter().filter_map(|(addr, why)| turned_away(addr, why)));
     findings.extend(of_disk(admin.view.disk(), None).or_else(|| of_free_space(admin.view.free_space()?)));
-    findings.extend(expiry::findings(admin, wall_now()));
+    findings.extend(of_expiry(admin, wall_now()));
     let snapshot = admin.control.snapshot();
     findings.extend(of_peers(admin, &snapshot));
-    findings.extend(admin.view.memory_warning().map(Finding::LostMemory));
-    let unlike = unlike_configured(snapshot.layout.version(), admin.identity.configured);
+    findings.extend(admin.view.data_loss_warning().map(Finding::DataLoss));
+    let unlike = config_mismatches(snapshot.layout.version(), admin.identity.configured);
     findings.extend(unlike.into_iter().map(Finding::OtherConfiguration));
     let closed = snapshot.buckets().into_iter().filter(|bucket| bucket.closed.is_some());
     findings.extend(closed.map(|bucket| Finding::BucketClosed(bucket.name())));
@@ -352,14 +354,15 @@ pub(crate) async fn all(admin: &Admin) -> Vec<Finding> {
     findings
 }
 
-/// Whether an operator took this node out of the layout. It may have been cut off before it heard of the last step.
+/// Whether an operator removed this node from the layout. It may have been disconnected before it received the last
+/// step.
 fn is_removed(admin: &Admin) -> bool {
-    let says_so = |(_, why): &(String, Goodbye)| *why == Goodbye::Removed;
-    admin.view.is_removed() || (!admin.control.serves() && admin.view.turned_away().iter().any(says_so))
+    let is_removal = |(_, why): &(String, Goodbye)| *why == Goodbye::Removed;
+    admin.view.is_removed() || (!admin.control.serves() && admin.view.turned_away().iter().any(is_removal))
 }
 
-/// Whether this node serves, and if not, the one reason that explains the others.
-fn of_standing(admin: &Admin, served: usize) -> Option<Finding> {
+/// If this node does not serve requests, the root cause.
+fn not_serving_finding(admin: &Admin, served: usize) -> Option<Finding> {
     let snapshot = admin.control.snapshot();
     if snapshot.lacks_role(admin.identity.node) {
         return Some(Finding::NoRole(admin.identity.node));
@@ -383,7 +386,7 @@ fn turned_away(addr: String, why: Goodbye) -> Option<Finding> {
     }
 }
 
-fn of_disk(disk: DiskState, node: Option<Named>) -> Option<Finding> {
+fn of_disk(disk: DiskState, node: Option<NodeLabel>) -> Option<Finding> {
     match disk {
         DiskState::Writable => None,
         DiskState::Full => Some(Finding::DiskFull(node)),
@@ -397,7 +400,8 @@ fn of_free_space(FreeSpaceResp { available, total }: FreeSpaceResp) -> Option<Fi
 
 fn of_peers(admin: &Admin, snapshot: &ControlSnapshot) -> Vec<Finding> {
     let (mut findings, peers) = (Vec::new(), admin.view.peers());
-    let named = |id: NodeId| Named { id, hostname: peers.get(&id).and_then(|peer| peer.hostname.clone()) };
+    let named =
+        |id: NodeId| NodeLabel { id, hostname: peers.get(&id).and_then(|peer| peer.hostname.clone()) };
     for (id, peer) in &peers {
         findings.extend(of_disk(peer.disk, Some(named(*id))));
         let ahead_ms = peer.clock_ahead_ms.unwrap_or(0);
@@ -427,10 +431,28 @@ fn of_peers(admin: &Admin, snapshot: &ControlSnapshot) -> Vec<Finding> {
     findings
 }
 
-/// A series for each kind: how many there are of it.
+/// The certificates, access keys and admin tokens that expire soon.
+fn of_expiry(admin: &Admin, now: WallMs) -> Vec<Finding> {
+    let left = |expires_ms: u64| Duration::from_millis(expires_ms.saturating_sub(now.0));
+    let certificates = admin.view.certificates().into_iter().filter_map(|(port, WallMs(expires_ms))| {
+        if left(expires_ms).is_zero() {
+            return Some(Finding::CertificateExpired { port, expires_ms });
+        }
+        (left(expires_ms) < CERTIFICATE_NOTICE).then_some(Finding::CertificateExpires { port, expires_ms })
+    });
+    let keys = next_keys(&admin.control.snapshot(), now).into_iter();
+    let keys = keys.filter(|key| left(key.expires_ms) < KEY_NOTICE).map(Finding::KeyExpires);
+    certificates.chain(keys).collect()
+}
+
+/// Writes one series for each kind, with the number of its findings.
 pub(super) fn write(findings: &[Finding], out: &mut Exposition) {
     let name = "troupe_findings";
-    out.family(name, "What an operator should know, by kind: `troupe status` says what to do.", Kind::Gauge);
+    out.family(
+        name,
+        "Conditions that need an operator, by kind: `troupe status` gives the next step.",
+        Kind::Gauge,
+    );
     for (kind, severity) in KINDS {
         let count = findings.iter().filter(|finding| finding.kind().0 == kind).count();
         out.sample(name, &[("finding", kind), ("severity", severity.word())], count as f64);

@@ -1,8 +1,8 @@
-//! What a number of copies and a consistency mode mean for whoever reads and writes, in words.
+//! Describes in words what a replication factor and a consistency mode guarantee.
 
 use troupe_actors::layout::{Consistency, LayoutParameters};
 
-/// How many copies of each item there are, and what goes on while nodes are down.
+/// The number of copies of each item, and which operations continue while nodes are down.
 pub(crate) fn in_words(parameters: LayoutParameters) -> String {
     let LayoutParameters { replication_factor, consistency, .. } = parameters;
     let copies = usize::from(replication_factor);
@@ -24,7 +24,7 @@ pub(crate) fn in_words(parameters: LayoutParameters) -> String {
     format!("{copies} {noun} of each item ({consistency}): {goes_on}{misses}")
 }
 
-/// Whether the second protect data less than the first, or promise less.
+/// Whether `after` gives less durability or weaker consistency than `before`.
 pub(crate) fn are_weaker(before: LayoutParameters, after: LayoutParameters) -> bool {
     after.replication_factor < before.replication_factor || after.consistency > before.consistency
 }
@@ -46,7 +46,7 @@ mod tests {
     }
 
     #[test]
-    fn what_goes_on_is_said_for_each_number_of_copies_and_mode() {
+    fn availability_is_described_for_each_number_of_copies_and_mode() {
         let check = |copies, mode, expected: &str| assert_eq!(in_words(of(copies, mode)), expected);
         let consistent = Consistency::Consistent;
         check(
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn fewer_copies_and_weaker_modes_are_told_from_others() {
+    fn fewer_copies_and_weaker_modes_are_recognised() {
         let now = of(3, Consistency::Degraded);
         assert!(
             are_weaker(now, of(2, Consistency::Degraded)) && are_weaker(now, of(5, Consistency::Dangerous))

@@ -1,27 +1,28 @@
-//! What a node says about itself and its cluster.
+//! The health of a node and of its cluster.
 
 use super::model::GetClusterHealthResponse;
-use super::{Admin, Served};
+use super::{Admin, ShardAvailability};
 use std::collections::BTreeSet;
 use troupe_actors::ids::NodeId;
 use troupe_actors::layout::{LayoutParameters, LayoutVersion};
 use troupe_actors::limits::SHARD_COUNT;
 
-/// This program and its version, as every call names it.
+/// The name and version of this program.
 pub(super) fn version() -> String {
     concat!("troupe ", env!("CARGO_PKG_VERSION")).to_owned()
 }
 
-/// A warning for each value of the file that the layout in force does not have.
-pub(crate) fn unlike_configured(layout: &LayoutVersion, configured: LayoutParameters) -> Vec<String> {
+/// A warning for each value in the configuration file that differs from the current layout.
+pub(crate) fn config_mismatches(layout: &LayoutVersion, configured: LayoutParameters) -> Vec<String> {
     if layout.number == 0 {
         return Vec::new();
     }
     let differs = |key: &str, option: &str, file: String, cluster: String| {
         (file != cluster).then(|| {
             format!(
-                "`{key}` is {file} in this node's configuration and {cluster} in the cluster's layout, which is what counts: \
-                 correct the configuration, or change the layout with `troupe layout config --{option} {file}`"
+                "`{key}` is {file} in this node's configuration and {cluster} in the cluster's layout, which takes \
+                 precedence: correct the configuration, or change the layout with `troupe layout config --{option} \
+                 {file}`"
             )
         })
     };
@@ -43,7 +44,7 @@ pub(super) async fn not_readable(admin: &Admin) -> Option<String> {
     })
 }
 
-/// Why nobody is served, whatever the other nodes do.
+/// Why this node serves no clients, regardless of the other nodes.
 fn not_open(admin: &Admin) -> Option<String> {
     if let Some(reason) = admin.view.not_serving() {
         return Some(reason.to_owned());
@@ -51,9 +52,9 @@ fn not_open(admin: &Admin) -> Option<String> {
     (admin.control.snapshot().layout.version().number == 0).then(|| "no layout has been applied".to_owned())
 }
 
-/// What the replicas say of themselves, as a client of this node would find it.
+/// The health that the replicas report, as a client of this node would experience it.
 pub(super) async fn of(admin: &Admin) -> GetClusterHealthResponse {
-    let Served { by_quorum, by_all, .. } = admin.view.served().await;
+    let ShardAvailability { by_quorum, by_all, .. } = admin.view.served().await;
     let snapshot = admin.control.snapshot();
     let roles = &snapshot.layout.version().roles;
     let storage: Vec<_> = roles.iter().filter(|(_, role)| role.capacity_bytes.is_some()).collect();

@@ -1,4 +1,4 @@
-//! Calls that a node answers for itself alone, whichever node they reach: the one that is asked passes them on.
+//! Calls that concern a single node. The node that receives such a call forwards it to the addressed nodes.
 
 use super::health::version;
 use super::model::{
@@ -18,79 +18,79 @@ use troupe_actors::blocking;
 use troupe_actors::ids::NodeId;
 use troupe_actors::layout::ShardSet;
 
-/// A call. What nodes of other versions send and understand: variants are told apart by name.
+/// A call to one node. Variants are serialised by name, so that nodes of different versions understand each other.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum LocalCall {
-    /// What the node runs.
+    /// The node's version and features.
     GetNodeInfo,
-    /// Its numbers.
+    /// The node's statistics.
     GetNodeStatistics,
-    /// What runs in its background.
+    /// Lists the background workers.
     ListWorkers(LocalListWorkersRequest),
-    /// One of these.
+    /// Describes one worker.
     GetWorkerInfo(LocalGetWorkerInfoRequest),
-    /// What can be changed of them.
+    /// Reads worker variables.
     GetWorkerVariable(LocalGetWorkerVariableRequest),
-    /// Changes it.
+    /// Sets a worker variable.
     SetWorkerVariable(WorkerVariable),
-    /// The room on its disk.
+    /// The free space on the node's disk.
     GetFreeSpace,
-    /// Copies what it stores, and says where the copy is. It takes as long as that takes.
+    /// Takes a snapshot and returns its path. This can take long.
     CreateMetadataSnapshot,
-    /// Begins, pauses or ends a repair.
+    /// Starts, pauses or cancels a repair.
     LaunchRepairOperation(LocalLaunchRepairOperationRequest),
-    /// What it holds of buckets. Nodes ask each other.
+    /// The node's totals of some buckets. Used between nodes.
     GetBucketTotals(LocalBucketTotals),
-    /// Counts the operations of its clients, and answers after that.
+    /// Samples the operations of the node's clients, and responds when the sample ends.
     GetTop {
-        /// For how long.
+        /// The length of the sample.
         seconds: u8,
     },
-    /// What an operator should know, as it sees it.
+    /// The node's findings.
     ListFindings,
-    /// How many polls wait there.
+    /// The number of waiting polls.
     GetPollers,
-    /// What it would do for a client, as a replica. Nodes ask each other.
+    /// Whether the node can serve reads and writes as a replica. Used between nodes.
     GetServing,
 }
 
-/// What a node would do for a client, as a replica.
+/// Whether a node can serve reads and writes as a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LocalServing {
-    /// The shards in whose reads it votes.
+    /// The shards for which it counts in read quorums.
     pub votes: ShardSet,
-    /// Whether its disk takes what grows.
+    /// Whether its disk accepts writes that add data.
     pub takes_writes: bool,
 }
 
-/// Of which buckets the totals are asked, and in which shards.
+/// A request for the totals of some buckets in some shards.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct LocalBucketTotals {
-    /// Their ids.
+    /// The bucket ids.
     pub buckets: Vec<String>,
-    /// Each is counted at one node.
+    /// The shards to count. Each shard is counted at one node only.
     pub shards: ShardSet,
 }
 
-/// What a node holds of buckets.
+/// A node's totals of the requested buckets.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct LocalBucketTotalsAnswer {
-    /// By the buckets' ids.
+    /// The totals by bucket id.
     pub held: BTreeMap<String, BucketUsage>,
-    /// The shards that were counted: the node may lack something of the others.
+    /// The shards that were counted. The node's replicas of the others may be incomplete.
     pub shards: ShardSet,
 }
 
-/// What a node says to a call: JSON, or the reason for a refusal.
+/// A node's response to a [`LocalCall`].
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum LocalAnswer {
-    /// The body of the call's answer.
+    /// The JSON body of the response.
     Success(Value),
-    /// For a person.
+    /// A human-readable reason for the failure.
     Error(String),
 }
 
-/// Answers for this node, without blocking the calling thread.
+/// Handles a call for this node without blocking the calling thread.
 pub(crate) async fn answer(admin: &Admin, call: LocalCall) -> LocalAnswer {
     let answered = match call {
         LocalCall::GetTop { seconds } => {
@@ -108,7 +108,7 @@ pub(crate) async fn answer(admin: &Admin, call: LocalCall) -> LocalAnswer {
     answered.map_or_else(LocalAnswer::Error, LocalAnswer::Success)
 }
 
-/// Answers the calls that may read stores or disks.
+/// Handles the calls that may read stores or disks.
 fn answer_blocking(node: NodeId, view: &dyn NodeView, call: LocalCall) -> Result<Value, String> {
     match call {
         LocalCall::GetTop { .. } | LocalCall::ListFindings => unreachable!("`answer` awaits these itself"),
@@ -146,9 +146,10 @@ fn answer_blocking(node: NodeId, view: &dyn NodeView, call: LocalCall) -> Result
                 Err(error) => Err(error.to_string()),
             }
         }
-        LocalCall::GetFreeSpace => {
-            view.free_space().map(|space| json!(space)).ok_or_else(|| "its disk cannot be asked".to_owned())
-        }
+        LocalCall::GetFreeSpace => view
+            .free_space()
+            .map(|space| json!(space))
+            .ok_or_else(|| "the free space of its disk cannot be determined".to_owned()),
         LocalCall::LaunchRepairOperation(LocalLaunchRepairOperationRequest { repair_type }) => {
             view.launch_repair(repair_type).map(|()| Value::Null)
         }
@@ -159,7 +160,7 @@ fn answer_blocking(node: NodeId, view: &dyn NodeView, call: LocalCall) -> Result
     }
 }
 
-/// The room on the disk that holds a folder.
+/// The free space on the disk that holds a folder.
 pub(crate) fn free_space(folder: &Path) -> Option<FreeSpaceResp> {
     let disk = rustix::fs::statvfs(folder).ok()?;
     let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
@@ -171,7 +172,7 @@ fn is_wanted(worker: &WorkerInfoResp, wanted: LocalListWorkersRequest) -> bool {
     (is_busy || !wanted.busy_only) && (worker.consecutive_errors > 0 || !wanted.error_only)
 }
 
-/// Version and numbers, a line each.
+/// The version and the gauges, a line each.
 fn freeform(view: &dyn NodeView) -> String {
     let mut text = format!("{}\n", version());
     for gauge in view.gauges() {
@@ -181,7 +182,7 @@ fn freeform(view: &dyn NodeView) -> String {
     text
 }
 
-/// A number for people. Its name says what it counts.
+/// Formats a gauge for display, in the unit that its name ends with.
 fn in_units(Gauge { name, value, .. }: &Gauge) -> String {
     if name.contains("bytes") {
         Bytes(*value as u64).to_string()
@@ -197,7 +198,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_come_in_the_units_that_their_names_tell() {
+    fn gauges_are_formatted_in_the_unit_of_their_name() {
         let check =
             |name, value, expected: &str| assert_eq!(in_units(&Gauge { name, help: "", value }), expected);
         check("journal_max_bytes", 67_108_864.0, "67.1 MB");

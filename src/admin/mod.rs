@@ -1,7 +1,7 @@
-//! The admin API: Garage's, version 2, for everything that a K2V store has.
+//! The admin API: the part of Garage's admin API v2 that applies to a K2V store.
 //!
-//! It is served twice, by the same code: over a Unix socket in `metadata_dir` for the commands of this program, and, if
-//! configured, over a port for holders of a token.
+//! The same code serves it on a Unix socket in `metadata_dir`, for this program's commands, and optionally on a port,
+//! for callers with a token.
 //!
 //! ```text
 //! request ─▶ endpoint (by path) ─▶ access (by token) ─▶ method ─▶ handler ─▶ Control ─▶ JSON
@@ -32,11 +32,11 @@ mod top;
 pub use access::{Access, PortTokens};
 pub use local::{LocalAnswer, LocalBucketTotals, LocalBucketTotalsAnswer, LocalCall, LocalServing};
 pub use node_view::{
-    BucketUsage, Gauge, NodeIdentity, NodeView, Peer, PeerState, Served, SnapshotArchive, UsageError,
-    VariableError,
+    BucketUsage, Gauge, NodeIdentity, NodeView, Peer, PeerState, ShardAvailability, SnapshotArchive,
+    UsageError, VariableError,
 };
 
-use crate::edge::{self, Party, Purpose, ShareUsedUp};
+use crate::edge::{self, Principal, Purpose, ShareUsedUp};
 use access::Caller;
 use actix_http::{Request, Response};
 use actix_web::body::BoxBody;
@@ -51,24 +51,24 @@ use std::time::Duration;
 use troupe_actors::clock::{WallMs, wall_now};
 use troupe_actors::control::Control;
 
-/// Longest body of a call: a hundred CORS rules fit. Beyond it: 400.
+/// The largest request body. A hundred CORS rules fit. At the limit: 400.
 const BODY_BYTES_MAX: usize = 1 << 20;
 
-/// How long a client may take to send a body. Beyond it: 408.
+/// How long a client may take to send a body. After that: 408.
 const BODY_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Everything that the API stands on, for one listener.
+/// The state of the admin API for one listener.
 #[derive(Clone)]
 pub struct Admin {
-    /// Where changes are made and read.
+    /// The control plane.
     pub control: Control,
-    /// The node's own numbers.
+    /// The state of the running node.
     pub view: Arc<dyn NodeView>,
-    /// What the node is.
+    /// The node's id, address and fixed settings.
     pub identity: NodeIdentity,
     /// The tokens of the configuration.
     pub tokens: PortTokens,
-    /// How this listener tells who is calling.
+    /// How this listener identifies its callers.
     pub access: Access,
 }
 
@@ -79,8 +79,8 @@ impl Admin {
         app.app_data(web::Data::new(self)).default_service(web::to(answer));
     }
 
-    /// Whether a client that asks before it sends its body should send it.
-    pub(crate) fn judge(&self, request: &Request) -> Result<(), Response<BoxBody>> {
+    /// Decides whether a client that sent `Expect: 100-continue` may send its body.
+    pub(crate) fn check_expect(&self, request: &Request) -> Result<(), Response<BoxBody>> {
         let admitted = admit(self, request.method(), request.path(), request.headers(), wall_now());
         admitted.map(|_| ()).map_err(|error| error.response(&self.identity.region, request.path()).into())
     }
@@ -99,20 +99,21 @@ async fn answer(request: HttpRequest, payload: web::Payload, admin: web::Data<Ad
 async fn dispatch(request: &HttpRequest, payload: web::Payload, admin: &Admin) -> AdminResult {
     let check = || admit(admin, request.method(), request.path(), request.headers(), wall_now());
     let (_, endpoint, caller) = check()?;
-    claim_place(request, admin, endpoint, &caller)?;
+    claim_slot(request, admin, endpoint, &caller)?;
     let body = read_body(payload, &caller).await?;
     // The token may have been revoked while the body arrived.
     let (name, endpoint, caller) = check()?;
     let call = Call::new(request, name, body, caller, wall_now())?;
     let answer = handlers::run(admin, name, endpoint, &call).await;
-    // A read may have waited. A change that was made is reported, also one that revoked its own token.
+    // A read may have waited, so its token is checked again. A completed change is always reported, even one that
+    // revoked its own token.
     if request.method().is_safe() {
         check()?;
     }
     answer
 }
 
-/// Everything that is known before the body is read.
+/// Runs all checks that do not need the body.
 fn admit(
     admin: &Admin,
     method: &Method,
@@ -128,7 +129,7 @@ fn admit(
             admin.tokens.check((name, *endpoint), headers, &snapshot, now)?
         }
     };
-    // Load balancers ask for the head of what people read.
+    // Load balancers probe with HEAD instead of GET.
     let is_head = method == Method::HEAD && expected == Method::GET;
     if method != expected && !is_head {
         return Err(AdminError::Method { endpoint: name, method: expected.to_string() });
@@ -137,27 +138,27 @@ fn admit(
 }
 
 /// Counts the request in its caller's share of the connections.
-fn claim_place(
+fn claim_slot(
     request: &HttpRequest,
     admin: &Admin,
     endpoint: Endpoint,
     caller: &Caller,
 ) -> Result<(), AdminError> {
-    let party = match (caller, endpoint) {
-        (_, Endpoint::Health | Endpoint::Live | Endpoint::Ready) => Party::Probes,
-        (Caller::Operator, _) => Party::Operator,
-        (Caller::Token { id, .. }, _) => Party::Token(*id),
-        (Caller::Reader, Endpoint::Metrics) if admin.tokens.metrics.is_some() => Party::Scraper,
+    let principal = match (caller, endpoint) {
+        (_, Endpoint::Health | Endpoint::Live | Endpoint::Ready) => Principal::Probes,
+        (Caller::Operator, _) => Principal::Operator,
+        (Caller::Token { id, .. }, _) => Principal::Token(*id),
+        (Caller::Reader, Endpoint::Metrics) if admin.tokens.metrics.is_some() => Principal::Scraper,
         (Caller::Reader, _) => return Ok(()),
     };
-    match edge::claim(request, party, Purpose::Call) {
-        Err(ShareUsedUp) if party != Party::Probes => Err(AdminError::ShareUsedUp),
-        // Anybody can use up the share of probes, so further ones are answered in the share of strangers.
+    match edge::claim(request, principal, Purpose::Call) {
+        Err(ShareUsedUp) if principal != Principal::Probes => Err(AdminError::ShareUsedUp),
+        // Any client can use up the share of probes, so further probes are served in the unauthenticated share.
         Ok(()) | Err(ShareUsedUp) => Ok(()),
     }
 }
 
-/// Calls that are open to all take no body, and wait for none.
+/// Reads the body. Calls that need no token take no body and do not wait for one.
 async fn read_body(payload: web::Payload, caller: &Caller) -> Result<web::Bytes, AdminError> {
     if *caller == Caller::Reader {
         return Ok(web::Bytes::new());

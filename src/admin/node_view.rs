@@ -14,33 +14,33 @@ use troupe_actors::replication::ReadError;
 use troupe_actors::store::StoreError;
 use troupe_actors::transport::{DiskState, Duplicate, Goodbye, PeerAddr};
 
-/// What the admin API asks the node about itself. The node's composition root implements it.
+/// The admin API's view of the running node. The node's composition root implements it.
 pub trait NodeView: Send + Sync + 'static {
-    /// What a bucket holds in the whole cluster, as one replica of each shard knows it: exact once they are equal.
+    /// A bucket's usage in the whole cluster, from one replica of each shard. It is exact once the replicas are equal.
     ///
     /// # Errors
     /// [`UsageError`].
     fn bucket_usage(&self, bucket: BucketId) -> LocalBoxFuture<'static, Result<BucketUsage, UsageError>>;
 
-    /// The same of many buckets, in one attempt. Buckets are left out if a shard has no replica that answers.
+    /// The usage of many buckets, without retries. Buckets are omitted if some shard has no replica that responds.
     fn usage_by_bucket(
         &self,
         buckets: Vec<BucketId>,
     ) -> LocalBoxFuture<'static, BTreeMap<BucketId, BucketUsage>>;
 
-    /// Whether a quorum of the replicas of each shard knows of no item in a bucket.
+    /// Whether a bucket is empty at a quorum of the replicas of each shard.
     ///
     /// # Errors
     /// [`UsageError`].
     fn is_bucket_empty(&self, bucket: BucketId) -> LocalBoxFuture<'static, Result<bool, UsageError>>;
 
-    /// What this node holds of buckets in some shards. Nodes ask each other.
+    /// This node's totals of some buckets in some shards. Used between nodes.
     fn bucket_totals(&self, asked: LocalBucketTotals) -> LocalBucketTotalsAnswer;
 
     /// How many polls wait at this node.
     fn pollers(&self) -> usize;
 
-    /// Partitions of a bucket with concurrent values, behind this one, in order.
+    /// The partitions of a bucket that have concurrent values, in order, starting after the given one.
     ///
     /// # Errors
     /// [`UsageError`].
@@ -50,10 +50,10 @@ pub trait NodeView: Send + Sync + 'static {
         after: Option<String>,
     ) -> LocalBoxFuture<'static, Result<Vec<PartitionConflicts>, UsageError>>;
 
-    /// What goes on in the node right now.
+    /// The node's current gauges.
     fn gauges(&self) -> Vec<Gauge>;
 
-    /// The room on the disk that holds everything; `None` if the system does not tell.
+    /// The space on the node's disk; `None` if the system does not report it.
     fn free_space(&self) -> Option<FreeSpaceResp>;
 
     /// The ports that use TLS, by their section of the configuration, and when their certificates expire.
@@ -62,16 +62,16 @@ pub trait NodeView: Send + Sync + 'static {
     /// Where the gateway counts operations.
     fn top(&self) -> &Top;
 
-    /// What is counted beside the gauges.
+    /// Writes the metrics other than the gauges.
     fn write_metrics(&self, out: &mut Exposition);
 
-    /// The other nodes that it knows.
+    /// The other nodes that this node knows.
     fn peers(&self) -> BTreeMap<NodeId, Peer>;
 
-    /// How many shards clients can read and write through this node at this moment. The replicas are asked.
-    fn served(&self) -> BoxFuture<'static, Served>;
+    /// How many shards clients can read and write through this node now. Queries the replicas.
+    fn served(&self) -> BoxFuture<'static, ShardAvailability>;
 
-    /// What this node would do for a client, as a replica.
+    /// Whether this node can serve reads and writes as a replica.
     fn serving(&self) -> LocalServing;
 
     /// Whether this node's disk takes writes.
@@ -80,47 +80,47 @@ pub trait NodeView: Send + Sync + 'static {
     /// Nodes that were seen running twice in the last minutes, here or at a peer.
     fn duplicates(&self) -> Vec<Duplicate>;
 
-    /// Addresses at which another node turned this one away, and why.
+    /// The addresses of nodes that refused this node, with their reasons.
     fn turned_away(&self) -> Vec<(String, Goodbye)>;
 
-    /// Why the node votes in no read of its shards, for a person; nothing if it does.
-    fn memory_warning(&self) -> Option<String>;
+    /// A human-readable warning if the node is excluded from read quorums after a data loss.
+    fn data_loss_warning(&self) -> Option<String>;
 
-    /// Has the node vote again, whatever it lost.
+    /// Lets the node take part in quorums again, regardless of the data that it lost.
     fn accept_data_loss(&self) -> BoxFuture<'static, ()>;
 
-    /// Whether an operator took this node out of the layout, and it has handed over what it had.
+    /// Whether an operator removed this node from the layout, and it has handed over its shards.
     fn is_removed(&self) -> bool;
 
-    /// Why the node serves no requests, or will soon serve none; nothing if it does.
+    /// Why the node serves no requests, or will soon stop serving; `None` if it serves.
     fn not_serving(&self) -> Option<&'static str>;
 
-    /// Copies what the node stores, and says where the copy is, or why there is none, for a person. Blocks as long as it
-    /// takes.
+    /// Takes a snapshot and returns its path, or a human-readable error. Blocks until it is done.
     fn take_snapshot(&self) -> Result<String, String>;
 
-    /// Takes a snapshot that exists only until the archive is dropped. Blocks as long as it takes.
+    /// Takes a snapshot that exists only until the archive is dropped. Blocks until it is done.
     fn archive_snapshot(&self) -> Result<SnapshotArchive, String>;
 
-    /// Begins, pauses or ends a repair of this node's rows, or says why not.
+    /// Starts, pauses or cancels a repair of this node's rows. The error is human-readable.
     fn launch_repair(&self, repair: RepairType) -> Result<(), String>;
 
-    /// What runs in the background.
+    /// The background workers.
     fn workers(&self) -> Vec<WorkerInfoResp>;
 
-    /// What can be changed of it while the node runs, by name.
+    /// The worker variables, by name.
     fn variables(&self) -> BTreeMap<&'static str, String>;
 
-    /// Changes one, now and for later starts. Its value as it is shown.
+    /// Sets a variable persistently. Returns its value in display format.
     ///
     /// # Errors
     /// [`VariableError`]; nothing is changed.
     fn set_variable(&self, name: &str, value: &str) -> Result<String, VariableError>;
 
-    /// What another node answers, or why it does not.
+    /// Sends a call to another node and returns its response, or the reason why there is none.
     fn ask(&self, node: NodeId, call: LocalCall) -> BoxFuture<'static, LocalAnswer>;
 
-    /// Connects to another node, and stays connected. Gives its id, or the reason why there is no link yet, for a person.
+    /// Connects to another node and stays connected. Returns its id, or a human-readable reason why there is no link
+    /// yet.
     fn connect(&self, peer: PeerAddr) -> BoxFuture<'static, Result<NodeId, String>>;
 }
 
@@ -132,7 +132,7 @@ pub struct SnapshotArchive {
     pub content: Box<dyn Read + Send>,
 }
 
-/// Nobody knows what a bucket holds.
+/// A bucket's usage cannot be determined.
 #[derive(Debug, thiserror::Error)]
 pub enum UsageError {
     /// This node's store cannot be read.
@@ -141,45 +141,45 @@ pub enum UsageError {
     /// Too few replicas answer.
     #[error(transparent)]
     Replicas(#[from] ReadError),
-    /// This node cannot look.
+    /// This node cannot run the query.
     #[error(transparent)]
     Aside(#[from] BlockingError),
 }
 
-/// Why a variable is not changed or shown.
+/// Why a variable cannot be read or set.
 #[derive(Debug, thiserror::Error)]
 pub enum VariableError {
-    /// There is none of that name.
+    /// No variable has this name.
     #[error("no variable is called `{name}`; `troupe worker get` lists them")]
     Unknown {
-        /// What it was called.
+        /// The requested name.
         name: String,
     },
-    /// It cannot have that value.
+    /// The value is invalid.
     #[error("`{value}` is not a value of `{name}`: give {expected}")]
     Value {
-        /// Which one.
+        /// The name of the variable.
         name: String,
-        /// What it was to become.
+        /// The rejected value.
         value: String,
-        /// What it can become.
+        /// A description of the valid values.
         expected: &'static str,
     },
-    /// It could not be written down for later starts.
-    #[error("the change cannot be written down, so it was not made: {0}")]
+    /// The value could not be saved.
+    #[error("the change cannot be saved, so it was not applied: {0}")]
     NotKept(#[from] std::io::Error),
 }
 
-/// How another node is, as this one sees it.
+/// The state of another node, as this node sees it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PeerState {
     /// Connected.
     Up,
-    /// Connected, and somebody had no answer from it lately.
+    /// Connected, but some node's recent probe got no response.
     Suspected,
-    /// Others say that it runs, and there is no connection to it from here.
+    /// Other nodes report it as running, but this node has no connection to it.
     NotConnected,
-    /// It does not run, or nobody reaches it.
+    /// Not running, or unreachable for all nodes.
     Down,
 }
 
@@ -189,7 +189,7 @@ impl PeerState {
         matches!(self, PeerState::Up | PeerState::Suspected)
     }
 
-    /// For people.
+    /// The name shown to operators.
     pub fn word(self) -> &'static str {
         match self {
             PeerState::Up => "up",
@@ -202,31 +202,31 @@ impl PeerState {
 
 /// How many shards clients can read and write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Served {
-    /// Those for which enough replicas answer and vote in reads.
+pub struct ShardAvailability {
+    /// Shards with a read quorum.
     pub readable: usize,
-    /// Those for which enough replicas answer, vote in reads and take writes.
+    /// Shards with both a read quorum and a write quorum.
     pub by_quorum: usize,
-    /// Those for which all replicas do.
+    /// Shards whose replicas can all be read and written.
     pub by_all: usize,
 }
 
 /// Another node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Peer {
-    /// How it is.
+    /// Its state.
     pub state: PeerState,
-    /// For how many seconds; `None` if it was never heard of since the start.
+    /// Seconds in this state; `None` if it was not seen since this node started.
     pub since_s: Option<u64>,
-    /// Where it is reached.
+    /// Its address.
     pub addr: Option<String>,
     /// The program that it runs.
     pub version: Option<String>,
-    /// What its machine is called.
+    /// The host name of its machine.
     pub hostname: Option<String>,
     /// How far its clock is ahead of this node's.
     pub clock_ahead_ms: Option<i64>,
-    /// Whether its disk takes writes, as it said last.
+    /// The state of its disk, as it last reported.
     pub disk: DiskState,
 }
 
@@ -235,7 +235,7 @@ pub struct Peer {
 pub struct BucketUsage {
     /// Partitions with at least one entry.
     pub partitions: u64,
-    /// Items that are not only tombstones.
+    /// Items with at least one value that is not a tombstone.
     pub entries: u64,
     /// Those of them that have concurrent values.
     pub conflicts: u64,
@@ -243,16 +243,16 @@ pub struct BucketUsage {
     pub values: u64,
     /// Their total length.
     pub bytes: u64,
-    /// What `maxObjects` limits: items, deleted ones included until their tombstones are forgotten.
+    /// The count that `maxObjects` limits: items, including deleted ones until their tombstones are collected.
     #[serde(default, rename = "storedItems")]
     pub stored_items: u64,
-    /// What `maxSize` limits: their keys, values and overhead.
+    /// The size that `maxSize` limits: the keys, values and overhead of those items.
     #[serde(default, rename = "storedBytes")]
     pub stored_bytes: u64,
 }
 
 impl BucketUsage {
-    /// Both together.
+    /// The sum of both.
     #[must_use]
     pub fn and(self, other: BucketUsage) -> BucketUsage {
         BucketUsage {
@@ -267,26 +267,26 @@ impl BucketUsage {
     }
 }
 
-/// A number that goes up and down.
+/// A named metric that can go up and down.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Gauge {
-    /// As Prometheus spells it, without the leading `troupe_`: small letters and underscores, unit last.
+    /// The Prometheus name without the leading `troupe_`: lower case with underscores, the unit last.
     pub name: &'static str,
-    /// What it counts, in one line.
+    /// A one-line description.
     pub help: &'static str,
-    /// How many there are.
+    /// The current value.
     pub value: f64,
 }
 
-/// What does not change while the node runs.
+/// Facts about the node that do not change while it runs.
 #[derive(Clone, Debug)]
 pub struct NodeIdentity {
     /// Its id.
     pub node: NodeId,
     /// Where other nodes reach it.
     pub rpc_addr: String,
-    /// As configured; named in errors.
+    /// The configured region, which errors name.
     pub region: String,
-    /// As configured: what a first layout version is made under.
+    /// The configured parameters, which apply to the first layout version.
     pub configured: LayoutParameters,
 }

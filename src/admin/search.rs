@@ -1,4 +1,4 @@
-//! Finding what people name: whole names first, then the beginnings of ids. What is ambiguous is refused.
+//! Resolves search strings: full names first, then id prefixes. An ambiguous search is refused.
 
 use super::error::AdminError;
 use troupe_actors::control::{AccessKey, AdminToken, Bucket, ControlSnapshot, KeyId};
@@ -9,7 +9,7 @@ pub(super) fn key_id(id: &str) -> Result<KeyId, AdminError> {
     id.parse().map_err(|_| AdminError::NoKeyFound(id.to_owned()))
 }
 
-/// The bucket that is meant by a global alias, a whole id, a local alias, or the beginning of an id.
+/// Finds a bucket by global alias, full id, local alias or id prefix.
 pub(super) fn bucket<'s>(snapshot: &'s ControlSnapshot, search: &str) -> Result<&'s Bucket, AdminError> {
     if let Some(bucket) = snapshot.resolve_global(search) {
         return Ok(bucket);
@@ -19,7 +19,7 @@ pub(super) fn bucket<'s>(snapshot: &'s ControlSnapshot, search: &str) -> Result<
     let called: Vec<_> = buckets.iter().copied().filter(|bucket| is_called(bucket)).collect();
     let found = match called.is_empty() {
         false => called,
-        true => buckets.into_iter().filter(|bucket| begins(&bucket.id.to_string(), search)).collect(),
+        true => buckets.into_iter().filter(|bucket| has_id_prefix(&bucket.id.to_string(), search)).collect(),
     };
     match found[..] {
         [] => Err(AdminError::NoBucketFound(search.to_owned())),
@@ -28,7 +28,7 @@ pub(super) fn bucket<'s>(snapshot: &'s ControlSnapshot, search: &str) -> Result<
     }
 }
 
-/// The access key that is meant by an id, a name, or the beginning of an id.
+/// Finds an access key by id, name or id prefix.
 pub(super) fn key<'s>(snapshot: &'s ControlSnapshot, search: &str) -> Result<&'s AccessKey, AdminError> {
     if let Some(key) = snapshot.key(search) {
         return Ok(key);
@@ -37,7 +37,7 @@ pub(super) fn key<'s>(snapshot: &'s ControlSnapshot, search: &str) -> Result<&'s
     let named: Vec<_> = keys.iter().copied().filter(|key| key.name.as_str() == search).collect();
     let found = match named.is_empty() {
         false => named,
-        true => keys.into_iter().filter(|key| begins(&key.id.to_string(), search)).collect(),
+        true => keys.into_iter().filter(|key| has_id_prefix(&key.id.to_string(), search)).collect(),
     };
     match found[..] {
         [] => Err(AdminError::NoKeyFound(search.to_owned())),
@@ -46,7 +46,7 @@ pub(super) fn key<'s>(snapshot: &'s ControlSnapshot, search: &str) -> Result<&'s
     }
 }
 
-/// The admin token that is meant by an id, a name, or the beginning of an id.
+/// Finds an admin token by id, name or id prefix.
 pub(super) fn admin_token<'s>(
     snapshot: &'s ControlSnapshot,
     search: &str,
@@ -55,7 +55,7 @@ pub(super) fn admin_token<'s>(
     let named: Vec<_> = tokens().filter(|token| token.name.as_str() == search).collect();
     let found = match named.is_empty() {
         false => named,
-        true => tokens().filter(|token| begins(&token.id.to_string(), search)).collect(),
+        true => tokens().filter(|token| has_id_prefix(&token.id.to_string(), search)).collect(),
     };
     match found[..] {
         [] => Err(AdminError::NoTokenFound(search.to_owned())),
@@ -64,13 +64,13 @@ pub(super) fn admin_token<'s>(
     }
 }
 
-/// A whole node id.
+/// Parses a full node id.
 pub(super) fn node(text: &str) -> Result<NodeId, AdminError> {
     text.parse().map_err(|_| AdminError::Field { field: "id", expected: "the 64 hex digits of a node id" })
 }
 
-fn begins(id: &str, search: &str) -> bool {
-    // Two hex digits would already name one of 256: too little to call a choice.
+fn has_id_prefix(id: &str, search: &str) -> bool {
+    // The shortest id prefix. Two hex digits would match one id in 256 by accident.
     const SEARCH_CHARS_MIN: usize = 4;
     search.len() >= SEARCH_CHARS_MIN && id.starts_with(search)
 }

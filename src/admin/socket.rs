@@ -6,7 +6,7 @@ use std::os::unix::fs::{DirBuilderExt, FileTypeExt, PermissionsExt};
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 
-/// The socket cannot be made.
+/// The socket cannot be created.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot listen on {}: {source}{}", .path.display(), hint(.path))]
 pub struct SocketError {
@@ -14,7 +14,7 @@ pub struct SocketError {
     source: io::Error,
 }
 
-/// What the kernel has room for in the name of a socket.
+/// The kernel's limit on the path of a Unix socket.
 const SOCKET_PATH_BYTES_MAX: usize = 107;
 
 fn hint(path: &Path) -> &'static str {
@@ -28,7 +28,8 @@ fn hint(path: &Path) -> &'static str {
 /// Listens at `path` with mode 0600, in place of a socket that a killed node left behind. The caller holds the lock of
 /// the directory, so no running node loses its socket.
 ///
-/// It is made in a private directory and moved into place, so that no other user can connect before its mode is set.
+/// The socket is created in a private directory and then moved, so that no other user can connect before its mode is
+/// set.
 ///
 /// # Errors
 /// [`SocketError`] with the system's reason.
@@ -40,23 +41,23 @@ fn listen_privately(path: &Path) -> io::Result<UnixListener> {
     if std::fs::symlink_metadata(path).is_ok_and(|file| !file.file_type().is_socket()) {
         return Err(io::Error::new(
             io::ErrorKind::AlreadyExists,
-            "there is a file of this name that is no socket: move it away",
+            "a file of this name exists and is not a socket: move it away",
         ));
     }
-    let nursery = path.with_extension("d");
-    match DirBuilder::new().mode(0o700).create(&nursery) {
+    let private_dir = path.with_extension("d");
+    match DirBuilder::new().mode(0o700).create(&private_dir) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
         Ok(()) | Err(_) => {}
     }
-    let newborn = nursery.join("s");
-    match std::fs::remove_file(&newborn) {
+    let temporary = private_dir.join("s");
+    match std::fs::remove_file(&temporary) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         Ok(()) | Err(_) => {}
     }
-    let listener = UnixListener::bind(&newborn)?;
-    std::fs::set_permissions(&newborn, Permissions::from_mode(0o600))?;
-    std::fs::rename(&newborn, path)?;
-    std::fs::remove_dir(&nursery)?;
+    let listener = UnixListener::bind(&temporary)?;
+    std::fs::set_permissions(&temporary, Permissions::from_mode(0o600))?;
+    std::fs::rename(&temporary, path)?;
+    std::fs::remove_dir(&private_dir)?;
     listener.set_nonblocking(true)?;
     Ok(listener)
 }
@@ -78,11 +79,11 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_no_socket_stays() {
+    fn a_file_that_is_not_a_socket_is_kept() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("admin.sock");
         std::fs::write(&path, "data").unwrap();
-        assert!(listen(&path).unwrap_err().to_string().contains("no socket"));
+        assert!(listen(&path).unwrap_err().to_string().contains("not a socket"));
         assert_eq!(std::fs::read(&path).unwrap(), b"data");
     }
 

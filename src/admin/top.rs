@@ -9,7 +9,7 @@ use crate::metrics::top::{Operations, Sample, TooManySamples, partition_digest};
 use std::time::Duration;
 use troupe_actors::control::Bucket;
 
-/// The length of the sample that a call asks for.
+/// The requested length of the sample.
 pub(super) fn seconds(call: &Call) -> Result<u8, AdminError> {
     let Some(text) = call.parameter("seconds") else { return Ok(TOP_SECONDS_DEFAULT) };
     let seconds = text.parse().ok().filter(|seconds| (1..=TOP_SECONDS_MAX).contains(seconds));

@@ -1,33 +1,33 @@
-//! How much of a budget each owner holds, and whether it may have more.
+//! Accounting for one budget: the bytes that each owner holds, and whether it may take more.
 
 use super::limits::ESTIMATES_MAX;
 use std::collections::BTreeMap;
 use troupe_actors::control::KeyId;
 
-/// On whose account bytes are held.
+/// The account to which bytes are charged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Owner {
-    /// Clients that have not signed anything yet, all together.
+    /// All unauthenticated clients together.
     Anonymous,
     /// An access key.
     Key(KeyId),
 }
 
-/// The bytes that a budget has, and where they are.
+/// The size of a budget and its use by owner.
 ///
-/// An owner may hold at most as much as is free: alone, half of the budget; two of them, a third each; and so on. So
-/// whoever comes next finds room, and nobody has to know who that will be. This is the dynamic threshold with which
-/// switches share their memory between ports (Choudhury and Hahne, "Dynamic Queue Length Thresholds for Shared-Memory
+/// An owner may hold at most as many bytes as are free: one owner gets half of the budget, two get a third each, and so
+/// on. A new owner therefore always finds free space, without a reservation. This is the dynamic threshold that
+/// switches use to share memory between ports (Choudhury and Hahne, "Dynamic Queue Length Thresholds for Shared-Memory
 /// Packet Switches", 1998).
 #[derive(Debug)]
 pub(super) struct Ledger {
     bytes_max: usize,
-    /// The most for those who have proven nothing.
+    /// The limit for [`Owner::Anonymous`].
     anonymous_bytes_max: usize,
     taken: usize,
     /// Owners that hold nothing are not listed.
     owned: BTreeMap<Owner, usize>,
-    /// Estimates that are not settled.
+    /// The number of estimates that are not settled yet.
     estimates: usize,
 }
 
@@ -37,16 +37,16 @@ impl Ledger {
     }
 
     /// The most that an owner gets when no other owner holds anything.
-    pub(super) fn lone_share(&self) -> usize {
+    pub(super) fn single_owner_limit(&self) -> usize {
         self.bytes_max / 2
     }
 
-    /// Gives `owner` so many bytes more, or nothing.
+    /// Charges `bytes` to `owner`. Returns false, and charges nothing, if they exceed its limit.
     pub(super) fn take(&mut self, owner: Owner, bytes: usize) -> bool {
         let taken = self.taken.saturating_add(bytes);
         let owned = self.owned.get(&owner).copied().unwrap_or(0).saturating_add(bytes);
-        let is_too_much_of_a_stranger = owner == Owner::Anonymous && owned > self.anonymous_bytes_max;
-        if owned > self.bytes_max.saturating_sub(taken) || is_too_much_of_a_stranger {
+        let exceeds_anonymous_limit = owner == Owner::Anonymous && owned > self.anonymous_bytes_max;
+        if owned > self.bytes_max.saturating_sub(taken) || exceeds_anonymous_limit {
             return false;
         }
         self.taken = taken;
@@ -54,23 +54,23 @@ impl Ledger {
         true
     }
 
-    /// Gives `owner` what something will take approximately, or nothing. What it does take is told to
-    /// [`Ledger::settle`]; as only a few estimates are open at a time, they may be wrong by a lot.
+    /// Like [`Ledger::take`] for an estimated size, which [`Ledger::settle`] corrects later. Estimates may be far off,
+    /// because only a few are open at a time.
     pub(super) fn estimate(&mut self, owner: Owner, bytes: usize) -> bool {
-        let is_given = self.estimates < ESTIMATES_MAX && self.take(owner, bytes);
-        self.estimates += usize::from(is_given);
-        is_given
+        let is_granted = self.estimates < ESTIMATES_MAX && self.take(owner, bytes);
+        self.estimates += usize::from(is_granted);
+        is_granted
     }
 
-    /// Corrects an estimate. It may then be more than there is: the next ones wait until it is less.
+    /// Replaces an estimate with the real size. This may overdraw the budget: later requests then wait.
     pub(super) fn settle(&mut self, owner: Owner, estimate: usize, bytes: usize) {
         self.estimates -= 1;
-        self.give_back(owner, estimate);
-        self.hand_over(owner, bytes);
+        self.release(owner, estimate);
+        self.force_take(owner, bytes);
     }
 
-    /// Bytes that are there whether or not there is room for them are on the account of `owner` from now on.
-    pub(super) fn hand_over(&mut self, owner: Owner, bytes: usize) {
+    /// Charges bytes that are already allocated to `owner`, even beyond its limit.
+    pub(super) fn force_take(&mut self, owner: Owner, bytes: usize) {
         if bytes > 0 {
             self.taken = self.taken.saturating_add(bytes);
             let owned = self.owned.entry(owner).or_insert(0);
@@ -78,7 +78,7 @@ impl Ledger {
         }
     }
 
-    pub(super) fn give_back(&mut self, owner: Owner, bytes: usize) {
+    pub(super) fn release(&mut self, owner: Owner, bytes: usize) {
         self.taken = self.taken.saturating_sub(bytes);
         if let Some(owned) = self.owned.get_mut(&owner) {
             *owned = owned.saturating_sub(bytes);
@@ -88,7 +88,7 @@ impl Ledger {
         }
     }
 
-    /// All that is held.
+    /// The bytes held by all owners.
     #[cfg(test)]
     pub(super) fn taken(&self) -> usize {
         self.taken
@@ -111,29 +111,29 @@ mod tests {
         assert_eq!(take_all(&mut ledger, key(1)), 600);
         assert_eq!(take_all(&mut ledger, key(2)), 300);
         assert!(!ledger.take(key(1), 1));
-        // What the first gives back is there for both.
-        ledger.give_back(key(1), 300);
+        // Bytes that the first owner releases are available to both.
+        ledger.release(key(1), 300);
         assert_eq!(take_all(&mut ledger, key(2)), 150);
         assert_eq!(take_all(&mut ledger, Owner::Anonymous), 225);
     }
 
     #[test]
-    fn one_ask_for_the_lone_share_is_granted_and_one_for_more_is_not() {
+    fn a_single_request_is_granted_up_to_the_lone_share() {
         let mut ledger = Ledger::new(1000, 1000);
         assert!(!ledger.take(key(1), 501));
         assert!(!ledger.take(key(1), usize::MAX));
-        assert!(ledger.take(key(1), ledger.lone_share()));
-        ledger.give_back(key(1), 500);
+        assert!(ledger.take(key(1), ledger.single_owner_limit()));
+        ledger.release(key(1), 500);
         assert_eq!((ledger.taken(), ledger.owned.len()), (0, 0));
     }
 
     #[test]
-    fn a_stranger_has_less_and_what_turns_out_to_be_somebodys_is_theirs() {
+    fn anonymous_clients_have_a_lower_limit_and_their_bytes_move_to_the_key() {
         let mut ledger = Ledger::new(1000, 100);
         assert!(ledger.take(Owner::Anonymous, 100));
         assert!(!ledger.take(Owner::Anonymous, 1));
-        ledger.give_back(Owner::Anonymous, 100);
-        ledger.hand_over(key(1), 100);
+        ledger.release(Owner::Anonymous, 100);
+        ledger.force_take(key(1), 100);
         assert!(ledger.take(Owner::Anonymous, 100));
         assert_eq!(ledger.taken(), 200);
     }
@@ -145,20 +145,20 @@ mod tests {
         assert_eq!(given, ESTIMATES_MAX);
         ledger.settle(key(1), 1, 5000);
         assert!(!ledger.estimate(key(1), 1) && !ledger.estimate(key(2), 1), "there is no room");
-        ledger.give_back(key(1), 5000);
+        ledger.release(key(1), 5000);
         assert!(ledger.estimate(key(2), 1));
     }
 
     proptest! {
         #[test]
-        fn the_sum_is_never_more_than_there_is(asks in prop::collection::vec((0u8..4, 0usize..500), 0..200)) {
+        fn the_total_never_exceeds_the_budget(asks in prop::collection::vec((0u8..4, 0usize..500), 0..200)) {
             let mut ledger = Ledger::new(1000, 1000);
             let mut held = Vec::new();
             for (owner, bytes) in asks {
                 if ledger.take(key(owner), bytes) {
                     held.push((owner, bytes));
                 } else if let Some((owner, bytes)) = held.pop() {
-                    ledger.give_back(key(owner), bytes);
+                    ledger.release(key(owner), bytes);
                 }
                 prop_assert_eq!(ledger.taken(), held.iter().map(|(_, bytes)| bytes).sum::<usize>());
                 prop_assert!(ledger.taken() <= 1000);

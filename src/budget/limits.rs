@@ -1,30 +1,30 @@
-//! The bounds of the memory that is held for clients: why this number, and what a client sees at the limit.
+//! Limits on the memory held for clients, each with its reason and what a client sees at the limit.
 
 use std::time::Duration;
 
-/// Bytes of requests, and of what is made of them, that may be held at once. Two InsertBatches of the largest size fit
-/// into half of it, which is what one access key can have. Beyond it: 503, nothing happened.
+/// Bytes of requests, and of data derived from them, that may be held at once. One access key can use half of it, which
+/// fits two InsertBatch calls of the largest size. At the limit: 503, not applied.
 pub(crate) const REQUESTS_BYTES_MAX: usize = 512 << 20;
 
-/// The part of [`REQUESTS_BYTES_MAX`] for clients who have proven nothing: unfinished heads, and bodies whose signature can
-/// only be verified when they are there. Sending those takes a key id and no secret. Beyond it: 503, nothing happened.
+/// The part of [`REQUESTS_BYTES_MAX`] for unauthenticated clients: incomplete heads, and bodies that must arrive before
+/// their signature can be verified. Sending those needs a key id but no secret. At the limit: 503, not applied.
 pub(crate) const ANONYMOUS_BYTES_MAX: usize = 128 << 20;
 
-/// Bytes of answers that clients have not taken yet. Beyond it an answer waits for room.
+/// Bytes of responses that clients have not received yet. At the limit, a response waits for free space.
 pub(crate) const ANSWERS_BYTES_MAX: usize = 256 << 20;
 
-/// What is held for one request without being counted: the number of connections bounds it.
+/// Bytes that one request may hold without being counted. The connection limit bounds their total.
 pub(crate) const UNCOUNTED_BYTES_MAX: usize = 16 << 10;
 
-/// How long an answer waits for room. Beyond it: 503.
-pub(crate) const SHARE_PATIENCE: Duration = Duration::from_secs(30);
+/// How long a response waits for free space. After that: 503.
+pub(crate) const SHARE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Answers that are being made at a time, of which only an estimate is counted: twice as many as a small machine has
-/// cores. The others wait for their turn, and in between there is time for requests whose answers are small.
+/// Responses that may be under construction at once, counted only by estimate: twice the cores of a small machine.
+/// Other responses queue, which leaves time for requests with small responses.
 pub(crate) const ESTIMATES_MAX: usize = 4;
 
-/// What is counted for a page of a long answer while it is being made.
+/// The estimate for one page of a long response while it is built.
 pub(crate) const PAGE_BYTES_ESTIMATE: usize = 512 << 10;
 
-/// How often the bytes of a large item are held while other nodes are asked for it: as the message, the item and the answer.
+/// Copies of a large item that exist while it is read from other nodes: the message, the item and the response.
 pub(crate) const COPIES_OF_AN_ITEM: usize = 3;

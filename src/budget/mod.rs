@@ -1,8 +1,8 @@
-//! Memory that is held for clients, counted from the first byte of a request to the last of its answer.
+//! Accounts for the memory held for clients, from the first byte of a request to the last byte of its response.
 //!
-//! A [`Budget`] is a number of bytes; a [`Share`] is a part of it, on the account of the access key that it is held
-//! for, and is given back by being dropped. There are two budgets, one for requests and one for answers: what waits for
-//! an answer's share never holds another's, so there is no cyclic wait.
+//! A [`Budget`] is a number of bytes. A [`Share`] is a part of it, charged to an access key and released on drop.
+//! Requests and responses have separate budgets. A task that waits for a response share never holds another one, so
+//! there is no cyclic wait.
 
 mod ledger;
 pub(crate) mod limits;
@@ -11,24 +11,24 @@ pub(crate) use ledger::Owner;
 
 use ledger::Ledger;
 use limits::{
-    ANONYMOUS_BYTES_MAX, ANSWERS_BYTES_MAX, REQUESTS_BYTES_MAX, SHARE_PATIENCE, UNCOUNTED_BYTES_MAX,
+    ANONYMOUS_BYTES_MAX, ANSWERS_BYTES_MAX, REQUESTS_BYTES_MAX, SHARE_TIMEOUT, UNCOUNTED_BYTES_MAX,
 };
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::oneshot;
 
-/// The budgets of a node. Clones are the same budgets.
+/// The budgets of a node. Clones refer to the same budgets.
 #[derive(Debug, Clone)]
-pub(crate) struct Memory {
-    /// For heads and bodies, and what is made of them.
+pub(crate) struct Budgets {
+    /// For request heads, bodies and data derived from them.
     pub(crate) requests: Arc<Budget>,
-    /// For answers until their last byte was taken.
+    /// For responses, until the client has received their last byte.
     pub(crate) answers: Arc<Budget>,
 }
 
-impl Default for Memory {
-    fn default() -> Memory {
-        Memory {
+impl Default for Budgets {
+    fn default() -> Budgets {
+        Budgets {
             requests: Budget::new(REQUESTS_BYTES_MAX, ANONYMOUS_BYTES_MAX),
             answers: Budget::new(ANSWERS_BYTES_MAX, 0),
         }
@@ -38,34 +38,34 @@ impl Default for Memory {
 /// Bytes that may be held at the same time.
 #[derive(Debug)]
 pub(crate) struct Budget {
-    state: Mutex<State>,
+    state: Mutex<BudgetState>,
 }
 
 #[derive(Debug)]
-struct State {
+struct BudgetState {
     ledger: Ledger,
-    /// One for each owner that waits; it is the first one's turn.
-    lines: VecDeque<Line>,
+    /// One queue for each owner that waits. The first queue is served next.
+    queues: VecDeque<OwnerQueue>,
 }
 
-/// Those who wait on the same account, in the order in which they came.
+/// The waiters of one owner, in order of arrival.
 #[derive(Debug)]
-struct Line {
+struct OwnerQueue {
     owner: Owner,
-    waiting: VecDeque<Waiting>,
+    waiting: VecDeque<Waiter>,
 }
 
 #[derive(Debug)]
-struct Waiting {
+struct Waiter {
     bytes: usize,
     granted: oneshot::Sender<Share>,
 }
 
-/// There is no room at present, for this owner.
+/// The budget has no free space for this owner at present.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct NoRoom;
+pub(crate) struct BudgetExhausted;
 
-/// A part of a budget, given back when dropped.
+/// A part of a budget, released on drop.
 #[derive(Debug)]
 pub(crate) struct Share {
     owner: Owner,
@@ -76,137 +76,142 @@ pub(crate) struct Share {
 
 impl Budget {
     pub(crate) fn new(bytes_max: usize, anonymous_bytes_max: usize) -> Arc<Budget> {
-        let state = State { ledger: Ledger::new(bytes_max, anonymous_bytes_max), lines: VecDeque::new() };
+        let state =
+            BudgetState { ledger: Ledger::new(bytes_max, anonymous_bytes_max), queues: VecDeque::new() };
         Arc::new(Budget { state: Mutex::new(state) })
     }
 
-    /// A share of nothing, which can grow. Costs nothing.
+    /// An empty share that can grow. Creating it costs nothing.
     pub(crate) fn empty_share(self: &Arc<Budget>, owner: Owner) -> Share {
         Share { owner, bytes: 0, is_estimate: false, budget: Arc::clone(self) }
     }
 
-    /// A share of approximately so many bytes as soon as there is room; before those who came later for the same owner.
-    /// More than an owner can ever have is cut to that. What it is for is to be made at once, and the share to be settled:
-    /// only a few are open at a time.
+    /// Waits for a share of an estimated size. Waiters of one owner are served in order of arrival, and `bytes` is
+    /// capped at the most that an owner can hold. The caller must build its response and settle the share promptly,
+    /// because only a few estimates may be open at a time.
     ///
     /// # Errors
-    /// There is no room for [`SHARE_PATIENCE`].
-    pub(crate) async fn estimate(self: &Arc<Budget>, owner: Owner, bytes: usize) -> Result<Share, NoRoom> {
+    /// No space became free within [`SHARE_TIMEOUT`].
+    pub(crate) async fn estimate(
+        self: &Arc<Budget>,
+        owner: Owner,
+        bytes: usize,
+    ) -> Result<Share, BudgetExhausted> {
         let granted = {
             let mut state = self.lock();
-            let bytes = bytes.min(state.ledger.lone_share());
-            let is_first = state.line(owner).is_none();
+            let bytes = bytes.min(state.ledger.single_owner_limit());
+            let is_first = state.queue(owner).is_none();
             if is_first && state.ledger.estimate(owner, bytes) {
                 return Ok(Share { owner, bytes, is_estimate: true, budget: Arc::clone(self) });
             }
             let (sender, granted) = oneshot::channel();
-            let waiting = Waiting { bytes, granted: sender };
-            match state.line(owner) {
-                Some(line) => line.waiting.push_back(waiting),
-                None => state.lines.push_back(Line { owner, waiting: VecDeque::from([waiting]) }),
+            let waiting = Waiter { bytes, granted: sender };
+            match state.queue(owner) {
+                Some(queue) => queue.waiting.push_back(waiting),
+                None => state.queues.push_back(OwnerQueue { owner, waiting: VecDeque::from([waiting]) }),
             }
             granted
         };
-        match tokio::time::timeout(SHARE_PATIENCE, granted).await {
+        match tokio::time::timeout(SHARE_TIMEOUT, granted).await {
             Ok(Ok(share)) => Ok(share),
-            Ok(Err(_)) | Err(_) => Err(NoRoom),
+            Ok(Err(_)) | Err(_) => Err(BudgetExhausted),
         }
     }
 
-    /// Changes what is held, and lets those in for whom there is room now.
+    /// Applies a change to the ledger, then grants shares to the waiters that now fit.
     fn change(self: &Arc<Budget>, change: impl FnOnce(&mut Ledger)) {
         let granted = {
             let mut state = self.lock();
             change(&mut state.ledger);
             state.grant()
         };
-        // Outside of the lock: a share that nobody waits for any more comes back here.
-        for (owner, Waiting { bytes, granted }) in granted {
+        // Outside the lock: a share whose waiter is gone is dropped here, which takes the lock again.
+        for (owner, Waiter { bytes, granted }) in granted {
             let _ = granted.send(Share { owner, bytes, is_estimate: true, budget: Arc::clone(self) });
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        // Nothing in here panics between two steps that belong together.
+    fn lock(&self) -> MutexGuard<'_, BudgetState> {
+        // No code under this lock panics between two dependent updates, so poisoning is harmless.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// All that is held.
+    /// The bytes held by all owners.
     #[cfg(test)]
     pub(crate) fn taken(&self) -> usize {
         self.lock().ledger.taken()
     }
 }
 
-impl State {
-    /// Those who wait on an account, if anybody does.
-    fn line(&mut self, owner: Owner) -> Option<&mut Line> {
-        let at = self.lines.iter().position(|line| line.owner == owner)?;
-        let line = &mut self.lines[at];
-        line.waiting.retain(|waiting| !waiting.granted.is_closed());
-        if line.waiting.is_empty() {
-            self.lines.remove(at);
+impl BudgetState {
+    /// The queue of `owner`, if it has waiters.
+    fn queue(&mut self, owner: Owner) -> Option<&mut OwnerQueue> {
+        let at = self.queues.iter().position(|queue| queue.owner == owner)?;
+        let queue = &mut self.queues[at];
+        queue.waiting.retain(|waiting| !waiting.granted.is_closed());
+        if queue.waiting.is_empty() {
+            self.queues.remove(at);
             return None;
         }
-        self.lines.get_mut(at)
+        self.queues.get_mut(at)
     }
 
-    /// Takes out whoever there is room for now. Owners take turns, however many wait for one of them; nobody overtakes
-    /// those who wait on the same account.
-    fn grant(&mut self) -> Vec<(Owner, Waiting)> {
+    /// Removes and returns the waiters that now fit. Owners are served round-robin, regardless of their number of
+    /// waiters. Each owner's waiters are served in order.
+    fn grant(&mut self) -> Vec<(Owner, Waiter)> {
         let mut granted = Vec::new();
         let mut passed = 0;
-        while passed < self.lines.len()
-            && let Some(mut line) = self.lines.pop_front()
+        while passed < self.queues.len()
+            && let Some(mut queue) = self.queues.pop_front()
         {
-            while line.waiting.front().is_some_and(|waiting| waiting.granted.is_closed()) {
-                line.waiting.pop_front();
+            while queue.waiting.front().is_some_and(|waiting| waiting.granted.is_closed()) {
+                queue.waiting.pop_front();
             }
-            let Some(first) = line.waiting.front() else { continue };
+            let Some(first) = queue.waiting.front() else { continue };
             passed += 1;
-            if self.ledger.estimate(line.owner, first.bytes) {
+            if self.ledger.estimate(queue.owner, first.bytes) {
                 passed = 0;
-                granted.extend(line.waiting.pop_front().map(|waiting| (line.owner, waiting)));
+                granted.extend(queue.waiting.pop_front().map(|waiting| (queue.owner, waiting)));
             }
-            self.lines.push_back(line);
+            self.queues.push_back(queue);
         }
         granted
     }
 }
 
 impl Share {
-    /// Whether it is nothing.
+    /// Whether the share holds no bytes.
     pub(crate) fn is_empty(&self) -> bool {
         self.bytes == 0
     }
 
-    /// Makes it at least so many bytes.
+    /// Grows the share to at least `bytes`.
     ///
     /// # Errors
-    /// There is no room; it stays as it was.
-    pub(crate) fn grow_to(&mut self, bytes: usize) -> Result<(), NoRoom> {
+    /// The budget has no free space. The share is unchanged.
+    pub(crate) fn grow_to(&mut self, bytes: usize) -> Result<(), BudgetExhausted> {
         let more = bytes.saturating_sub(self.bytes);
         if more > 0 {
             if !self.budget.lock().ledger.take(self.owner, more) {
-                return Err(NoRoom);
+                return Err(BudgetExhausted);
             }
             self.bytes += more;
         }
         Ok(())
     }
 
-    /// Gives back what is more than so many bytes.
+    /// Releases everything above `bytes`.
     pub(crate) fn shrink_to(&mut self, bytes: usize) {
         let less = self.bytes.saturating_sub(bytes);
         if less > 0 {
             self.bytes -= less;
             let owner = self.owner;
-            self.budget.change(|ledger| ledger.give_back(owner, less));
+            self.budget.change(|ledger| ledger.release(owner, less));
         }
     }
 
-    /// What it was estimated for takes so many bytes. Whatever has to be waited for before that is known is waited for
-    /// with [`Share::hold`].
+    /// Replaces the estimate with the real size. If the caller must wait before it knows the size, it calls
+    /// [`Share::hold`] first.
     pub(crate) fn settle(&mut self, bytes: usize) {
         let bytes = if bytes > UNCOUNTED_BYTES_MAX { bytes } else { 0 };
         let (owner, earlier) = (self.owner, std::mem::replace(&mut self.bytes, bytes));
@@ -214,24 +219,25 @@ impl Share {
             self.budget.change(|ledger| ledger.settle(owner, earlier, bytes));
         } else if earlier != bytes {
             self.budget.change(|ledger| {
-                ledger.give_back(owner, earlier);
-                ledger.hand_over(owner, bytes);
+                ledger.release(owner, earlier);
+                ledger.force_take(owner, bytes);
             });
         }
     }
 
-    /// Keeps what was estimated while other nodes are waited for, and lets the next ones have their turn.
+    /// Keeps the estimated bytes but closes the estimate, so that other responses proceed while this one waits for
+    /// other nodes.
     pub(crate) fn hold(&mut self) {
         self.settle(self.bytes);
     }
 
-    /// It turned out whose it is.
-    pub(crate) fn belongs_to(&mut self, owner: Owner) {
+    /// Moves the share to `owner`, once the request is authenticated.
+    pub(crate) fn transfer_to(&mut self, owner: Owner) {
         let (earlier, bytes) = (std::mem::replace(&mut self.owner, owner), self.bytes);
         if bytes > 0 && earlier != owner {
             self.budget.change(|ledger| {
-                ledger.give_back(earlier, bytes);
-                ledger.hand_over(owner, bytes);
+                ledger.release(earlier, bytes);
+                ledger.force_take(owner, bytes);
             });
         }
     }

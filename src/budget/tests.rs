@@ -6,13 +6,13 @@ fn key(digit: u8) -> Owner {
 }
 
 #[actix_web::test]
-async fn a_share_is_given_back_by_being_dropped() {
+async fn a_share_is_released_on_drop() {
     let budget = Budget::new(1000, 0);
     let mut share = budget.empty_share(key(1));
     share.grow_to(400).unwrap();
     share.grow_to(300).unwrap();
     assert_eq!(budget.taken(), 400);
-    assert_eq!(share.grow_to(501), Err(NoRoom));
+    assert_eq!(share.grow_to(501), Err(BudgetExhausted));
     share.shrink_to(100);
     assert_eq!(budget.taken(), 100);
     drop(share);
@@ -20,7 +20,7 @@ async fn a_share_is_given_back_by_being_dropped() {
 }
 
 #[actix_web::test]
-async fn who_waits_is_served_in_order_and_other_owners_do_not_wait_for_it() {
+async fn waiters_are_served_in_order_and_do_not_block_other_owners() {
     let budget = Budget::new(1000, 0);
     let first = budget.estimate(key(1), 500).await.unwrap();
     let mut large = Box::pin(budget.estimate(key(1), 400));
@@ -38,11 +38,11 @@ async fn who_waits_is_served_in_order_and_other_owners_do_not_wait_for_it() {
 }
 
 #[actix_web::test]
-async fn who_gave_up_waiting_leaves_nothing_behind() {
+async fn a_cancelled_waiter_holds_nothing() {
     tokio::time::pause();
     let budget = Budget::new(1000, 0);
     let held = budget.estimate(key(1), 500).await.unwrap();
-    assert_eq!(budget.estimate(key(1), 1).await.map(drop), Err(NoRoom));
+    assert_eq!(budget.estimate(key(1), 1).await.map(drop), Err(BudgetExhausted));
     let dropped = Box::pin(budget.estimate(key(1), 500));
     assert!(dropped.now_or_never().is_none());
     drop(held);
@@ -54,7 +54,7 @@ async fn who_gave_up_waiting_leaves_nothing_behind() {
 }
 
 #[actix_web::test]
-async fn owners_take_turns_however_many_wait_for_one_of_them() {
+async fn owners_are_served_round_robin_regardless_of_their_waiters() {
     let budget = Budget::new(1000, 0);
     let mut open = Vec::new();
     for _ in 0..limits::ESTIMATES_MAX {
@@ -66,7 +66,7 @@ async fn owners_take_turns_however_many_wait_for_one_of_them() {
     }
     let mut other = Box::pin(budget.estimate(key(2), 1));
     assert!(other.as_mut().now_or_never().is_none());
-    // The first turn may be the crowd's, the second is the other's.
+    // The first grant may go to the crowd, but the second goes to the other owner.
     open.pop().unwrap().settle(0);
     open.pop().unwrap().settle(0);
     assert!(other.now_or_never().is_some_and(|share| share.is_ok()));

@@ -19,9 +19,9 @@ pub(super) enum AdminTokenCommand {
         /// An id, a name, or the beginning of an id
         token: String,
     },
-    /// Make a token; it is shown this once
+    /// Create a token; its secret is shown only once
     Create(CreateArgs),
-    /// Give a token another name
+    /// Rename a token
     Rename {
         /// An id, a name, or the beginning of an id
         token: String,
@@ -34,13 +34,13 @@ pub(super) enum AdminTokenCommand {
     Delete {
         /// An id, a name, or the beginning of an id
         token: String,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
     },
     /// Delete every token whose expiration has passed
     DeleteExpired {
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
     },
@@ -48,7 +48,7 @@ pub(super) enum AdminTokenCommand {
 
 #[derive(Debug, Args)]
 pub(super) struct CreateArgs {
-    /// What to call it
+    /// The name of the token
     name: Option<String>,
     #[command(flatten)]
     expiration: Expiration,

@@ -1,4 +1,4 @@
-//! `troupe alarms`: the findings of all nodes, for people and for checks that go by the exit code.
+//! `troupe alarms`: the findings of all nodes, for operators and for checks that use the exit code.
 
 use super::client::Client;
 use super::each_node::{failure, nodes, short};
@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 pub(super) async fn run(client: &Client) -> Result<Report, CliError> {
     let answers: MultiResponse<Vec<FindingResp>> = client.get("ListFindings", &[nodes(true)]).await?;
-    // What several nodes report is listed once. Critical findings sort before warnings, and notices last.
+    // A finding that several nodes report is listed once. Critical findings sort before warnings, and notices last.
     let mut reporters: BTreeMap<_, Vec<String>> = BTreeMap::new();
     for (node, findings) in &answers.success {
         for FindingResp { finding, severity, text } in findings {

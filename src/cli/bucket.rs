@@ -18,14 +18,14 @@ use std::str::FromStr;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum BucketCommand {
-    /// List all buckets and what they hold
+    /// List all buckets and their usage
     List,
-    /// Show a bucket, what it holds, and who may use it
+    /// Show a bucket, its usage and its access keys
     Info {
         /// A name, an id, or the beginning of an id
         bucket: String,
     },
-    /// Make a bucket
+    /// Create a bucket
     Create {
         /// Its name
         name: String,
@@ -34,37 +34,37 @@ pub(super) enum BucketCommand {
     Delete {
         /// A name, an id, or the beginning of an id
         bucket: String,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
     },
-    /// Give a bucket one more name
+    /// Add an alias to a bucket
     Alias(AliasArgs),
-    /// Take a name away from its bucket
+    /// Remove an alias from a bucket
     Unalias(UnaliasArgs),
     /// Allow a key to use a bucket
     Allow(PermissionArgs),
-    /// Deny a key to use a bucket
+    /// Revoke permissions of a key on a bucket
     Deny(PermissionArgs),
-    /// What browsers that show pages of other origins may do
+    /// Show or change the CORS rules of a bucket
     Cors(CorsArgs),
-    /// Bound what a bucket may hold
+    /// Set the quotas of a bucket
     SetQuotas(QuotaArgs),
 }
 
 #[derive(Debug, Args)]
 pub(super) struct QuotaArgs {
-    /// Most bytes of keys and values, such as 10GiB; `none` for any number
+    /// The limit on bytes of keys and values, such as 10GiB; `none` removes it
     #[arg(long, value_name = "SIZE", value_parser = bound::<Bytes>, required_unless_present = "max_objects")]
     max_size: Option<Bound<Bytes>>,
-    /// Most items, recently deleted ones included; `none` for any number
+    /// The limit on items, recently deleted ones included; `none` removes it
     #[arg(long, value_name = "COUNT", value_parser = bound::<u64>)]
     max_objects: Option<Bound<u64>>,
     /// The bucket: a name, an id, or the beginning of an id
     bucket: String,
 }
 
-/// A quota or, for `none`, its end.
+/// A quota, or `None` to remove it.
 #[derive(Clone, Copy, Debug)]
 struct Bound<T>(Option<T>);
 
@@ -74,7 +74,7 @@ fn bound<T: FromStr>(text: &str) -> Result<Bound<T>, T::Err> {
 
 #[derive(Debug, Args)]
 pub(super) struct AliasArgs {
-    /// A name that only this key knows
+    /// Make the alias local to this access key
     #[arg(long, value_name = "KEY")]
     local: Option<String>,
     /// The bucket: a name, an id, or the beginning of an id
@@ -85,7 +85,7 @@ pub(super) struct AliasArgs {
 
 #[derive(Debug, Args)]
 pub(super) struct UnaliasArgs {
-    /// The name is one that only this key knows
+    /// The alias is local to this access key
     #[arg(long, value_name = "KEY")]
     local: Option<String>,
     /// The name
@@ -121,7 +121,7 @@ pub(super) struct CorsArgs {
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 struct CorsAction {
-    /// Replace the rules by those in a JSON file: a list, or S3's `{"CORSRules": [...]}`
+    /// Replace the rules with those in a JSON file: a list, or S3's `{"CORSRules": [...]}`
     #[arg(long, value_name = "FILE")]
     set: Option<PathBuf>,
     /// Print the rules as JSON
@@ -157,7 +157,7 @@ pub(super) async fn run(client: &Client, command: BucketCommand) -> Result<Repor
     }
 }
 
-/// The bucket that somebody means.
+/// Finds a bucket by name, id or id prefix.
 async fn find(client: &Client, search: &str) -> Result<GetBucketInfoResponse, CliError> {
     Ok(client.get("GetBucketInfo", &[("search", search)]).await?)
 }
@@ -276,7 +276,7 @@ fn or_none(quota: Option<String>) -> String {
     quota.unwrap_or_else(|| "none".to_owned())
 }
 
-/// What is not named stays as it is.
+/// A quota that is not given stays unchanged.
 async fn set_quotas(client: &Client, args: QuotaArgs) -> Result<Report, CliError> {
     let bucket = find(client, &args.bucket).await?;
     let quotas = ApiBucketQuotas {
@@ -303,7 +303,7 @@ async fn cors(client: &Client, args: CorsArgs) -> Result<Report, CliError> {
     Ok(Report::new(&bucket, format!("Bucket {} has {count} CORS rule(s).", args.bucket)))
 }
 
-/// The two shapes in which people have their rules.
+/// The two accepted formats of a CORS file.
 #[derive(serde::Deserialize)]
 #[serde(untagged)]
 enum CorsFile {

@@ -1,4 +1,4 @@
-//! The commands' way to the running node: HTTP over the Unix socket in `metadata_dir`, or over its admin port.
+//! The commands' client of the admin API: HTTP over the Unix socket in `metadata_dir`, or over the admin port.
 
 use super::remote::{Remote, Stream};
 use crate::admin::endpoint::path_of;
@@ -21,12 +21,12 @@ pub(super) enum Client {
     Port(Box<Remote>),
 }
 
-/// A call that did not go well.
+/// A call failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ClientError {
     #[error(
-        "the node is not running: nobody answers at {}. Start it with `troupe -c FILE server`, or name its configuration \
-         with -c",
+        "the node is not running: nothing listens at {}. Start it with `troupe -c FILE server`, or name its \
+         configuration with -c",
         .socket.display()
     )]
     NotRunning { socket: PathBuf },
@@ -43,16 +43,16 @@ pub(super) enum ClientError {
         "the answer is not HTTP: check that --endpoint names the admin port, with https if that has a certificate"
     )]
     NotHttp,
-    #[error("the connection to the node broke off; whether it did what was asked is unknown: {0}")]
+    #[error("the connection to the node broke off, and the outcome of the call is unknown: {0}")]
     Broken(#[from] hyper::Error),
     #[error("the arguments are too long for one request: {0}")]
     TooLong(#[source] InvalidUri),
     #[error("{message}")]
     Refused { message: String },
     #[error(
-        "the node answered with status {status}, but not in the way that this version of the command understands"
+        "the node answered with status {status}, but this version of the command cannot parse the response"
     )]
-    Answer { status: StatusCode },
+    UnexpectedResponse { status: StatusCode },
 }
 
 impl Client {
@@ -74,7 +74,7 @@ impl Client {
         self.call(Method::POST, call, query, body.into()).await
     }
 
-    /// Any call: one that reads, or one with a body, of which `null` is none.
+    /// Makes a JSON call. A `null` body is sent as no body.
     pub(super) async fn json(
         &self,
         call: &str,
@@ -95,10 +95,11 @@ impl Client {
         body: Bytes,
     ) -> Result<T, ClientError> {
         let answer = self.send(method, call, query, body).await?.collect().await?.to_bytes();
-        serde_json::from_slice(&answer).map_err(|_| ClientError::Answer { status: StatusCode::OK })
+        serde_json::from_slice(&answer)
+            .map_err(|_| ClientError::UnexpectedResponse { status: StatusCode::OK })
     }
 
-    /// Makes a call, and returns the body of a successful answer unread.
+    /// Makes a call, and returns the unread body of a successful response.
     pub(super) async fn send(
         &self,
         method: Method,
@@ -118,7 +119,7 @@ impl Client {
         };
         let stream = TokioIo::new(self.connect().await?);
         let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await?;
-        // It ends with the answer, and its error is the sender's as well.
+        // The task ends with the response. Its errors also reach the sender.
         actix_web::rt::spawn(connection);
         let response = match sender.send_request(request).await {
             Err(error) if error.is_parse() => return Err(ClientError::NotHttp),
@@ -129,8 +130,8 @@ impl Client {
             return Ok(body);
         }
         let error = serde_json::from_slice(&body.collect().await?.to_bytes());
-        let ErrorBody { message, .. } = error.map_err(|_| ClientError::Answer { status })?;
-        // A command makes several calls, and a scope needs the name of each.
+        let ErrorBody { message, .. } = error.map_err(|_| ClientError::UnexpectedResponse { status })?;
+        // Name the call: a command makes several, and the token's scope must contain each.
         let message = if status == StatusCode::FORBIDDEN { format!("{call}: {message}") } else { message };
         Err(ClientError::Refused { message })
     }

@@ -1,7 +1,7 @@
 use super::error::CliError;
 use std::io::{self, BufRead, IsTerminal, Write};
 
-/// Asks before something that cannot be undone. Where nobody can be asked, `--yes` is needed.
+/// Asks for confirmation of an irreversible action. Without a terminal, `--yes` is required.
 pub(super) fn confirm(is_confirmed: bool, question: &str) -> Result<(), CliError> {
     if is_confirmed {
         return Ok(());
@@ -28,7 +28,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_yes_is_one() {
+    fn only_yes_confirms() {
         for (answer, is_yes) in
             [("y\n", true), ("Yes\n", true), ("\n", false), ("", false), ("yellow\n", false)]
         {

@@ -13,10 +13,10 @@ use troupe_actors::whole_file;
 
 #[derive(Debug, Args)]
 pub(super) struct DevArgs {
-    /// The folder that holds everything; made if it is not there
+    /// The folder for all data; created if it does not exist
     #[arg(long, default_value = "troupe-dev")]
     dir: PathBuf,
-    /// Where the K2V API listens; port 0 takes a free one
+    /// Where the K2V API listens; port 0 picks a free one
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:3904")]
     k2v_addr: SocketAddr,
     /// Where the admin API listens
@@ -41,7 +41,7 @@ pub(super) async fn run(args: DevArgs) -> Result<(), CliError> {
         log::warn!("configuration: {notice}");
     }
     let mut node = Node::prepare(&config).await?;
-    // The folder is locked now: another node's file is not touched.
+    // The folder is locked now, so this cannot overwrite the file of another node.
     let ready = match whole_file::replace(&args.dir, CONFIG_FILE, text.as_bytes()) {
         Ok(()) => provision(&config, &node).await,
         Err(source) => Err(unwritable(source)),
@@ -59,7 +59,7 @@ pub(super) async fn run(args: DevArgs) -> Result<(), CliError> {
     }
 }
 
-/// The configuration's whole path; the folder is made if it is not there.
+/// The absolute path of the configuration file. Creates the folder if it does not exist.
 fn config_file(dir: &Path) -> io::Result<PathBuf> {
     fs::create_dir_all(dir)?;
     Ok(dir.canonicalize()?.join(CONFIG_FILE))
@@ -103,7 +103,7 @@ fn exports(config: &Config, node: &Node, credentials: &Credentials, file: &Path)
     text
 }
 
-/// A path as a shell reads it back.
+/// Quotes a path for a shell.
 fn quoted(path: &Path) -> String {
     format!("'{}'", path.display().to_string().replace('\'', r"'\''"))
 }

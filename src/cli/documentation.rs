@@ -1,4 +1,4 @@
-//! The commands that documents name, against those that there are.
+//! Checks that every command in the documentation exists.
 
 use super::definitions;
 use std::path::Path;
@@ -15,7 +15,7 @@ const PAGES: [&str; 9] = [
     "docs/reliability.md",
 ];
 
-/// Everything behind `troupe ` up to the end of the code that it stands in.
+/// The text after each `troupe `, up to the end of its code span or line.
 fn commands(page: &str) -> Vec<String> {
     let ends = |c: char| "`|&;)#\n\"".contains(c);
     let begins =
@@ -31,7 +31,7 @@ fn commands(page: &str) -> Vec<String> {
         .collect()
 }
 
-/// What is wrong with a command, if anything: a word that is none of its subcommands, or a flag that it does not have.
+/// Describes the first unknown subcommand or flag in a command line, if any.
 fn mistake(line: &str) -> Option<String> {
     let mut command = definitions();
     command.build();

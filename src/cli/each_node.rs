@@ -1,4 +1,4 @@
-//! Calls that several nodes answer, each for itself.
+//! Calls that each of several nodes answers separately.
 
 use super::error::CliError;
 use std::collections::BTreeMap;
@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 /// How much of a node's id is shown where a table would become too wide.
 const ID_CHARS: usize = 16;
 
-/// The query's parameter that says who is asked.
+/// The query parameter that selects the nodes.
 pub(super) fn nodes(all: bool) -> (&'static str, &'static str) {
     ("node", if all { "*" } else { "self" })
 }
@@ -16,7 +16,7 @@ pub(super) fn short(node: &str) -> String {
     node.chars().take(ID_CHARS).collect()
 }
 
-/// Nodes that did not answer, or refused: the first is told.
+/// The error of the first node that failed or did not respond.
 pub(super) fn failure(errors: &BTreeMap<String, String>) -> Option<CliError> {
     let refused = |(node, reason): (&String, &String)| CliError::NodeRefused {
         node: short(node),

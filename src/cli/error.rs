@@ -1,6 +1,5 @@
 use super::client::ClientError;
 use super::remote::RemoteError;
-use super::replace::ReplaceError;
 use crate::config::{ConfigError, SecretFileError};
 use crate::node::NodeError;
 use crate::node::identity::IdentityError;
@@ -33,13 +32,13 @@ pub(super) enum CliError {
     Download(#[source] hyper::Error),
     #[error("alarms that need attention: {0}")]
     Alarms(usize),
-    #[error("{question}\nThere is no terminal to ask at: add --yes if the answer is yes")]
+    #[error("{question}\nThere is no terminal to ask at: add --yes to confirm")]
     NeedsYes { question: String },
     #[error("nothing was done")]
     Declined,
     #[error("the admin API has no call {name}{hint}; docs/admin-api.md lists them")]
     NoSuchCall { name: String, hint: String },
-    #[error("what the call is given is not JSON: {0}")]
+    #[error("the input of the call is not JSON: {0}")]
     Payload(#[source] serde_json::Error),
     #[error("{name} does not take {given}; `troupe json-api OpenApi` describes what calls take")]
     NoBody { name: String, given: String },
@@ -52,7 +51,7 @@ pub(super) enum CliError {
     #[error("{whole} of {all} shards have all of their replicas; `troupe status` shows what is missing")]
     NotWhole { whole: usize, all: usize },
     #[error(
-        "shards are on their way to where layout version {version} has them; `troupe status` tells how far they are"
+        "shards are still moving to their nodes of layout version {version}; `troupe status` shows the progress"
     )]
     Moving { version: u64 },
     #[error("there is no link with {peer}, and nothing was changed: {reason}")]
@@ -68,12 +67,12 @@ pub(super) enum CliError {
     #[error("node {0} has no role yet: give a zone with -z, and a capacity with -c or -g for a gateway")]
     NoRoleYet(String),
     #[error(
-        "{what}\nStart them first, or take them out with `troupe layout remove`. To go on nevertheless:\n\n    {command}"
+        "{what}\nStart them first, or remove them with `troupe layout remove`. To proceed anyway:\n\n    {command}"
     )]
     NodesDown { what: String, command: String },
     #[error(transparent)]
     NotReplaced(#[from] ReplaceError),
-    #[error("the layout cannot be made: {0}")]
+    #[error("the layout cannot be computed: {0}")]
     LayoutRefused(String),
     #[error("`{0}` is not a zone redundancy: give a number of zones, or `max`")]
     Redundancy(String),
@@ -138,4 +137,34 @@ impl CliError {
             | CliError::Output(_) => 1,
         }
     }
+}
+
+/// Why a node is not replaced. Nothing was changed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ReplaceError {
+    #[error(
+        "a node cannot take its own place: a node that lost its disk recovers its data automatically once it runs"
+    )]
+    SameNode,
+    #[error("node {0} has no role in the layout: there is nothing to replace")]
+    NoRole(String),
+    #[error(
+        "node {0} has a role already: name a node without one, or remove the other one with `troupe layout remove`"
+    )]
+    HasRole(String),
+    #[error("node {0} is not connected: start it, and look for it in `troupe status`")]
+    NotConnected(String),
+    #[error(
+        "other changes of the layout are staged: review them with `troupe layout show`, and apply or revert them first"
+    )]
+    OthersStaged,
+    #[error(
+        "node {old} is down, and {shards} shards have too few other replicas to know everything that it acknowledged. \
+         Start it: then it hands over its data. If its disk is lost, proceed without the data that only it held:\n\n    \
+         troupe layout assign {new} {role} --replace {old}\n    troupe layout apply --version {version}\n    \
+         troupe layout skip-dead-nodes --version {version} --allow-missing-data"
+    )]
+    OnlyThere { old: String, new: String, shards: usize, role: String, version: u64 },
+    #[error("node {0} was given its role back meanwhile: look at `troupe layout show`")]
+    TakenBack(String),
 }

@@ -1,52 +1,52 @@
-//! When a key or a token ends: a date, or a time from now.
+//! The expiration of a key or a token: a date, or a duration from now.
 
 use clap::Args;
 use jiff::tz::TimeZone;
 use jiff::{Span, Timestamp};
 use troupe_actors::clock::wall_now;
 
-/// For something new.
+/// The expiration options of a new key or token.
 #[derive(Debug, Args)]
 #[group(multiple = false)]
 pub(super) struct Expiration {
-    /// A date by RFC 3339 from which on it is refused
+    /// The date at which it expires, in RFC 3339
     #[arg(long, value_name = "DATE")]
     expires: Option<String>,
-    /// After how long it is refused, as in 30d or 12h
+    /// The time until it expires, such as 30d or 12h
     #[arg(long, value_name = "TIME", value_parser = from_now)]
     expires_in: Option<String>,
 }
 
 impl Expiration {
-    /// By RFC 3339; never without one.
+    /// The date in RFC 3339; `None` for never.
     pub(super) fn date(self) -> Option<String> {
         self.expires.or(self.expires_in)
     }
 }
 
-/// For something that exists.
+/// The options that change the expiration of a key or token.
 #[derive(Debug, Args)]
 #[group(multiple = false)]
 pub(super) struct NewExpiration {
-    /// A date by RFC 3339 from which on it is refused
+    /// The date at which it expires, in RFC 3339
     #[arg(long, value_name = "DATE")]
     expires: Option<String>,
-    /// After how long it is refused, as in 30d or 12h
+    /// The time until it expires, such as 30d or 12h
     #[arg(long, value_name = "TIME", value_parser = from_now)]
     expires_in: Option<String>,
-    /// It is never refused for its age
+    /// Remove the expiration
     #[arg(long)]
     never_expires: bool,
 }
 
 impl NewExpiration {
-    /// The date, and whether there is none any more.
+    /// The new date, and whether the expiration is removed.
     pub(super) fn change(self) -> (Option<String>, bool) {
         (self.expires.or(self.expires_in), self.never_expires)
     }
 }
 
-/// For tables.
+/// Formats an expiration for tables.
 pub(super) fn expiration_text(date: Option<&str>, is_expired: bool) -> String {
     match (date, is_expired) {
         (None, _) => "never".to_owned(),

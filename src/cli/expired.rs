@@ -4,7 +4,7 @@ use super::error::CliError;
 use super::report::Report;
 use serde_json::json;
 
-/// Deletes what has expired, one after the other by `call`.
+/// Deletes the expired keys or tokens one by one with `call`.
 pub(super) async fn delete_all(
     client: &Client,
     what: &str,

@@ -1,4 +1,4 @@
-//! A yes or no for container engines and service managers, and for who restarts one node after the other.
+//! `troupe healthcheck`: a yes or no for container engines, service managers and rolling restarts.
 
 use super::client::Client;
 use super::error::CliError;
@@ -10,13 +10,13 @@ use std::time::Duration;
 use tokio::time::sleep;
 use troupe_actors::clock::monotonic_now;
 
-/// Between two questions.
+/// The interval between checks.
 const PAUSE: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Args)]
 pub(super) struct HealthcheckArgs {
-    /// Wait for so long, as in 5m, until every replica of every shard is up and has what it needs: then the next node may be
-    /// restarted
+    /// Wait up to this long, such as 5m, until every replica of every shard is up and complete, so that the next node
+    /// can be restarted
     #[arg(long, value_name = "TIME", value_parser = time)]
     wait: Option<Duration>,
 }
@@ -38,7 +38,7 @@ pub(super) async fn run(client: &Client, args: &HealthcheckArgs) -> Result<Repor
     }
 }
 
-/// Succeeds if a read and a write through this node would succeed now: then a load balancer may send it requests.
+/// Succeeds if a read and a write through this node would succeed now, so that a load balancer may send it requests.
 async fn serves(client: &Client) -> Result<Report, CliError> {
     let health: GetClusterHealthResponse = client.get("GetClusterHealth", &[]).await?;
     match &health.not_ready {
@@ -47,8 +47,8 @@ async fn serves(client: &Client) -> Result<Report, CliError> {
     }
 }
 
-/// Succeeds if any node may be restarted, and nobody would notice. While a layout brings shards to other nodes, reads still need those
-/// that hold them by the older version.
+/// Succeeds if any node can be restarted without affecting clients. While a layout change moves shards, reads still
+/// need the replicas of the older version.
 async fn is_whole(client: &Client) -> Result<Report, CliError> {
     let health: GetClusterHealthResponse = client.get("GetClusterHealth", &[]).await?;
     if health.status != "healthy" {

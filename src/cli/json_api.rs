@@ -14,7 +14,7 @@ use std::io::{self, Read};
 pub(super) struct JsonApiArgs {
     /// The name of the call, such as GetClusterHealth: docs/admin-api.md lists them
     endpoint: String,
-    /// What it takes, parameters and body in one object: '{"name": "app"}'; `-` reads it from standard input
+    /// Its parameters and body in one object, such as '{"name": "app"}'; `-` reads it from standard input
     #[arg(value_name = "JSON")]
     payload: Option<String>,
 }
@@ -43,7 +43,8 @@ pub(super) async fn run(client: &Client, args: JsonApiArgs) -> Result<Report, Cl
     Ok(Report::json(&client.json(&name, &query, takes_body.then_some(&body)).await?))
 }
 
-/// Parts what is given into parameters of the query string and a body: what is left, or a member `body` alone.
+/// Splits the input into query parameters and a body. The body is the remaining members, or the member `body` if only
+/// that remains.
 fn split(parameters: &[&str], given: Value) -> (Vec<(String, String)>, Value) {
     let Value::Object(mut members) = given else { return (Vec::new(), given) };
     let mut query = Vec::new();

@@ -26,9 +26,9 @@ pub(super) enum KeyCommand {
         #[arg(long)]
         show_secret: bool,
     },
-    /// Make an access key
+    /// Create an access key
     Create(CreateArgs),
-    /// Give an access key another name
+    /// Rename an access key
     Rename {
         /// An id, a name, or the beginning of an id
         key: String,
@@ -37,31 +37,31 @@ pub(super) enum KeyCommand {
     },
     /// Set or remove an expiration
     Set(SetArgs),
-    /// Allow an access key what goes beyond buckets
+    /// Grant an access key permissions that are not tied to a bucket
     Allow(AllowArgs),
-    /// Deny an access key what goes beyond buckets
+    /// Revoke permissions of an access key that are not tied to a bucket
     Deny(AllowArgs),
-    /// Delete an access key for good; `key set KEY --expires-in 1s` disables one in a way that can be undone
+    /// Delete an access key permanently; `key set KEY --expires-in 1s` disables one reversibly
     Delete {
         /// An id, a name, or the beginning of an id
         key: String,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
     },
     /// Delete every access key whose expiration has passed
     DeleteExpired {
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
     },
-    /// Bring an access key along from another server
+    /// Import an access key from another server
     Import(ImportArgs),
 }
 
 #[derive(Debug, Args)]
 pub(super) struct CreateArgs {
-    /// What to call it
+    /// The name of the key
     name: Option<String>,
     #[command(flatten)]
     expiration: Expiration,
@@ -80,7 +80,8 @@ pub(super) struct SetArgs {
 pub(super) struct AllowArgs {
     /// An id, a name, or the beginning of an id
     key: String,
-    /// Learn which buckets exist: a missing one is a 404 instead of a 403. Troupe has no S3 to create them with
+    /// Let the key learn which buckets exist: a missing one is a 404 instead of a 403. Troupe has no S3 API to create
+    /// buckets
     #[arg(long, required = true)]
     create_bucket: bool,
 }
@@ -89,12 +90,12 @@ pub(super) struct AllowArgs {
 pub(super) struct ImportArgs {
     /// `GK` and 24 hex digits
     key_id: String,
-    /// 64 hex digits, or `-` to read them from standard input, where no list of processes shows them
+    /// 64 hex digits, or `-` to read them from standard input, which keeps them out of the process list
     secret_key: String,
-    /// What to call it
+    /// The name of the key
     #[arg(short, default_value = "Imported key")]
     name: String,
-    /// The key really comes from another server; a new one is made with `key create`
+    /// Confirm that the key comes from another server; use `key create` for a new one
     #[arg(long)]
     yes: bool,
 }
@@ -137,7 +138,7 @@ pub(super) async fn run(client: &Client, command: KeyCommand) -> Result<Report, 
     }
 }
 
-/// The key that somebody means.
+/// Finds a key by id, name or id prefix.
 pub(super) async fn find(client: &Client, search: &str) -> Result<GetKeyInfoResponse, CliError> {
     Ok(client.get("GetKeyInfo", &[("search", search)]).await?)
 }
@@ -152,7 +153,7 @@ async fn list(client: &Client) -> Result<Report, CliError> {
     Ok(Report::new(&keys, text).short(keys.iter().map(|key| &*key.id).collect::<Vec<_>>().join("\n")))
 }
 
-/// In short: its id, and its secret where the answer has it, in the form that `server --default-key-file` reads.
+/// Describes a key. The short form is its id, with the secret if present, as `server --default-key-file` reads it.
 fn show(key: &GetKeyInfoResponse) -> Report {
     let secret = key.secret_access_key.clone().unwrap_or_else(|| "(redacted)".to_owned());
     let yes = |truth: bool| if truth { "yes" } else { "no" }.to_owned();

@@ -2,6 +2,7 @@ use super::client::{Client, ClientError};
 use super::confirm::confirm;
 use super::each_node::short;
 use super::error::CliError;
+use super::layout_nodes::{describe_down_nodes, known_nodes, pick_node};
 use super::parameters::{self, ConfigArgs, described};
 use super::replace::{self, ReplaceArgs};
 use super::report::Report;
@@ -9,65 +10,64 @@ use super::status::{capacity, duration};
 use super::table::table;
 use crate::admin::model::{
     ApplyClusterLayoutRequest, ApplyClusterLayoutResponse, ClusterLayoutSkipDeadNodesRequest,
-    ClusterLayoutSkipDeadNodesResponse, DownNode, GetClusterLayoutHistoryResponse, GetClusterLayoutResponse,
+    ClusterLayoutSkipDeadNodesResponse, GetClusterLayoutHistoryResponse, GetClusterLayoutResponse,
     GetClusterStatusResponse, NodeAssignedRole, NodeRoleAction, NodeRoleChange,
     PreviewClusterLayoutChangesResponse, UpdateClusterLayoutRequest, WithdrawClusterLayoutRequest,
 };
 use crate::config::Bytes;
 use clap::{Args, Subcommand};
 use serde_json::json;
-use std::collections::BTreeSet;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum LayoutCommand {
     /// Stage a role for nodes
     Assign(AssignArgs),
-    /// Stage that a node leaves
+    /// Stage the removal of a node
     Remove {
         /// The node's id, or the beginning of it
         node: String,
     },
-    /// Stage how many copies there are, where they lie, and how many of them reads and writes need
+    /// Stage the replication factor, the zone redundancy and the consistency mode
     Config(ConfigArgs),
-    /// Show the roles in force and the staged changes
+    /// Show the current roles and the staged changes
     Show,
-    /// Make the staged changes the layout
+    /// Apply the staged changes
     #[command(disable_version_flag = true)]
     Apply {
-        /// The number of the new version, as `layout show` tells it
+        /// The number of the new version, as `layout show` prints it
         #[arg(long)]
         version: u64,
-        /// Go on although storage nodes of the new version are down
+        /// Proceed although storage nodes of the new version are down
         #[arg(long)]
         allow_down_nodes: bool,
     },
-    /// Put one node in the place of another one, such as a dead one, and wait until it has taken over
+    /// Replace a node, such as a dead one, with another one, and wait until that has taken over
     Replace(ReplaceArgs),
-    /// Take back a version that has not taken over yet, such as one whose new nodes died
+    /// Withdraw a version that has not taken over yet, such as one whose new nodes died
     #[command(disable_version_flag = true)]
     Withdraw {
         /// The newest version
         #[arg(long)]
         version: u64,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
     },
-    /// Forget the staged changes
+    /// Discard the staged changes
     Revert {
-        /// Accepted for scripts; staged changes can always be made again
+        /// Accepted for scripts; no confirmation is needed
         #[arg(long)]
         yes: bool,
     },
-    /// List every version that there was, and how far nodes are with a change
+    /// List all layout versions, and the progress of each node in a change
     History,
-    /// Have a change of the layout wait no longer for nodes that are down and do not come back
+    /// Stop a layout change from waiting for nodes that are down and will not come back
     #[command(disable_version_flag = true)]
     SkipDeadNodes {
-        /// The version that is not to wait for them
+        /// The version that should stop waiting for them
         #[arg(long)]
         version: u64,
-        /// Go on even where only dead nodes may hold something: it is lost then
+        /// Proceed even if only dead nodes may hold some data, which is then lost
         #[arg(long)]
         allow_missing_data: bool,
     },
@@ -75,13 +75,13 @@ pub(super) enum LayoutCommand {
 
 #[derive(Debug, Args)]
 pub(super) struct AssignArgs {
-    /// The nodes' ids, or the beginnings of them
+    /// The ids of the nodes, or their beginnings
     #[arg(required = true)]
     nodes: Vec<String>,
-    /// Nodes of one zone may fail together
+    /// The zone; nodes of one zone may fail together
     #[arg(short, long)]
     zone: Option<String>,
-    /// What the nodes offer, such as 100G
+    /// The capacity of each node, such as 100G
     #[arg(short, long, conflicts_with = "gateway")]
     capacity: Option<Bytes>,
     /// Hold no shards
@@ -90,7 +90,7 @@ pub(super) struct AssignArgs {
     /// A node that leaves in the same version, such as a dead one; may be repeated
     #[arg(long, value_name = "NODE")]
     replace: Vec<String>,
-    /// A free word; may be repeated, and replaces the tags so far
+    /// A free-form label; may be repeated, and replaces the existing tags
     #[arg(short, long = "tag", value_name = "TAG")]
     tags: Vec<String>,
 }
@@ -110,7 +110,7 @@ pub(super) async fn run(client: &Client, command: LayoutCommand) -> Result<Repor
         LayoutCommand::Revert { yes: _ } => {
             let layout: GetClusterLayoutResponse =
                 client.post("RevertClusterLayout", &[], &json!({})).await?;
-            Ok(Report::new(&layout, "The staged changes are forgotten."))
+            Ok(Report::new(&layout, "The staged changes are discarded."))
         }
         LayoutCommand::History => history(client).await,
         LayoutCommand::SkipDeadNodes { version, allow_missing_data } => {
@@ -139,7 +139,7 @@ async fn assign(client: &Client, args: AssignArgs) -> Result<Report, CliError> {
     stage(client, UpdateClusterLayoutRequest { roles, parameters: None }).await
 }
 
-/// What is not given stays as it is staged, or else as it is.
+/// An option that is not given keeps its staged value, or else its current value.
 fn next_role(
     layout: &GetClusterLayoutResponse,
     id: &str,
@@ -177,7 +177,7 @@ async fn stage(client: &Client, changes: UpdateClusterLayoutRequest) -> Result<R
     }
     let next = layout.version.saturating_add(1);
     let text = format!(
-        "The change is staged. Look at it with `troupe layout show`, then make it with\n\n    troupe layout apply \
+        "The change is staged. Review it with `troupe layout show`, then apply it with\n\n    troupe layout apply \
          --version {next}"
     );
     Ok(Report::new(&layout, text))
@@ -218,7 +218,7 @@ async fn show(client: &Client) -> Result<Report, CliError> {
     Ok(Report::new(&layout, text))
 }
 
-/// Whether a node is up, and since when it is not.
+/// Whether a node is up, or for how long it has been down.
 fn state_of(status: &GetClusterStatusResponse, id: &str) -> String {
     let node = status.nodes.iter().find(|node| node.id == id);
     match node.and_then(|node| Some((node.is_up, node.state.as_deref()?, node.state_secs))) {
@@ -238,7 +238,7 @@ async fn preview(client: &Client, next: u64) -> Result<String, CliError> {
             let mut text = format!("\n\n{}\n\n", message.join("\n"));
             let mut flag = "";
             if !down_nodes.is_empty() {
-                text += &format!("{}\n\n", what_is_down(next, &down_nodes, unserved_partitions));
+                text += &format!("{}\n\n", describe_down_nodes(next, &down_nodes, unserved_partitions));
                 flag = " --allow-down-nodes";
             }
             text += &format!(
@@ -247,24 +247,6 @@ async fn preview(client: &Client, next: u64) -> Result<String, CliError> {
             text
         }
     })
-}
-
-/// The storage nodes of the next version that are down, and what becomes of the data if it is applied nevertheless.
-pub(super) fn what_is_down(version: u64, nodes: &[DownNode], unserved_shards: u64) -> String {
-    let mut text = format!("Version {version} gives shards to nodes that are down:\n");
-    for node in nodes {
-        let hostname = node.hostname.as_deref().map_or_else(String::new, |name| format!(" ({name})"));
-        let since = node.state_secs.map_or_else(
-            || "not seen since this node started".to_owned(),
-            |secs| format!("{} for {}", node.state, duration(secs)),
-        );
-        text += &format!("    {}{hostname}: {since}, {} shards\n", node.id, node.stored_partitions);
-    }
-    text += "Until they are back, these shards have fewer copies than the layout says";
-    if unserved_shards > 0 {
-        text += &format!(", {unserved_shards} shards take no writes");
-    }
-    text + ", and the change does not end."
 }
 
 fn change_row(change: &NodeRoleChange, status: &GetClusterStatusResponse) -> Vec<String> {
@@ -279,11 +261,11 @@ fn change_row(change: &NodeRoleChange, status: &GetClusterStatusResponse) -> Vec
     }
 }
 
-/// Nodes that leave by the new version may be down: that is how a dead one is taken out.
+/// Nodes that leave in the new version may be down, because that is how a dead node is removed.
 async fn apply(client: &Client, version: u64, allow_down_nodes: bool) -> Result<Report, CliError> {
     if !allow_down_nodes {
         let preview = client.post("PreviewClusterLayoutChanges", &[], &json!({})).await?;
-        // What cannot be applied at all is refused below, with the reason.
+        // A change that cannot be applied at all is refused below, with the reason.
         if let PreviewClusterLayoutChangesResponse::Success {
             new_layout,
             down_nodes,
@@ -294,7 +276,7 @@ async fn apply(client: &Client, version: u64, allow_down_nodes: bool) -> Result<
             && !down_nodes.is_empty()
         {
             return Err(CliError::NodesDown {
-                what: what_is_down(version, &down_nodes, unserved_partitions),
+                what: describe_down_nodes(version, &down_nodes, unserved_partitions),
                 command: format!("troupe layout apply --version {version} --allow-down-nodes"),
             });
         }
@@ -342,11 +324,10 @@ async fn skip_dead_nodes(
     if skipped.ack_updated.is_empty() {
         return Ok(Report::new(&skipped, "No node with a role is down: none is skipped."));
     }
-    let mut text = format!("Version {version} waits no longer for writes and reads of:\n");
+    let mut text = format!("Version {version} no longer waits for writes and reads of:\n");
     skipped.ack_updated.iter().for_each(|node| text += &format!("    {node}\n"));
     text += &match skipped.sync_updated.is_empty() {
-        true => "Where the version still needs what they hold, it goes on waiting for them. To give that up: \
-                 --allow-missing-data"
+        true => "The version still waits for them where it needs their data. To give that data up: --allow-missing-data"
             .to_owned(),
         false => "What only they held is lost: writes that were acknowledged while other replicas were down may be \
                   among it."
@@ -355,34 +336,10 @@ async fn skip_dead_nodes(
     Ok(Report::new(&skipped, text))
 }
 
-/// The one known node whose id begins with `prefix`. A whole id need not be known: a node may get its role before it is
-/// seen.
+/// The only known node whose id starts with `prefix`. A full id need not be known, because a node may get its role
+/// before it connects.
 async fn find_node(client: &Client, prefix: &str) -> Result<String, CliError> {
     let status: GetClusterStatusResponse = client.get("GetClusterStatus", &[]).await?;
     let layout: GetClusterLayoutResponse = client.get("GetClusterLayout", &[]).await?;
     pick_node(known_nodes(&status, &layout), prefix)
-}
-
-/// The ids of all nodes that are connected, have a role, or are to get one.
-pub(super) fn known_nodes(
-    status: &GetClusterStatusResponse,
-    layout: &GetClusterLayoutResponse,
-) -> BTreeSet<String> {
-    let in_layout = layout.roles.iter().map(|role| &role.id);
-    let staged = layout.staged_role_changes.iter().map(|change| &change.id);
-    status.nodes.iter().map(|node| &node.id).chain(in_layout).chain(staged).cloned().collect()
-}
-
-/// The one of `known` whose id begins with `prefix`, or else `prefix` if it is a whole id.
-pub(super) fn pick_node(known: BTreeSet<String>, prefix: &str) -> Result<String, CliError> {
-    // What `troupe node id` prints may be pasted as it is.
-    let prefix = prefix.split_once('@').map_or(prefix, |(id, _)| id).to_ascii_lowercase();
-    let found: Vec<_> = known.into_iter().filter(|id| id.starts_with(&prefix)).collect();
-    const ID_CHARS_WHOLE: usize = 64;
-    match &found[..] {
-        [id] if !prefix.is_empty() => Ok(id.clone()),
-        [] if prefix.len() == ID_CHARS_WHOLE => Ok(prefix),
-        [] | [_] => Err(CliError::NoSuchNode(prefix)),
-        _ => Err(CliError::NodeAmbiguous { prefix, count: found.len() }),
-    }
 }

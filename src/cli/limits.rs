@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-/// For the connection, TLS included. Beyond it: exit code 3.
+/// The time to connect, TLS included. After that: exit code 3.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Between TCP keepalive probes. A call has no time limit, as a snapshot may take hours; these notice a machine that is gone.
+/// The interval between TCP keepalive probes, which detect a vanished machine. A call itself has no time limit, because
+/// a snapshot may take hours.
 pub(super) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);

@@ -1,4 +1,4 @@
-//! Shell completions and man pages, made from the same definitions as `--help`.
+//! Shell completions and man pages, generated from the same definitions as `--help`.
 
 use super::error::CliError;
 use super::report::Report;
@@ -13,7 +13,7 @@ pub(super) struct CompletionsArgs {
     shell: Shell,
 }
 
-/// The script that a shell reads.
+/// Generates the completion script for a shell.
 pub(super) fn completions(args: &CompletionsArgs, mut command: Command) -> Report {
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut command, "troupe", &mut script);
@@ -22,7 +22,7 @@ pub(super) fn completions(args: &CompletionsArgs, mut command: Command) -> Repor
 
 #[derive(Debug, Args)]
 pub(super) struct ManArgs {
-    /// The folder; made if it is not there
+    /// The folder; created if it does not exist
     #[arg(value_name = "DIR")]
     folder: PathBuf,
 }

@@ -6,7 +6,7 @@ use super::report::{Format, Report};
 use super::table::table;
 use crate::admin::model::MultiResponse;
 use crate::config::{Bytes, Config};
-use crate::node::Revival;
+use crate::node::NewClusterPlan;
 use clap::{Args, Subcommand, ValueEnum};
 use http_body_util::BodyExt;
 use hyper::Method;
@@ -19,14 +19,14 @@ use troupe_actors::limits::SHARD_COUNT;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum MetaCommand {
-    /// Copy everything that a node stores, while it runs, into a folder that it can be started with
+    /// Take a snapshot of a running node: a folder that the node can be started with
     Snapshot(SnapshotArgs),
-    /// Make a cluster of its own of what this stopped node, or a snapshot of one, holds
+    /// Turn the data of this stopped node, or of a snapshot, into a new cluster
     ///
-    /// For when the majority of a cluster is gone for good, and to try something on a copy. Buckets, keys and grants stay. The nodes of the old
-    /// cluster are turned away; new ones join as they did at the beginning.
+    /// Use it when the majority of a cluster is permanently lost, or to experiment on a copy. Buckets, keys and grants
+    /// are kept. The nodes of the old cluster are refused, and new nodes join as usual.
     NewCluster {
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
     },
@@ -34,14 +34,14 @@ pub(super) enum MetaCommand {
 
 #[derive(Debug, Args)]
 pub(super) struct SnapshotArgs {
-    /// Of every node, each on its own disk
+    /// Take a snapshot on every node, each on its own disk
     #[arg(short, long)]
     all: bool,
     /// Download the folder into this new tar file, and keep nothing on the node. It holds all secret keys
     #[arg(long = "output", value_name = "FILE", conflicts_with = "all", value_parser = file_name)]
     file: Option<PathBuf>,
     // Stands in for the global option, whose long name is taken here.
-    /// How answers are printed
+    /// The output format
     #[arg(id = "output", short = 'o', value_name = "FORMAT")]
     _format: Option<Format>,
 }
@@ -99,28 +99,28 @@ async fn snapshot_on_nodes(client: &Client, all: bool) -> Result<Report, CliErro
 }
 
 pub(super) async fn new_cluster(config: &Config, is_confirmed: bool) -> Result<Report, CliError> {
-    let revival = Revival::look(config).await?;
-    let NewCluster { version, others, shards_held, .. } = &revival.cluster;
+    let plan = NewClusterPlan::prepare(config).await?;
+    let NewCluster { version, others, shards_held, .. } = &plan.cluster;
     let mut question = format!(
-        "This node holds {shards_held} of {SHARD_COUNT} shards of layout version {version}. The new cluster has what lies here, and nothing else: what was \
-         acknowledged while this node was away or behind may be missing"
+        "This node holds {shards_held} of {SHARD_COUNT} shards of layout version {version}. The new cluster has only \
+         this node's data: writes that were acknowledged while this node was away or behind may be missing"
     );
     if *shards_held < SHARD_COUNT {
-        question += &format!(", and all items of the other {} shards are", SHARD_COUNT - shards_held);
+        question += &format!(", and all items of the other {} shards are missing", SHARD_COUNT - shards_held);
     }
     question += match others.is_empty() {
         true => ".",
         false => {
-            ". The other nodes of the old cluster keep what they hold, and can not come back to this one with it."
+            ". The other nodes of the old cluster keep their data, and cannot join the new cluster with it."
         }
     };
     if let Err(declined) = confirm(is_confirmed, &format!("{question} Make it?")) {
-        revival.give_up().await?;
+        plan.cancel().await?;
         return Err(declined);
     }
-    let node = revival.node.to_string();
+    let node = plan.node.to_string();
     let answer = json!({ "node": node, "shardsHeld": shards_held, "oldLayoutVersion": version });
-    revival.make().await?;
+    plan.make().await?;
     let text = format!(
         "{question}\n\nThis node is a cluster by itself now, with the id {node}. Remove the old nodes from `bootstrap_peers`, and start it. To add nodes, start \
          them with an empty `metadata_dir`, and give them roles with `troupe layout assign`."

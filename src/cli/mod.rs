@@ -1,8 +1,8 @@
-//! The command line: Garage's words, flags and argument order.
+//! The command line, with Garage's commands, flags and argument order.
 //!
-//! `server` and `dev` run a node. Everything else talks to a running one through the Unix socket of its admin API, which
-//! the configuration file leads to, or through `--endpoint`, and gives a `report`,
-//! which is printed for people, for programs or for scripts.
+//! `server` and `dev` run a node. The other commands call a running node, through the admin socket that the
+//! configuration file leads to or through `--endpoint`. Each returns a `report`, which is printed as text, as JSON or
+//! in a short form for scripts.
 
 mod admin_token;
 mod alarms;
@@ -20,6 +20,7 @@ mod healthcheck;
 mod json_api;
 mod key;
 mod layout;
+mod layout_nodes;
 mod limits;
 mod manual;
 mod meta;
@@ -55,10 +56,10 @@ pub struct Cli {
     /// The configuration file [default: /etc/troupe.toml, or else /etc/garage.toml]
     #[arg(short, long, env = "TROUPE_CONFIG_FILE", value_name = "FILE")]
     config: Option<PathBuf>,
-    /// How answers are printed
+    /// The output format
     #[arg(short, long, global = true, value_name = "FORMAT", default_value = "table")]
     output: Format,
-    /// Print nothing but the id or the secret of what is made or shown
+    /// Print only the id or the secret of the object that is created or shown
     #[arg(short, long, global = true)]
     quiet: bool,
     #[command(flatten)]
@@ -71,7 +72,7 @@ pub struct Cli {
 enum Command {
     /// Run a node
     Server(server::ServerArgs),
-    /// Run a node by itself in a folder, and print how to reach it
+    /// Run a single node in a folder, and print how to reach it
     Dev(dev::DevArgs),
     /// Show the nodes and their roles
     Status,
@@ -79,31 +80,31 @@ enum Command {
     Alarms,
     /// Count requests for some seconds, and show the busiest partitions, buckets and access keys
     Top(top::TopArgs),
-    /// Show the numbers of the cluster and of its nodes
+    /// Show the statistics of the cluster and its nodes
     Stats(status::StatsArgs),
-    /// Succeed if the node runs and its cluster serves, for container engines
+    /// Succeed if the node runs and its cluster serves requests; for container engines
     Healthcheck(healthcheck::HealthcheckArgs),
-    /// This node's identity, and its connections to others
+    /// Show this node's id, or connect it to other nodes
     #[command(subcommand)]
     Node(node::NodeCommand),
-    /// What runs in the background, and how fast it may
+    /// Show background workers and change their rate limits
     #[command(subcommand)]
     Worker(worker::WorkerCommand),
-    /// Copies of what nodes store, taken while they run
+    /// Take snapshots, or create a new cluster from one
     #[command(subcommand)]
     Meta(meta::MetaCommand),
-    /// Check and mend what a node stores, and end what it waits for
+    /// Check and repair a node's data, or accept a data loss
     Repair(repair::RepairArgs),
-    /// Which node holds what
+    /// Manage the layout, which assigns shards to nodes
     #[command(subcommand)]
     Layout(layout::LayoutCommand),
-    /// Buckets, their names, and what keys may do with them
+    /// Manage buckets, their aliases and their permissions
     #[command(subcommand)]
     Bucket(bucket::BucketCommand),
-    /// Access keys
+    /// Manage access keys
     #[command(subcommand)]
     Key(key::KeyCommand),
-    /// Tokens of the admin API
+    /// Manage tokens of the admin API
     #[command(subcommand)]
     AdminToken(admin_token::AdminTokenCommand),
     /// Make any call of the admin API, with JSON
@@ -114,8 +115,8 @@ enum Command {
     Man(manual::ManArgs),
 }
 
-/// The definitions of all arguments. The configuration file may be named after every command as well, with `-c` where that
-/// means nothing else.
+/// The definitions of all arguments. The configuration file can also be given after any command, with `-c` where that
+/// flag is free.
 fn definitions() -> clap::Command {
     fn with_config(command: clap::Command) -> clap::Command {
         let config =
@@ -147,10 +148,10 @@ pub fn main() -> ExitCode {
         cli.command,
         Command::Dev(_) | Command::Server(_) | Command::Meta(meta::MetaCommand::NewCluster { .. })
     );
-    // Whatever this process writes is for its own user.
+    // Files that this process creates are private to its user.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
     if is_node {
-        // Before the first thread, and before anything is open.
+        // Before the first thread starts and before any file is opened.
         crate::node::vital::end_with_vital_threads();
     }
     let ready = if is_node { check_descriptors().map_err(NodeError::Descriptors) } else { Ok(()) };
@@ -216,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn the_commands_contradict_neither_themselves_nor_each_other() {
+    fn the_argument_definitions_are_consistent() {
         definitions().debug_assert();
     }
 
@@ -320,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn half_a_command_is_a_usage_error() {
+    fn an_incomplete_command_is_a_usage_error() {
         for line in [
             "bucket allow photos --read",
             "bucket cors photos",

@@ -21,7 +21,7 @@ pub(super) enum NodeCommand {
 
 #[derive(Debug, Args)]
 pub(super) struct NodeConnectArgs {
-    /// Where it is, as `troupe node id` prints it there: ID@HOST:PORT, or HOST:PORT for whoever is there and knows
+    /// The other node, as `troupe node id` prints it there: ID@HOST:PORT, or HOST:PORT for any node that knows
     /// `rpc_secret`
     #[arg(value_name = "ID@ADDR")]
     peer: PeerAddr,

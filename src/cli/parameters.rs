@@ -1,4 +1,4 @@
-//! `troupe layout config`: how many copies there are, where they lie, and how many of them reads and writes need.
+//! `troupe layout config`: the replication factor, the zone redundancy and the consistency mode.
 
 use super::client::Client;
 use super::confirm::confirm;
@@ -14,16 +14,16 @@ use clap::{ArgGroup, Args};
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("changes").required(true).multiple(true))]
 pub(super) struct ConfigArgs {
-    /// Over how many zones the copies of a shard are spread: a number, or `max`
+    /// The number of zones over which the copies of a shard are spread, or `max`
     #[arg(short, long, group = "changes")]
     redundancy: Option<String>,
-    /// On how many nodes each item is kept
+    /// The number of nodes that store each item
     #[arg(long, value_name = "COPIES", group = "changes")]
     replication_factor: Option<u8>,
-    /// How many of the copies reads and writes need
+    /// How many copies reads and writes need
     #[arg(long, value_name = "MODE", group = "changes")]
     consistency_mode: Option<ConsistencyMode>,
-    /// Do not ask before fewer copies, or a mode that promises less, are staged
+    /// Do not ask for confirmation before staging fewer copies or a weaker mode
     #[arg(long)]
     yes: bool,
 }
@@ -52,8 +52,8 @@ pub(super) async fn config(client: &Client, args: ConfigArgs) -> Result<Report, 
     let layout: GetClusterLayoutResponse = client.post("UpdateClusterLayout", &[], &request).await?;
     let (now, next) = (layout.parameters, layout.staged_parameters.unwrap_or(layout.parameters));
     let text = format!(
-        "Now:\n    {}\nWith the next layout version:\n    {}\n\nLook at all changes with `troupe layout show`, then make them \
-         with\n\n    troupe layout apply --version {}",
+        "Now:\n    {}\nWith the next layout version:\n    {}\n\nReview all changes with `troupe layout show`, then \
+         apply them with\n\n    troupe layout apply --version {}",
         described(now),
         described(next),
         layout.version.saturating_add(1)

@@ -22,10 +22,10 @@ const HEADING: &str = "From another machine";
 
 #[derive(Debug, Args)]
 pub(super) struct RemoteArgs {
-    /// The admin port of a node, as in `https://node1:3903`; no configuration file is read then
+    /// The admin port of a node, such as `https://node1:3903`; no configuration file is read then
     #[arg(long = "endpoint", global = true, value_name = "URL", help_heading = HEADING)]
     admin_url: Option<String>,
-    /// The token for it; set TROUPE_ADMIN__ADMIN_TOKEN instead to keep it out of the list of processes
+    /// The admin token; set TROUPE_ADMIN__ADMIN_TOKEN instead to keep it out of the process list
     #[arg(long, global = true, value_name = "TOKEN", help_heading = HEADING)]
     admin_token: Option<String>,
     /// Trust the certificate authorities in this PEM file instead of the system's
@@ -41,7 +41,8 @@ pub(super) enum RemoteError {
     #[error("--endpoint takes an http or https URL without user or query, such as https://node1:3903")]
     Url,
     #[error(
-        "--endpoint needs a token: give --admin-token or set {TOKEN_VARIABLE}; `troupe admin-token create` on the node makes one"
+        "--endpoint needs a token: give --admin-token or set {TOKEN_VARIABLE}; `troupe admin-token create` on the \
+         node creates one"
     )]
     NoToken,
     #[error("the admin token contains a control character: copy it again")]
@@ -66,7 +67,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Stream for S {}
 /// An admin port and the token for it.
 #[derive(Clone)]
 pub(super) struct Remote {
-    /// Its path precedes that of each call, for proxies.
+    /// The URL's path is a prefix of each call's path, for proxies.
     pub(super) url: Uri,
     pub(super) host: HeaderValue,
     pub(super) authorization: HeaderValue,

@@ -10,7 +10,7 @@ use clap::{Args, Subcommand};
 
 #[derive(Debug, Args)]
 pub(super) struct RepairArgs {
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, global = true)]
     yes: bool,
     /// On every node; not for `lost-data`
@@ -22,47 +22,48 @@ pub(super) struct RepairArgs {
 
 #[derive(Clone, Copy, Debug, Subcommand)]
 enum Repair {
-    /// Compare every shard with its other replicas now, not when its turn comes
+    /// Compare every shard with its other replicas now, ahead of schedule
     Tables,
-    /// Go on now with the shards that a layout moves between nodes
+    /// Continue moving the shards of a layout change now
     Rebalance,
-    /// Give up the comparisons and repairs of replicas that are under way, and begin them anew
+    /// Abort the comparisons and repairs of replicas in progress, and restart them
     ClearResyncQueue,
-    /// Read every row, replace those that the disk damaged by what the other replicas hold, and do what `recount` does
+    /// Read every row, replace damaged rows from the other replicas, and do what `recount` does
     Scrub {
-        /// What to do
+        /// The action
         #[arg(value_enum, default_value_t = ScrubCommand::Start)]
         command: ScrubCommand,
     },
-    /// Hold counters and digests against the rows, and correct them
+    /// Verify counters and digests against the rows, and correct them
     Recount {
-        /// What to do
+        /// The action
         #[arg(value_enum, default_value_t = ScrubCommand::Start)]
         command: ScrubCommand,
     },
-    /// Write the store's file anew without the room that is free in it; the node uses the new one after its next stop
+    /// Rewrite the store's file without its free space; the node uses the new file after its next stop
     Compact {
-        /// What to do
+        /// The action
         #[arg(value_enum, default_value_t = ScrubCommand::Start)]
         command: ScrubCommand,
     },
-    /// Have this node vote in reads again, although its data was not compared with all other replicas since it was lost
+    /// Let this node take part in reads again after a data loss, although it was not compared with all other replicas
     LostData,
 }
 
-/// What an operator has to know first.
-const WHAT_MAY_BE_MISSING: &str = "\
-A node whose store is an older copy, or new, votes in no read until each of its shards was compared with every other replica. This
-command ends the wait. What no replica holds that is up now is then missing from reads: writes that were acknowledged by this node
-and by one that is away, and deletions, so that deleted items come back; and changes of buckets and
-keys, so that a deleted key is good again. All of it is mended as far as those nodes return with their data. Use it only if they do
-not.\nEnd the wait?";
+/// The warning that an operator must confirm.
+const DATA_LOSS_WARNING: &str = "\
+A node whose store is new or an older copy takes part in no read until each of its shards was compared with every
+other replica. This command ends the wait. Data that no running replica holds is then missing from reads: writes that
+were acknowledged by this node and by one that is down; deletions, so that deleted items come back; and changes of
+buckets and keys, so that a deleted key is valid again. All of it is repaired if those nodes return with their data.
+Use this command only if they will not.
+End the wait?";
 
 async fn launch(client: &Client, all: bool, repair_type: RepairType) -> Result<Report, CliError> {
     let body = LocalLaunchRepairOperationRequest { repair_type };
     let answers: MultiResponse<()> = client.post("LaunchRepairOperation", &[nodes(all)], &body).await?;
     let done = answers.success.keys().map(|node| format!("Node {} does so.", short(node)));
-    let text = done.chain(["`troupe worker list` tells how far a repair is.".to_owned()]);
+    let text = done.chain(["`troupe worker list` shows the progress of a repair.".to_owned()]);
     let text = text.collect::<Vec<_>>().join("\n");
     Ok(Report::new(&answers, text).failing(failure(&answers.error)))
 }
@@ -76,7 +77,7 @@ pub(super) async fn run(client: &Client, args: &RepairArgs) -> Result<Report, Cl
         Repair::Recount { command } => launch(client, args.all_nodes, RepairType::Recount(command)).await,
         Repair::Compact { command } => launch(client, args.all_nodes, RepairType::Compact(command)).await,
         Repair::LostData => {
-            confirm(args.yes, WHAT_MAY_BE_MISSING)?;
+            confirm(args.yes, DATA_LOSS_WARNING)?;
             let accepted: AcceptDataLossResponse = client.post("AcceptDataLoss", &[], &()).await?;
             let text = match &accepted.was_waiting {
                 Some(reason) => format!("The wait is over. It was: {reason}."),

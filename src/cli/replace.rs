@@ -1,17 +1,17 @@
-//! One node in the place of another one: one command stages the change, applies it, has it not wait for a dead node, and
-//! watches until everything is where it belongs.
+//! `troupe layout replace`: replaces one node with another. It stages the change, applies it, skips the old node if it
+//! is dead, and waits until the data has moved.
 //!
 //! ```text
-//! old has a role ──Apply──▶ old is down ──Skip──▶ shards are on their way ──Wait──▶ the older versions are retired: Done
+//! old has a role ──Apply──▶ old is down ──Skip──▶ shards are moving ──Wait──▶ the older versions are retired: Done
 //! ```
 //!
-//! What to do next follows from the cluster's state alone, so a command that was interrupted is finished by running it again.
+//! The next step depends only on the cluster's state, so an interrupted command is finished by running it again.
 
 use super::client::Client;
 use super::confirm::confirm;
 use super::each_node::short;
-use super::error::CliError;
-use super::layout::{known_nodes, pick_node, what_is_down};
+use super::error::{CliError, ReplaceError};
+use super::layout_nodes::{describe_down_nodes, known_nodes, pick_node};
 use super::report::Report;
 use super::status::{capacity, duration};
 use crate::admin::guarantees::rotation_advice;
@@ -29,75 +29,45 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// Between two looks at how far the change is.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval between progress checks.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 pub(super) struct ReplaceArgs {
-    /// The node that goes: its id, or the beginning of it
+    /// The node to replace: its id, or the beginning of it
     old: String,
-    /// The node that takes its place, and has no role yet
+    /// The new node, which has no role yet
     new: String,
-    /// Another zone than the old node's
+    /// The zone, if it differs from the old node's
     #[arg(short, long)]
     zone: Option<String>,
-    /// Another capacity than the old node's, such as 100G
+    /// The capacity, such as 100G, if it differs from the old node's
     #[arg(short, long)]
     capacity: Option<Bytes>,
-    /// Other tags than the old node's; may be repeated
+    /// The tags, if they differ from the old node's; may be repeated
     #[arg(short, long = "tag", value_name = "TAG")]
     tags: Vec<String>,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
-    /// Return once the change is made, and say what is left to wait for
+    /// Return once the change is applied, and print what it still waits for
     #[arg(long)]
     no_wait: bool,
-    /// Go on although other storage nodes are down
+    /// Proceed although other storage nodes are down
     #[arg(long)]
     allow_down_nodes: bool,
 }
 
-/// Why a node is not replaced. Nothing was changed.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum ReplaceError {
-    #[error(
-        "a node cannot take its own place: a disk that was lost fills again by itself once the node runs"
-    )]
-    SameNode,
-    #[error("node {0} has no role in the layout: there is nothing to replace")]
-    NoRole(String),
-    #[error(
-        "node {0} has a role already: name a node without one, or take the other one out with `troupe layout remove`"
-    )]
-    HasRole(String),
-    #[error("node {0} is not connected: start it, and look for it in `troupe status`")]
-    NotConnected(String),
-    #[error(
-        "other changes of the layout are staged: look at them with `troupe layout show`, and apply or revert them first"
-    )]
-    OthersStaged,
-    #[error(
-        "node {old} is down, and {shards} shards have too few other replicas to know everything that it acknowledged. Start \
-         it: then it hands over its data. If its disk is lost, go on without what only it held:\n\n    troupe layout assign \
-         {new} {role} --replace {old}\n    troupe layout apply --version {version}\n    troupe layout skip-dead-nodes \
-         --version {version} --allow-missing-data"
-    )]
-    OnlyThere { old: String, new: String, shards: usize, role: String, version: u64 },
-    #[error("node {0} was given its role back meanwhile: look at `troupe layout show`")]
-    TakenBack(String),
-}
-
-/// What the cluster says at one moment.
-struct Seen {
+/// The state of the cluster at one moment.
+struct ClusterState {
     layout: GetClusterLayoutResponse,
     history: GetClusterLayoutHistoryResponse,
     status: GetClusterStatusResponse,
 }
 
-impl Seen {
-    async fn look(client: &Client) -> Result<Seen, CliError> {
-        Ok(Seen {
+impl ClusterState {
+    async fn fetch(client: &Client) -> Result<ClusterState, CliError> {
+        Ok(ClusterState {
             layout: client.get("GetClusterLayout", &[]).await?,
             history: client.get("GetClusterLayoutHistory", &[]).await?,
             status: client.get("GetClusterStatus", &[]).await?,
@@ -117,37 +87,38 @@ impl Seen {
         self.node(id).is_some_and(|node| node.is_up)
     }
 
-    /// Nodes that are down and have no role any more: nobody expects them back.
+    /// Nodes that are down and no longer have a role. They are not expected to return.
     fn gone(&self) -> BTreeSet<String> {
         let nodes = self.history.update_trackers.iter().flat_map(|trackers| trackers.keys());
         nodes.filter(|id| !self.is_up(id) && self.role(id).is_none()).cloned().collect()
     }
 }
 
-/// What is to be done next.
+/// The next step of a replacement.
 #[derive(Clone, PartialEq, Eq, Debug)]
-enum Step {
-    /// Give the new node this role, which is the old one's, in one version.
+enum ReplaceStep {
+    /// Give the new node this role and remove the old node, in one version.
     Apply(NodeAssignedRole),
-    /// Have the change not wait for the old node, which is down.
+    /// Stop waiting for the old node, which is down.
     Skip,
-    /// Shards are on their way.
+    /// Wait while shards are moving.
     Wait,
-    /// The new node holds everything that it is to hold.
+    /// The new node holds all of its shards.
     Done,
 }
 
-/// Two nodes, by their whole ids.
+/// The full ids of the old and the new node.
 struct Replacement {
     old: String,
     new: String,
 }
 
 impl Replacement {
-    /// The nodes that are meant. The old one may have left the layout already.
-    fn find(seen: &Seen, args: &ReplaceArgs) -> Result<Replacement, CliError> {
-        let known = known_nodes(&seen.status, &seen.layout);
-        let removed = seen.history.versions.iter().flat_map(|version| version.removed_nodes.iter().cloned());
+    /// Resolves the two nodes. The old one may have left the layout already.
+    fn find(cluster: &ClusterState, args: &ReplaceArgs) -> Result<Replacement, CliError> {
+        let known = known_nodes(&cluster.status, &cluster.layout);
+        let removed =
+            cluster.history.versions.iter().flat_map(|version| version.removed_nodes.iter().cloned());
         let old = pick_node(known.iter().cloned().chain(removed).collect(), &args.old)?;
         let new = pick_node(known, &args.new)?;
         if old == new {
@@ -156,38 +127,38 @@ impl Replacement {
         Ok(Replacement { old, new })
     }
 
-    fn next_step(&self, seen: &Seen) -> Result<Step, ReplaceError> {
-        let (old_role, new_role) = (seen.role(&self.old), seen.role(&self.new));
+    fn next_step(&self, cluster: &ClusterState) -> Result<ReplaceStep, ReplaceError> {
+        let (old_role, new_role) = (cluster.role(&self.old), cluster.role(&self.new));
         let Some(role) = old_role else {
-            return if new_role.is_some() { self.step_after_apply(seen) } else { Err(self.no_role()) };
+            return if new_role.is_some() { self.step_after_apply(cluster) } else { Err(self.no_role()) };
         };
         if new_role.is_some() {
             return Err(ReplaceError::HasRole(short(&self.new)));
         }
-        if !seen.is_up(&self.new) {
+        if !cluster.is_up(&self.new) {
             return Err(ReplaceError::NotConnected(short(&self.new)));
         }
-        self.check_staged(&seen.layout)?;
-        Ok(Step::Apply(role))
+        self.check_staged(&cluster.layout)?;
+        Ok(ReplaceStep::Apply(role))
     }
 
     fn no_role(&self) -> ReplaceError {
         ReplaceError::NoRole(short(&self.old))
     }
 
-    fn step_after_apply(&self, seen: &Seen) -> Result<Step, ReplaceError> {
-        let history = &seen.history;
+    fn step_after_apply(&self, cluster: &ClusterState) -> Result<ReplaceStep, ReplaceError> {
+        let history = &cluster.history;
         let without_old = history.versions.iter().find(|version| version.removed_nodes.contains(&self.old));
         let version = without_old.ok_or_else(|| self.no_role())?.version;
         if history.min_ack >= version {
-            return Ok(Step::Done);
+            return Ok(ReplaceStep::Done);
         }
         let tracker = history.update_trackers.as_ref().and_then(|trackers| trackers.get(&self.old));
         let is_waited_for = tracker.is_some_and(|tracker| tracker.ack < history.current_version);
-        Ok(if is_waited_for && !seen.is_up(&self.old) { Step::Skip } else { Step::Wait })
+        Ok(if is_waited_for && !cluster.is_up(&self.old) { ReplaceStep::Skip } else { ReplaceStep::Wait })
     }
 
-    /// One version makes all staged changes: none may be among them that the operator does not see here.
+    /// Refuses other staged changes, because a version applies all of them and the operator would not see them here.
     fn check_staged(&self, layout: &GetClusterLayoutResponse) -> Result<(), ReplaceError> {
         let is_own = |change: &NodeRoleChange| change.id == self.old || change.id == self.new;
         match layout.staged_parameters.is_none() && layout.staged_role_changes.iter().all(is_own) {
@@ -196,16 +167,16 @@ impl Replacement {
         }
     }
 
-    /// The change by which the new node gets this role, once the operator knows what it does and agrees.
-    async fn agree(
+    /// Describes the change that gives the new node this role, and returns it once the operator confirms.
+    async fn confirm_change(
         &self,
         client: &Client,
-        seen: &Seen,
+        cluster: &ClusterState,
         args: &ReplaceArgs,
         role: NodeAssignedRole,
     ) -> Result<UpdateClusterLayoutRequest, CliError> {
-        let version = seen.layout.version.saturating_add(1);
-        self.check_replicas(client, seen, &role, version).await?;
+        let version = cluster.layout.version.saturating_add(1);
+        self.check_replicas(client, cluster, &role, version).await?;
         let assign = NodeRoleChange { id: self.new.clone(), action: NodeRoleAction::Assign(role.clone()) };
         let remove = NodeRoleChange { id: self.old.clone(), action: NodeRoleAction::Remove { remove: true } };
         let changes = UpdateClusterLayoutRequest { roles: vec![assign, remove], parameters: None };
@@ -217,18 +188,18 @@ impl Replacement {
                 message, down_nodes, unserved_partitions, ..
             } => {
                 if !down_nodes.is_empty() && !args.allow_down_nodes {
-                    let what = what_is_down(version, &down_nodes, unserved_partitions);
+                    let what = describe_down_nodes(version, &down_nodes, unserved_partitions);
                     let command = format!("{} --allow-down-nodes", args.command());
                     return Err(CliError::NodesDown { what, command });
                 }
                 message
             }
         };
-        confirm(args.yes, &self.question(seen, &role, &message))?;
+        confirm(args.yes, &self.question(cluster, &role, &message))?;
         Ok(changes)
     }
 
-    /// Makes the change the next version.
+    /// Applies the change as the next version.
     async fn apply(
         &self,
         client: &Client,
@@ -243,19 +214,19 @@ impl Replacement {
         Ok(())
     }
 
-    /// Refuses where the change would wait for a dead node for ever, as nobody else knows what it held.
+    /// Refuses a change that would wait forever for a dead node, because too few other replicas have its data.
     async fn check_replicas(
         &self,
         client: &Client,
-        seen: &Seen,
+        cluster: &ClusterState,
         role: &NodeAssignedRole,
         version: u64,
     ) -> Result<(), CliError> {
-        if seen.is_up(&self.old) {
+        if cluster.is_up(&self.old) {
             return Ok(());
         }
         let map: GetShardMapResponse = client.get("GetShardMap", &[]).await?;
-        let mut gone = seen.gone();
+        let mut gone = cluster.gone();
         gone.insert(self.old.clone());
         let shards = without_enough_replicas(&map, &gone);
         if shards == 0 {
@@ -267,15 +238,16 @@ impl Replacement {
         Err(ReplaceError::OnlyThere { old, new, shards, role, version }.into())
     }
 
-    fn question(&self, seen: &Seen, role: &NodeAssignedRole, message: &[String]) -> String {
-        let (old, new) = (named(seen, &self.old), named(seen, &self.new));
-        let becomes_of_old = match (seen.is_up(&self.old), seen.node(&self.old).and_then(|n| n.state_secs)) {
-            (true, _) => "is up: it hands over its shards, and is turned away afterwards".to_owned(),
-            (false, Some(secs)) => {
-                format!("is down for {}: if it comes back, it is turned away", duration(secs))
-            }
-            (false, None) => "is down: if it comes back, it is turned away".to_owned(),
-        };
+    fn question(&self, cluster: &ClusterState, role: &NodeAssignedRole, message: &[String]) -> String {
+        let (old, new) = (named(cluster, &self.old), named(cluster, &self.new));
+        let becomes_of_old =
+            match (cluster.is_up(&self.old), cluster.node(&self.old).and_then(|n| n.state_secs)) {
+                (true, _) => "is up: it hands over its shards, and is refused afterwards".to_owned(),
+                (false, Some(secs)) => {
+                    format!("is down for {}: if it comes back, it is refused", duration(secs))
+                }
+                (false, None) => "is down: if it comes back, it is refused".to_owned(),
+            };
         format!(
             "Node {old} {becomes_of_old}.\nNode {new} takes its place in zone {}, capacity: {}.\n\n{}\n\nReplace the node?",
             role.zone,
@@ -284,18 +256,19 @@ impl Replacement {
         )
     }
 
-    /// Has the change not wait for the old node. `false` if other nodes still reach it.
+    /// Stops the change from waiting for the old node. Returns false if other nodes still reach it.
     async fn skip(&self, client: &Client, version: u64) -> Result<bool, CliError> {
         let nodes = Some(vec![self.old.clone()]);
-        // Nothing may be missing: the change compares with all other replicas, which know what the dead one acknowledged.
+        // No data may be missing: the change compares with all other replicas, which have every write that the dead
+        // node acknowledged.
         let request = ClusterLayoutSkipDeadNodesRequest { version, allow_missing_data: false, nodes };
         let skipped: ClusterLayoutSkipDeadNodesResponse =
             client.post("ClusterLayoutSkipDeadNodes", &[], &request).await?;
         Ok(!skipped.ack_updated.is_empty())
     }
 
-    /// What the change waits for, a sentence each.
-    async fn waits_for(&self, client: &Client, seen: &Seen) -> Result<Vec<String>, CliError> {
+    /// What the change is waiting for, a sentence each.
+    async fn waits_for(&self, client: &Client, cluster: &ClusterState) -> Result<Vec<String>, CliError> {
         let wanted = LocalListWorkersRequest { busy_only: false, error_only: false };
         let workers: MultiResponse<Vec<WorkerInfoResp>> =
             client.post("ListWorkers", &[("node", &self.new)], &wanted).await?;
@@ -303,36 +276,37 @@ impl Replacement {
             workers.success.values().flatten().find(|worker| worker.name == WorkerInfoResp::HAND_OVER);
         let progress = hand_over.and_then(|worker| worker.progress.clone());
         let progress = progress.unwrap_or_else(|| "it does not answer".to_owned());
-        let mut left = vec![format!("Node {} takes in its shards: {progress}.", named(seen, &self.new))];
-        let trackers = seen.history.update_trackers.iter().flat_map(|trackers| trackers.keys());
-        for id in trackers.filter(|id| **id != self.old && !seen.is_up(id) && seen.role(id).is_some()) {
-            left.push(format!("Node {} is down: the change waits for it. Start it.", named(seen, id)));
+        let mut left =
+            vec![format!("Node {} is receiving its shards: {progress}.", named(cluster, &self.new))];
+        let trackers = cluster.history.update_trackers.iter().flat_map(|trackers| trackers.keys());
+        for id in trackers.filter(|id| **id != self.old && !cluster.is_up(id) && cluster.role(id).is_some()) {
+            left.push(format!("Node {} is down: the change waits for it. Start it.", named(cluster, id)));
         }
         let mut map: GetShardMapResponse = client.get("GetShardMap", &[]).await?;
-        map.versions.retain(|version| version.version < seen.layout.version);
-        let shards = without_enough_replicas(&map, &seen.gone());
+        map.versions.retain(|version| version.version < cluster.layout.version);
+        let shards = without_enough_replicas(&map, &cluster.gone());
         if shards > 0 {
             left.push(format!(
                 "{shards} shards have too few of their earlier replicas left: start one of those that left, or give up what \
                  only they hold with `troupe layout skip-dead-nodes --version {} --allow-missing-data`.",
-                seen.layout.version
+                cluster.layout.version
             ));
         }
         Ok(left)
     }
 
-    fn report(&self, seen: &Seen, left: &[String], command: &str) -> Report {
+    fn report(&self, cluster: &ClusterState, left: &[String], command: &str) -> Report {
         let answer = json!({
             "old": self.old,
             "new": self.new,
-            "layoutVersion": seen.layout.version,
+            "layoutVersion": cluster.layout.version,
             "isComplete": left.is_empty(),
             "waitsFor": left,
         });
-        let (old, new) = (named(seen, &self.old), named(seen, &self.new));
+        let (old, new) = (named(cluster, &self.old), named(cluster, &self.new));
         let text = match left {
             [] => format!(
-                "Node {new} has taken the place of node {old}, and holds everything that it is to hold.\n{}",
+                "Node {new} has taken the place of node {old}, and holds all of its shards.\n{}",
                 rotation_advice(&old)
             ),
             left => format!(
@@ -345,7 +319,7 @@ impl Replacement {
 }
 
 impl ReplaceArgs {
-    /// The role that the new node gets in the place of the old one.
+    /// The old node's role, with the overrides from the arguments.
     fn role_after(&self, old: NodeAssignedRole) -> NodeAssignedRole {
         NodeAssignedRole {
             zone: self.zone.clone().unwrap_or(old.zone),
@@ -364,14 +338,14 @@ impl ReplaceArgs {
     }
 }
 
-/// A node as people know it.
-fn named(seen: &Seen, id: &str) -> String {
-    let hostname = seen.node(id).and_then(|node| node.hostname.as_deref());
+/// A node, as messages name it.
+fn named(cluster: &ClusterState, id: &str) -> String {
+    let hostname = cluster.node(id).and_then(|node| node.hostname.as_deref());
     hostname.map_or_else(|| short(id), |hostname| format!("{} ({hostname})", short(id)))
 }
 
-/// How many shards have too few replicas besides those that are `gone` for these to include one of every majority. The oldest
-/// live version counts: it holds every acknowledged write.
+/// Counts the shards whose replicas outside `gone` do not intersect every majority. Uses the oldest live version, which
+/// holds every acknowledged write.
 fn without_enough_replicas(map: &GetShardMapResponse, gone: &BTreeSet<String>) -> usize {
     let groups = map.versions.iter().take(1).flat_map(|version| &version.replicas);
     let lacking = groups.filter(|group| {
@@ -382,41 +356,42 @@ fn without_enough_replicas(map: &GetShardMapResponse, gone: &BTreeSet<String>) -
 }
 
 pub(super) async fn run(client: &Client, args: &ReplaceArgs) -> Result<Report, CliError> {
-    let mut seen = Seen::look(client).await?;
-    let replacement = Replacement::find(&seen, args)?;
-    let (mut is_applied, mut told) = (false, Vec::new());
+    let mut cluster = ClusterState::fetch(client).await?;
+    let replacement = Replacement::find(&cluster, args)?;
+    let (mut is_applied, mut printed) = (false, Vec::new());
     loop {
-        match replacement.next_step(&seen)? {
-            Step::Apply(_) if is_applied => {
+        match replacement.next_step(&cluster)? {
+            ReplaceStep::Apply(_) if is_applied => {
                 return Err(ReplaceError::TakenBack(short(&replacement.old)).into());
             }
-            Step::Apply(role) => {
-                let changes = replacement.agree(client, &seen, args, args.role_after(role)).await?;
+            ReplaceStep::Apply(role) => {
+                let changes =
+                    replacement.confirm_change(client, &cluster, args, args.role_after(role)).await?;
                 let applied =
-                    replacement.apply(client, &changes, seen.layout.version.saturating_add(1)).await;
+                    replacement.apply(client, &changes, cluster.layout.version.saturating_add(1)).await;
                 is_applied = true;
-                seen = Seen::look(client).await?;
-                // A command that was interrupted may have made the change meanwhile: this one is refused then.
-                if seen.role(&replacement.old).is_some() {
+                cluster = ClusterState::fetch(client).await?;
+                // An interrupted command may have applied the change meanwhile. This attempt is then refused.
+                if cluster.role(&replacement.old).is_some() {
                     applied?;
                 }
                 continue;
             }
-            Step::Skip if replacement.skip(client, seen.layout.version).await? => {}
-            Step::Skip | Step::Wait => {
-                let left = replacement.waits_for(client, &seen).await?;
+            ReplaceStep::Skip if replacement.skip(client, cluster.layout.version).await? => {}
+            ReplaceStep::Skip | ReplaceStep::Wait => {
+                let left = replacement.waits_for(client, &cluster).await?;
                 if args.no_wait {
-                    return Ok(replacement.report(&seen, &left, &args.command()));
+                    return Ok(replacement.report(&cluster, &left, &args.command()));
                 }
-                if left != told {
+                if left != printed {
                     eprintln!("{}", left.join("\n"));
-                    told = left;
+                    printed = left;
                 }
-                sleep(LOOK_INTERVAL).await;
+                sleep(CHECK_INTERVAL).await;
             }
-            Step::Done => return Ok(replacement.report(&seen, &[], "")),
+            ReplaceStep::Done => return Ok(replacement.report(&cluster, &[], "")),
         }
-        seen = Seen::look(client).await?;
+        cluster = ClusterState::fetch(client).await?;
     }
 }
 

@@ -1,4 +1,4 @@
-//! What a command has to say, and the ways of saying it: for people, for programs, and in short for scripts.
+//! The result of a command, and its output as text, as JSON or in a short form for scripts.
 
 use super::error::CliError;
 use super::table::print;
@@ -6,16 +6,16 @@ use clap::ValueEnum;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-/// How answers are printed.
+/// The output format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub(super) enum Format {
     /// Tables and sentences
     Table,
-    /// What the admin API answered
+    /// The response of the admin API
     Json,
 }
 
-/// What came of a command.
+/// The result of a command.
 pub(super) struct Report {
     answer: Value,
     text: String,
@@ -24,34 +24,34 @@ pub(super) struct Report {
 }
 
 impl Report {
-    /// An answer of the node, and what it says to people.
+    /// A response of the node with its text form.
     pub(super) fn new(answer: &impl Serialize, text: impl Into<String>) -> Report {
         let answer = serde_json::to_value(answer).expect("the bodies of the admin API have a JSON form");
         Report { answer, text: text.into(), short: None, failure: None }
     }
 
-    /// Something was done that has no answer.
+    /// The result of an action that has no response body.
     pub(super) fn done(text: String) -> Report {
         Report::new(&json!({ "message": text }), text)
     }
 
-    /// An answer that people want as JSON, too.
+    /// A response whose text form is JSON too.
     pub(super) fn json(answer: &impl Serialize) -> Report {
         let report = Report::new(answer, "");
         Report { text: format!("{:#}", report.answer), ..report }
     }
 
-    /// What scripts go on with: the id or the secret.
+    /// Sets the short form for scripts: the id or the secret.
     pub(super) fn short(self, short: impl Into<String>) -> Report {
         Report { short: Some(short.into()), ..self }
     }
 
-    /// The command fails once this is printed.
+    /// Makes the command fail after the report is printed.
     pub(super) fn failing(self, failure: Option<CliError>) -> Report {
         Report { failure, ..self }
     }
 
-    /// Prints it. What has no short form prints nothing then.
+    /// Prints the report. In quiet mode, a report without a short form prints nothing.
     pub(super) fn print(self, format: Format, is_quiet: bool) -> Result<(), CliError> {
         let text = match (is_quiet, format) {
             (true, _) => self.short.unwrap_or_default(),

@@ -14,13 +14,14 @@ use troupe_actors::control::Alias;
 
 #[derive(Debug, Args)]
 pub(super) struct ServerArgs {
-    /// Be a cluster of one node: take every shard, unless a layout has been applied before
+    /// Run as a single-node cluster: take every shard, unless a layout has been applied before
     #[arg(long)]
     single_node: bool,
-    /// Make a bucket of this name, once in the life of the cluster [env: TROUPE_DEFAULT_BUCKET] [default name: default-bucket]
+    /// Create a bucket of this name, once in the lifetime of the cluster [env: TROUPE_DEFAULT_BUCKET] [default name:
+    /// default-bucket]
     #[arg(long, value_name = "BUCKET", num_args = 0..=1, default_missing_value = "")]
     default_bucket: Option<String>,
-    /// Make this access key and let it do everything with the default bucket, once in the life of the cluster [env:
+    /// Create this access key with all permissions on the default bucket, once in the lifetime of the cluster [env:
     /// TROUPE_DEFAULT_KEY]
     #[arg(long, value_name = "ID:SECRET")]
     default_key: Option<KeyPair>,
@@ -29,7 +30,7 @@ pub(super) struct ServerArgs {
     default_key_file: Option<PathBuf>,
 }
 
-/// `ID:SECRET`. Never shown: not even in clap's message about a wrong one.
+/// `ID:SECRET`. It is never printed, not even in clap's error for an invalid value.
 #[derive(Clone, Debug)]
 struct KeyPair(Option<Credentials>);
 
@@ -61,12 +62,12 @@ const BUCKET_DEFAULT: &str = "default-bucket";
 
 pub(super) async fn run(config: Config, args: ServerArgs) -> Result<(), CliError> {
     logging::start();
-    // From the beginning on: unheard, it ends the process.
+    // Install the handler first, because an unhandled SIGHUP ends the process.
     let hangup = signal(SignalKind::hangup()).map_err(NodeError::Signals)?;
     for notice in &config.notices {
         log::warn!("configuration: {notice}");
     }
-    // Everything that can be wrong with the arguments is found before the node starts.
+    // Validate all arguments before the node starts.
     let bucket = default_bucket(args.default_bucket)?;
     let may_be_open = config.allow_world_readable_secrets;
     let key = default_key(args.default_key, args.default_key_file, may_be_open)?;
@@ -97,7 +98,8 @@ pub(super) async fn run(config: Config, args: ServerArgs) -> Result<(), CliError
     Ok(ended?)
 }
 
-/// The argument, or a variable of ours or Garage's. An argument without a value asks for the variable's name.
+/// The default bucket, from the argument or from Troupe's or Garage's variable. An argument without a value takes the
+/// name from the variable.
 fn default_bucket(argument: Option<String>) -> Result<Option<Alias>, CliError> {
     let from_environment = || variable("TROUPE_DEFAULT_BUCKET").or_else(|| variable("GARAGE_DEFAULT_BUCKET"));
     let name = match argument {
@@ -108,7 +110,8 @@ fn default_bucket(argument: Option<String>) -> Result<Option<Alias>, CliError> {
     Ok(name.map(|name| cleaned(&name).parse()).transpose()?)
 }
 
-/// The argument, in place or as a file, or a variable, likewise, or a pair of variables of ours or Garage's.
+/// The default key, from an argument or a variable (inline or as a file), or from a pair of Troupe's or Garage's
+/// variables.
 fn default_key(
     argument: Option<KeyPair>,
     file: Option<PathBuf>,
@@ -136,7 +139,7 @@ fn default_key(
     Ok(None)
 }
 
-/// What a node by itself is given before it serves. `false`: the rest is up to the cluster, once it has a layout.
+/// Provisions a single node before it serves. Returns false if provisioning has to wait for the cluster's layout.
 async fn prepare(
     config: &Config,
     node: &Node,

@@ -12,11 +12,11 @@ use clap::Args;
 use serde_json::json;
 use std::collections::BTreeMap;
 
-/// What a table of nodes shows.
+/// The columns of the node table.
 const HEAD: [&str; 10] =
     ["ID", "Hostname", "Address", "Tags", "Zone", "Capacity", "Shards", "Disk available", "Since", "State"];
 
-/// Shows the cluster. It succeeds whatever there is to show: whether requests are served is what `healthcheck` is asked for.
+/// Shows the cluster. It succeeds in any state: `healthcheck` is the command that checks whether requests are served.
 pub(super) async fn status(client: &Client) -> Result<Report, CliError> {
     let status: GetClusterStatusResponse = client.get("GetClusterStatus", &[]).await?;
     let health: GetClusterHealthResponse = client.get("GetClusterHealth", &[]).await?;
@@ -50,13 +50,14 @@ pub(super) async fn status(client: &Client) -> Result<Report, CliError> {
         text += &format!("{severity}: {line}.\n");
     }
     if !layout.staged_role_changes.is_empty() || layout.staged_parameters.is_some() {
-        text += "Notice: changes of the layout are staged: look at them with `troupe layout show`.\n";
+        text += "Notice: changes of the layout are staged: review them with `troupe layout show`.\n";
     }
     let answer = json!({ "cluster": status, "health": health, "layout": layout, "workers": workers.success });
     Ok(Report::new(&answer, text))
 }
 
-/// Nodes that repair or move something, and how far they are. Those that do not answer are in the table of nodes.
+/// The progress of the nodes that are repairing or moving shards. Nodes that do not respond appear only in the node
+/// table.
 fn syncing(workers: &BTreeMap<String, Vec<WorkerInfoResp>>) -> String {
     let rows = workers.iter().flat_map(|(node, workers)| {
         let syncing = workers.iter().filter(|worker| worker.is_syncing());
@@ -78,7 +79,7 @@ fn syncing(workers: &BTreeMap<String, Vec<WorkerInfoResp>>) -> String {
 
 #[derive(Debug, Args)]
 pub(super) struct StatsArgs {
-    /// Of every node
+    /// Include every node
     #[arg(short, long)]
     all_nodes: bool,
 }
@@ -117,7 +118,7 @@ fn row(node: &NodeResp, shards: String) -> Vec<String> {
     ]
 }
 
-/// A time in its largest unit: how long a node has been up or down, or how long ago something failed.
+/// Formats a duration in its largest unit.
 pub(super) fn duration(seconds: u64) -> String {
     match seconds {
         0..120 => format!("{seconds} s"),

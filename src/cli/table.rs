@@ -1,4 +1,4 @@
-//! Aligned columns without frames: easy to read, easy to cut.
+//! Aligned columns without borders, which are easy to read and to process with `cut`.
 
 use comfy_table::{Table, presets};
 use std::io::{self, Write};
@@ -11,7 +11,7 @@ pub(super) fn print(text: &str) -> io::Result<()> {
     }
 }
 
-/// A table with a head line.
+/// A table with a header line.
 pub(super) fn table(head: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     let mut table = plain();
     table.set_header(head.to_vec());
@@ -19,7 +19,7 @@ pub(super) fn table(head: &[&str], rows: impl IntoIterator<Item = Vec<String>>) 
     trimmed(&table)
 }
 
-/// Lines of a name and a value. One without a name goes on with the value before.
+/// Lines of a name and a value. A line without a name continues the previous value.
 pub(super) fn fields(rows: &[(&str, String)]) -> String {
     let mut table = plain();
     let head = |name: &str| if name.is_empty() { String::new() } else { format!("{name}:") };
@@ -33,7 +33,7 @@ fn plain() -> Table {
     table
 }
 
-/// Without the blanks at either end of each line.
+/// Renders a table with each line trimmed.
 fn trimmed(table: &Table) -> String {
     let lines = table.lines().map(|line| line.strip_prefix(' ').unwrap_or(&line).trim_end().to_owned());
     lines.collect::<Vec<_>>().join("\n")

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 #[derive(Debug, Args)]
 pub(super) struct TopArgs {
-    /// How long to count
+    /// The length of the sample, in seconds
     #[arg(short, long, default_value_t = TOP_SECONDS_DEFAULT)]
     #[arg(value_parser = value_parser!(u8).range(1..=i64::from(TOP_SECONDS_MAX)))]
     seconds: u8,

@@ -14,42 +14,42 @@ use std::collections::BTreeMap;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum WorkerCommand {
-    /// List what runs in the background
+    /// List the background workers
     List(ListArgs),
-    /// Show everything about one of them
+    /// Show the details of a worker
     Info {
-        /// Its number, as `worker list` tells it
+        /// Its id, as `worker list` prints it
         tid: u64,
     },
-    /// Show the variables of the background's work
+    /// Show the worker variables
     Get {
         /// Ask every node
         #[arg(short, long)]
         all_nodes: bool,
-        /// Only this one
+        /// Show only this variable
         variable: Option<String>,
     },
-    /// Change a variable, now and for later starts
+    /// Set a worker variable; it persists across restarts
     Set {
         /// On every node
         #[arg(short, long)]
         all_nodes: bool,
-        /// Its name, as `worker get` tells it
+        /// Its name, as `worker get` prints it
         variable: String,
-        /// What it is to be
+        /// The new value
         value: String,
     },
 }
 
 #[derive(Debug, Args)]
 pub(super) struct ListArgs {
-    /// Of every node
+    /// Include every node
     #[arg(short, long)]
     all_nodes: bool,
-    /// Only those that have something to do
+    /// Only busy workers
     #[arg(short, long)]
     busy: bool,
-    /// Only those that failed last
+    /// Only workers whose last attempt failed
     #[arg(short, long)]
     errors: bool,
 }
@@ -103,7 +103,7 @@ async fn list(client: &Client, args: &ListArgs) -> Result<Report, CliError> {
     Ok(Report::new(&answers, text).failing(failure(&answers.error)))
 }
 
-/// A variable for people. Its name says what it counts.
+/// Formats a variable for display, in the unit that its name implies.
 fn in_units(name: &str, value: &str) -> String {
     match value.parse() {
         Ok(bytes) if name.contains("bytes") => format!("{value} ({})", Bytes(bytes)),

@@ -7,7 +7,8 @@ pub(crate) fn cleaned(text: &str) -> &str {
     unquoted.unwrap_or(text)
 }
 
-/// A cleaned environment variable. An empty one counts as unset: compose files set to nothing what they leave open.
+/// A cleaned environment variable. An empty one counts as unset, because compose files set unused variables to the
+/// empty string.
 pub(crate) fn variable(name: &str) -> Option<String> {
     Some(cleaned(&std::env::var(name).ok()?).to_owned()).filter(|text| !text.is_empty())
 }

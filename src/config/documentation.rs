@@ -1,6 +1,6 @@
-//! `docs/configuration.md` and `deploy/troupe.toml` against the list of keys and the defaults.
+//! Checks `docs/configuration.md` and `deploy/troupe.toml` against the list of keys and the defaults.
 
-use super::keys::{IGNORED_SECTIONS, KEYS, Key, Use};
+use super::keys::{IGNORED_SECTIONS, KEYS, Key, Support};
 use super::{Bytes, Config, OTHER_VARIABLES};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -21,7 +21,7 @@ fn documented_keys() -> BTreeMap<String, Vec<String>> {
     .collect()
 }
 
-/// What the file takes for `key`, as the page says it: values that it must take, and values that it must not.
+/// Sample values for a documented kind of value: those that must be accepted, and those that must be refused.
 fn samples(kind: &str) -> (&'static [&'static str], &'static [&'static str]) {
     match kind {
         "text" => (&[], &["3", "true"]),
@@ -34,7 +34,7 @@ fn samples(kind: &str) -> (&'static [&'static str], &'static [&'static str]) {
     }
 }
 
-/// A file with this key and what no file can do without.
+/// A file with this key and the required keys.
 fn with_key(key: &str, value: &str) -> String {
     let needed = [("metadata_dir", "\"/m\""), ("replication_factor", "1")];
     let needed = needed
@@ -48,9 +48,9 @@ fn with_key(key: &str, value: &str) -> String {
 }
 
 #[test]
-fn every_obeyed_key_is_documented_with_its_variables_and_no_other_is() {
+fn every_supported_key_is_documented_with_its_variables_and_no_other_is() {
     let mut documented = documented_keys();
-    for key in KEYS.iter().filter(|key| key.used == Use::Obeyed) {
+    for key in KEYS.iter().filter(|key| key.used == Support::Supported) {
         let cells = documented.remove(key.path).unwrap_or_else(|| panic!("{} has no row", key.path));
         let variables = key.variables().collect::<Vec<_>>().join(", ");
         assert_eq!(cells[2], variables, "{}", key.path);
@@ -78,7 +78,7 @@ fn every_documented_key_takes_what_the_page_says() {
 #[test]
 fn every_ignored_key_and_every_other_variable_is_named() {
     let page = repository("docs/configuration.md");
-    let ignored = KEYS.iter().filter(|key| key.used == Use::Ignored).map(|key| key.path.to_owned());
+    let ignored = KEYS.iter().filter(|key| key.used == Support::Ignored).map(|key| key.path.to_owned());
     let sections = IGNORED_SECTIONS.iter().map(|section| format!("[{section}]"));
     let variables = OTHER_VARIABLES.iter().map(|variable| (*variable).to_owned());
     for name in ignored.chain(sections).chain(variables) {
@@ -120,7 +120,7 @@ fn the_sample_file_is_valid_and_shows_every_own_key_at_its_default() {
     let config = Config::parse(path, &sample, &BTreeMap::new()).unwrap();
     assert_eq!(config.notices, Vec::<String>::new());
 
-    // What is commented out must be valid as well, and change nothing.
+    // Commented-out settings must be valid too, and equal to the defaults.
     let is_commented_setting = |line: &str| {
         line.strip_prefix('#')
             .is_some_and(|rest| rest.starts_with(|c: char| c == '[' || c.is_ascii_lowercase()))

@@ -1,7 +1,7 @@
 use std::fmt;
 use std::path::PathBuf;
 
-/// Where a setting was written, for messages that send people to the right place.
+/// Where a setting was written, for error messages.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Origin {
     /// A line of the configuration file.
@@ -24,14 +24,13 @@ impl fmt::Display for Origin {
     }
 }
 
-/// Why there is no configuration. Nothing was started, nothing was written. No message shows a setting's value where
-/// the setting is a secret.
+/// Why the configuration cannot be loaded. Nothing was started or written. No message contains the value of a secret.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// No file was named and none lies where one is looked for.
+    /// No file was given, and none exists at the default paths.
     #[error("no configuration file: give one with -c FILE, or put it at {}", .searched.display())]
     Missing {
-        /// The place that is looked at first.
+        /// The first default path.
         searched: PathBuf,
     },
     /// The file cannot be read.
@@ -39,7 +38,7 @@ pub enum ConfigError {
     Read {
         /// The file.
         path: PathBuf,
-        /// What the system says.
+        /// The cause.
         source: std::io::Error,
     },
     /// The file is not TOML.
@@ -49,7 +48,7 @@ pub enum ConfigError {
         path: PathBuf,
         /// Counted from 1.
         line: usize,
-        /// What the parser says.
+        /// The parser's message.
         message: String,
     },
     /// An unknown key.
@@ -57,62 +56,62 @@ pub enum ConfigError {
     UnknownKey {
         /// The key with its section.
         key: String,
-        /// Where it is.
+        /// Where it was set.
         origin: Origin,
-        /// What may have been meant.
+        /// The most similar known key.
         nearest: Option<&'static str>,
     },
-    /// A section's name stands for a plain value.
+    /// A section's name is used as a key.
     #[error("{origin}: `{key}` is a section: write [{key}], and its keys below")]
     NotASection {
         /// The section.
         key: String,
-        /// Where it is.
+        /// Where it was set.
         origin: Origin,
     },
-    /// The value is not what the key takes.
+    /// The value is invalid for the key.
     #[error("{origin}: `{key}` must be {expected}")]
     Invalid {
         /// The key with its section.
         key: &'static str,
-        /// Where it is.
+        /// Where it was set.
         origin: Origin,
-        /// What the key takes.
+        /// A description of the valid values.
         expected: String,
     },
-    /// A key that is needed is not there.
+    /// A required key is missing.
     #[error("`{key}` is not set: add it to {}, or set {variable}", .path.display())]
     Absent {
         /// The key with its section.
         key: &'static str,
         /// The configuration file.
         path: PathBuf,
-        /// The environment variable that would do as well.
+        /// The environment variable that can set it instead.
         variable: String,
     },
-    /// Two keys say the same thing.
+    /// Two mutually exclusive keys are set.
     #[error("{second_origin}: `{second}` and `{first}` ({first_origin}) exclude each other: keep one")]
     Twice {
         /// One key.
         first: &'static str,
-        /// Where it is.
+        /// Where it was set.
         first_origin: Origin,
         /// The other key.
         second: &'static str,
-        /// Where that is.
+        /// Where that was set.
         second_origin: Origin,
     },
-    /// Clients could make an item that the store cannot hold.
+    /// The limits allow an item that the store cannot hold.
     #[error(
         "{origin}: the limits allow an item of {bytes} bytes, and the store holds items of {bytes_max} at most: lower \
          `troupe.concurrent_values_max`"
     )]
     ItemTooLong {
-        /// Where the number of values is.
+        /// Where the number of values was set.
         origin: Origin,
-        /// What the longest item takes.
+        /// The size of the largest allowed item.
         bytes: u64,
-        /// What the store holds.
+        /// The largest item that the store can hold.
         bytes_max: u64,
     },
     /// A file that holds a secret cannot be read.
@@ -120,12 +119,12 @@ pub enum ConfigError {
     SecretFile {
         /// The key with its section.
         key: &'static str,
-        /// Where it is.
+        /// Where it was set.
         origin: Origin,
-        /// What the system says.
+        /// The cause.
         source: std::io::Error,
     },
-    /// A file that holds a secret is open to others.
+    /// A file that holds a secret is readable by other users.
     #[error(
         "{origin}: the file that `{key}` names can be read by others (mode {mode:04o}): run chmod 600 on it, or set \
          `allow_world_readable_secrets = true`"
@@ -133,7 +132,7 @@ pub enum ConfigError {
     SecretFileOpen {
         /// The key with its section.
         key: &'static str,
-        /// Where it is.
+        /// Where it was set.
         origin: Origin,
         /// The file's permission bits.
         mode: u32,

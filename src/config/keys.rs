@@ -1,12 +1,13 @@
-//! Every key that the configuration may hold: what Troupe does with it, and its environment variables. What an obeyed
-//! key takes is in `shape.rs`.
+//! All configuration keys: whether Troupe supports each, and its environment variables. The types of the supported keys
+//! are in `shape.rs`.
 
-/// What Troupe does with a key.
+/// Whether Troupe supports a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Use {
-    /// It is obeyed.
-    Obeyed,
-    /// It belongs to what Troupe does not have (objects, blocks, websites, other engines): named once and ignored.
+pub(super) enum Support {
+    /// The key is supported.
+    Supported,
+    /// The key configures a feature that Troupe does not have (objects, blocks, websites, other engines). It is logged
+    /// once and ignored.
     Ignored,
 }
 
@@ -15,15 +16,15 @@ pub(super) enum Use {
 pub(super) struct Key {
     /// `key` or `section.key`.
     pub(super) path: &'static str,
-    pub(super) used: Use,
+    pub(super) used: Support,
     /// Garage's own environment variable for it, if there is one.
     pub(super) garage_env: Option<&'static str>,
 }
 
-/// Sections of which nothing is read: any key in them is ignored.
+/// Sections whose keys are all ignored.
 pub(super) const IGNORED_SECTIONS: [&str; 3] = ["s3_web", "consul_discovery", "kubernetes_discovery"];
 
-/// The section of what only Troupe has. Its keys leave the section out of their environment variables.
+/// The section of Troupe's own keys. Their environment variables omit the section name.
 pub(super) const OWN_SECTION: &str = "troupe";
 
 /// Every known key.
@@ -45,7 +46,7 @@ pub(super) const KEYS: &[Key] = &[
     obeyed("bootstrap_peers"),
     Key {
         path: "allow_world_readable_secrets",
-        used: Use::Obeyed,
+        used: Support::Supported,
         garage_env: Some("GARAGE_ALLOW_WORLD_READABLE_SECRETS"),
     },
     obeyed("s3_api.s3_region"),
@@ -102,15 +103,15 @@ pub(super) const KEYS: &[Key] = &[
 ];
 
 const fn obeyed(path: &'static str) -> Key {
-    Key { path, used: Use::Obeyed, garage_env: None }
+    Key { path, used: Support::Supported, garage_env: None }
 }
 
 const fn from_garage(path: &'static str, variable: &'static str) -> Key {
-    Key { path, used: Use::Obeyed, garage_env: Some(variable) }
+    Key { path, used: Support::Supported, garage_env: Some(variable) }
 }
 
 const fn ignored(path: &'static str) -> Key {
-    Key { path, used: Use::Ignored, garage_env: None }
+    Key { path, used: Support::Ignored, garage_env: None }
 }
 
 /// The known key at `path`.
@@ -123,14 +124,14 @@ pub(super) fn is_section(name: &str) -> bool {
     KEYS.iter().any(|key| key.path.split_once('.').is_some_and(|(section, _)| section == name))
 }
 
-/// The key or section name closest to what somebody wrote, if one is close enough to be what they meant.
+/// The known key or section that is most similar to `path`, if one is similar enough to suggest.
 ///
 /// Candidates are whole paths, so that a key written in the wrong section is found as well.
 pub(super) fn nearest(path: &str) -> Option<&'static str> {
     let closeness = |candidate: &str| {
         let last = |path: &str| path.rsplit('.').next().unwrap_or_default().to_owned();
         let by_path = strsim::damerau_levenshtein(path, candidate);
-        // The right key in the wrong section is one mistake.
+        // The right key in the wrong section counts as one edit.
         let by_name = strsim::damerau_levenshtein(&last(path), &last(candidate)) + 1;
         by_path.min(by_name)
     };
@@ -141,7 +142,8 @@ pub(super) fn nearest(path: &str) -> Option<&'static str> {
 }
 
 impl Key {
-    /// Its environment variables, the strongest first: `TROUPE_` and the path in capitals, sections apart by `__`.
+    /// The key's environment variables, in order of precedence. Troupe's is `TROUPE_` and the path in capitals, with
+    /// `__` after the section.
     pub(super) fn variables(&self) -> impl Iterator<Item = String> {
         let own = self.path.strip_prefix("troupe.").unwrap_or(self.path);
         let own = format!("TROUPE_{}", own.replace('.', "__").to_uppercase());

@@ -11,7 +11,7 @@ pub enum ListenAddr {
     Unix(PathBuf),
 }
 
-/// Text that names no place to listen.
+/// The text is not a listen address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("an address such as \"[::]:3904\" or the absolute path of a Unix socket is expected")]
 pub struct NotAListenAddr;

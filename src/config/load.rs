@@ -1,10 +1,10 @@
-//! From the shape to a [`Config`]: defaults, old spellings, and what contradicts what.
+//! Builds a [`Config`] from the parsed shape: applies defaults, converts old spellings and checks for conflicts.
 
 use super::error::ConfigError;
 use super::keys;
 use super::secret::{Secret, open_config_notice, read_secret_file};
 use super::settings::Settings;
-use super::shape::{AdminApi, Count, Engine, Limit, Own, Shape, Text};
+use super::shape::{AdminApi, Count, Engine, Limit, Shape, Text, TroupeSection};
 use super::{
     AdminConfig, BootstrapConfig, Config, ConsistencyMode, K2vConfig, ListenAddr, RequestConfig, RpcConfig,
     SnapshotConfig, StoreConfig, TlsFiles,
@@ -33,7 +33,7 @@ pub(super) fn config_of(settings: &Settings, mode: Option<u32>) -> Result<Config
     }
     if rpc_secret.is_none() && !shape.bootstrap_peers.0.is_empty() {
         notices.push(
-            "`bootstrap_peers` has no effect without `rpc_secret`: nodes with the same one speak".to_owned(),
+            "`bootstrap_peers` has no effect without `rpc_secret`: give all nodes the same one".to_owned(),
         );
     }
     if !open_files_are_allowed {
@@ -127,7 +127,11 @@ fn twice(settings: &Settings, first: &'static str, second: &'static str) -> Conf
     ConfigError::Twice { first, first_origin: origin(first), second, second_origin: origin(second) }
 }
 
-fn requests(settings: &Settings, own: &Own, default: &RequestConfig) -> Result<RequestConfig, ConfigError> {
+fn requests(
+    settings: &Settings,
+    own: &TroupeSection,
+    default: &RequestConfig,
+) -> Result<RequestConfig, ConfigError> {
     let bytes = |limit: &Option<Limit>, default| limit.as_ref().map_or(default, |limit| limit.0);
     let count = |count: &Option<Count>, default| count.as_ref().map_or(default, |count| count.0.get());
     let requests = RequestConfig {
@@ -143,7 +147,7 @@ fn requests(settings: &Settings, own: &Own, default: &RequestConfig) -> Result<R
         slow_request: own.slow_request_ms.as_ref().map_or(default.slow_request, |slow| slow.0),
         log_partition_keys: own.log_partition_keys.as_ref().map_or(default.log_partition_keys, |flag| flag.0),
     };
-    // A single value is taken however few bytes an item may have.
+    // A single value is accepted even if it exceeds the item limit.
     let bytes = requests.value_bytes_max.max(requests.item_bytes_max) as u64;
     let bytes = Item::encoded_bytes_max(requests.concurrent_values_max as u64, bytes);
     if bytes > ROW_BYTES_MAX {
@@ -163,7 +167,7 @@ fn notices(
         && hex::decode(secret.reveal()).map_or(true, |bytes| bytes.len() != 32)
     {
         notices.push(format!(
-            "`{key}` is not 64 hex digits: it is used as it is, but what can be guessed protects no cluster; \
+            "`{key}` is not 64 hex digits: it is used as it is, but a guessable secret does not protect the cluster; \
              `openssl rand -hex 32` prints a good one"
         ));
     }
@@ -173,7 +177,7 @@ fn notices(
     notices
 }
 
-/// The files of a listener that speaks TLS: both or neither, and for a port.
+/// The TLS files of a listener. Both or neither must be set, and only for a TCP port.
 fn tls(
     settings: &Settings,
     [cert_key, key_key]: [&'static str; 2],
@@ -193,7 +197,7 @@ fn tls(
     Ok(Some(TlsFiles { cert: cert.into(), key: key.into(), is_open_key_allowed }))
 }
 
-/// A secret and the key that gave it: in place, or as the name of a file.
+/// A secret, given inline or as a file, and the key that set it.
 fn secret(
     settings: &Settings,
     (key, inline): (&'static str, Option<Secret>),

@@ -1,8 +1,7 @@
 //! The configuration: one TOML file, each key of which an environment variable may override.
 //!
-//! An existing `garage.toml` works unchanged. What only concerns objects, blocks and websites is ignored and named in
-//! one log line; any other unknown key is an error, as it is most often a spelling mistake that would
-//! otherwise go unnoticed.
+//! An existing `garage.toml` works unchanged. Keys for objects, blocks and websites are ignored and listed in one log
+//! line. Any other unknown key is an error, because it is usually a typo that would go unnoticed.
 //!
 //! ```text
 //! file ──▶ settings (what was written, and where) ──▶ shape (serde: keys and types) ──▶ Config
@@ -39,7 +38,7 @@ use std::time::Duration;
 use troupe_actors::limits;
 use troupe_actors::transport::PeerAddr;
 
-/// Variables that begin like ours and are read elsewhere: by the command line and by the logger.
+/// `TROUPE_` variables that the command line and the logger read.
 const OTHER_VARIABLES: [&str; 8] = [
     "TROUPE_CONFIG_FILE",
     "TROUPE_LOG",
@@ -51,43 +50,43 @@ const OTHER_VARIABLES: [&str; 8] = [
     "TROUPE_DEFAULT_SECRET_KEY",
 ];
 
-/// Where the configuration is looked for when no file is named, in this order.
+/// The default paths of the configuration file, in order.
 pub const DEFAULT_FILES: [&str; 2] = ["/etc/troupe.toml", "/etc/garage.toml"];
 
-/// Everything a node is told before it starts.
+/// The configuration of a node.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// The node's own directory: its key, its admin socket, its store.
     pub metadata_dir: PathBuf,
-    /// On how many nodes each item is kept.
+    /// The number of nodes that store each item.
     pub replication_factor: NonZeroUsize,
     /// How many of them a read or write waits for.
     pub consistency_mode: ConsistencyMode,
-    /// Whether files of secrets may be readable by others.
+    /// Whether secret files may be readable by other users.
     pub allow_world_readable_secrets: bool,
-    /// What the nodes of a cluster need to find and to trust each other.
+    /// How the nodes of a cluster find and authenticate each other.
     pub rpc: RpcConfig,
-    /// The layout of a new cluster, made without an operator.
+    /// Automatic creation of the first layout.
     pub bootstrap: BootstrapConfig,
     /// The K2V API.
     pub k2v: K2vConfig,
     /// The admin API's port. The commands use a Unix socket in `metadata_dir` instead.
     pub admin: AdminConfig,
-    /// How items are kept.
+    /// The storage settings.
     pub store: StoreConfig,
-    /// Copies of what is kept.
+    /// The snapshot settings.
     pub snapshots: SnapshotConfig,
-    /// What clients may send.
+    /// The limits on requests.
     pub requests: RequestConfig,
-    /// Threads that speak HTTP; by default one per core.
+    /// HTTP threads; by default one per core.
     pub http_workers: Option<NonZeroUsize>,
-    /// Connections of K2V clients; by default as many as there are file descriptors for, up to a bound.
+    /// The connection limit of the K2V API; by default derived from the file descriptors, up to a maximum.
     pub connections_max: Option<NonZeroUsize>,
     /// Threads that run shard actors; by default chosen by the node.
     pub shard_workers: Option<NonZeroUsize>,
-    /// How long a node that is asked to stop goes on serving, so that load balancers notice.
+    /// How long a node keeps serving after a stop signal, so that load balancers notice.
     pub stop_delay: Duration,
-    /// What the log should say about the configuration, one line each: keys that are ignored, engines that are not used.
+    /// Lines to log about the configuration, such as ignored keys and unused engines.
     pub notices: Vec<String>,
 }
 
@@ -107,9 +106,9 @@ pub enum ConsistencyMode {
 pub struct RpcConfig {
     /// Where other nodes connect.
     pub bind_addr: ListenAddr,
-    /// The address that other nodes are told, a host and a port.
+    /// The host and port that other nodes use to reach this one.
     pub public_addr: Option<String>,
-    /// What a node must know to join: 64 hex digits, if well chosen.
+    /// The secret that a node needs to join; ideally 64 hex digits.
     pub secret: Option<Secret>,
     /// A second secret that is valid while the first one is rotated.
     pub previous_secret: Option<Secret>,
@@ -117,14 +116,14 @@ pub struct RpcConfig {
     pub bootstrap_peers: Vec<PeerAddr>,
 }
 
-/// How a new cluster gets its first layout by itself.
+/// Automatic creation of a new cluster's first layout.
 #[derive(Clone, Default, Debug)]
 pub struct BootstrapConfig {
-    /// How many nodes must have found each other and offered a role; without it an operator makes the first layout.
+    /// How many nodes must have connected and offered a role. Without it, an operator creates the first layout.
     pub expect: Option<NonZeroUsize>,
     /// The zone of this node's role.
     pub zone: Option<String>,
-    /// What this node offers, in bytes; by default the size of its disk.
+    /// This node's capacity in bytes; by default the size of its disk.
     pub capacity_bytes: Option<u64>,
 }
 
@@ -135,14 +134,14 @@ pub struct K2vConfig {
     pub bind_addr: Option<ListenAddr>,
     /// The region in the scope of every signature.
     pub region: String,
-    /// What TLS needs; without it clients speak plain HTTP.
+    /// The TLS files; without them the port uses plain HTTP.
     pub tls: Option<TlsFiles>,
 }
 
 /// A certificate and its key, as PEM.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TlsFiles {
-    /// The certificate, and those that lead from it to an authority.
+    /// The certificate and its chain.
     pub cert: PathBuf,
     /// Its private key.
     pub key: PathBuf,
@@ -155,17 +154,17 @@ pub struct TlsFiles {
 pub struct AdminConfig {
     /// Where it listens; without it there is only the Unix socket.
     pub bind_addr: Option<ListenAddr>,
-    /// The bearer token that may do everything.
+    /// The bearer token with all permissions.
     pub admin_token: Option<Secret>,
     /// The bearer token that may read `/metrics`.
     pub metrics_token: Option<Secret>,
     /// Whether `/metrics` needs a token even if none is configured here.
     pub metrics_require_token: bool,
-    /// What TLS needs; without it the port speaks plain HTTP.
+    /// The TLS files; without them the port uses plain HTTP.
     pub tls: Option<TlsFiles>,
 }
 
-/// How items are kept.
+/// The storage settings.
 #[derive(Clone, Debug)]
 pub struct StoreConfig {
     /// When a write counts as durable.
@@ -177,12 +176,12 @@ pub struct StoreConfig {
     pub lanes: Option<NonZeroUsize>,
 }
 
-/// Copies of what a node keeps, taken while it runs.
+/// The settings for snapshots of a running node.
 #[derive(Clone, Default, Debug)]
 pub struct SnapshotConfig {
-    /// Where they go; by default into the node's own directory.
+    /// The folder for snapshots; by default inside the node's own directory.
     pub dir: Option<PathBuf>,
-    /// How often one is taken without being asked for; never, unless it is said.
+    /// The interval between automatic snapshots; by default none are taken.
     pub interval: Option<Duration>,
 }
 
@@ -191,11 +190,11 @@ pub struct SnapshotConfig {
 pub enum Durability {
     /// After an fsync, one per group of writes.
     Commit,
-    /// After the write; a power cut may take the last moments with it, but never corrupts.
+    /// After the write, without an fsync. A power cut may lose the latest writes, but never corrupts the store.
     Relaxed,
 }
 
-/// What clients may send.
+/// The limits on requests.
 #[derive(Clone, Debug)]
 pub struct RequestConfig {
     /// Longest value.
@@ -206,7 +205,7 @@ pub struct RequestConfig {
     pub concurrent_values_max: usize,
     /// Most bytes of concurrent values of one item before a write needs a causality token.
     pub item_bytes_max: usize,
-    /// How long a deletion is shown to followers before it is forgotten.
+    /// How long a tombstone stays visible to range pollers before it is collected.
     pub tombstone_delay: Duration,
     /// How far a signature's date may be from this node's clock, either way.
     pub clock_window: Duration,
@@ -216,7 +215,7 @@ pub struct RequestConfig {
     pub log_partition_keys: bool,
 }
 
-/// LMDB reserves address space, not memory or disk: a map may be larger than the disk it lies on.
+/// LMDB reserves address space, not memory or disk, so a map may be larger than its disk.
 pub const MAP_SIZE_BYTES_DEFAULT: u64 = 1 << 40;
 
 const REGION_DEFAULT: &str = "garage";
@@ -240,7 +239,7 @@ impl Config {
         load::config_of(&settings, Some(mode))
     }
 
-    /// Makes a configuration of a file's `text` and of `environment`. `file` is only named in messages.
+    /// Builds a configuration from a file's `text` and `environment`. `file` is used only in messages.
     ///
     /// # Errors
     /// [`ConfigError`] names the key, the file, the line, and what to do.
@@ -252,7 +251,7 @@ impl Config {
         load::config_of(&settings::Settings::read(file, text, environment)?, None)
     }
 
-    /// One node by itself in `metadata_dir`, everything at its default, no address to listen on.
+    /// The default configuration of a single node in `metadata_dir`, without listen addresses.
     pub fn single_node(metadata_dir: PathBuf) -> Config {
         Config {
             metadata_dir,
@@ -305,7 +304,7 @@ impl Config {
     }
 }
 
-/// The variables of this process that are text.
+/// The environment variables of this process that are valid UTF-8.
 pub(crate) fn environment() -> BTreeMap<String, String> {
     std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))

@@ -7,12 +7,12 @@ use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-/// Text that no log, message or `Debug` shows.
+/// Text that never appears in logs, messages or `Debug` output.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(String);
 
 impl Secret {
-    /// Takes the text.
+    /// Wraps the text.
     pub fn new(text: impl Into<String>) -> Secret {
         Secret(text.into())
     }
@@ -29,13 +29,13 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Files that hold a secret are short: a longer one was named by mistake.
+/// The largest secret file. A larger file was probably named by mistake.
 const SECRET_FILE_BYTES_MAX: u64 = 64 << 10;
 
-/// Why no secret was read from a file.
+/// Why a secret file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum SecretFileError {
-    /// The system refuses.
+    /// An I/O error.
     #[error("it cannot be read: {0}")]
     Unreadable(#[from] io::Error),
     /// Others may read the file.
@@ -78,12 +78,12 @@ pub(super) fn read_secret_file(
     })
 }
 
-/// The keys that hold a secret in place.
+/// The keys that hold a secret inline.
 const INLINE_SECRETS: [&str; 4] =
     ["rpc_secret", "rpc_secret_previous", "admin.admin_token", "admin.metrics_token"];
 
-/// What the log should say about a configuration file of this `mode`: that everybody on the machine can read its secrets.
-/// The group may, as orchestrators and packages give it to the service's group.
+/// A warning if a configuration file with this `mode` holds secrets that all users can read. Group access is allowed,
+/// because orchestrators and packages assign the file to the service's group.
 pub(super) fn open_config_notice(settings: &Settings, mode: u32) -> Option<String> {
     let held: Vec<_> = INLINE_SECRETS.iter().filter(|key| settings.is_in_file(key)).collect();
     if mode & 0o004 == 0 || held.is_empty() {

@@ -1,15 +1,15 @@
-//! What was written, and where: the file's keys and the environment's, before anything is made of them.
+//! The raw settings from the file and the environment, each with its origin.
 
 use super::cleaned;
 use super::error::{ConfigError, Origin};
-use super::keys::{self, KEYS, Key, Use};
+use super::keys::{self, KEYS, Key, Support};
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-/// One key's value and the place that says so.
+/// One key's value and its origin.
 #[derive(Clone, Debug)]
 pub(super) struct Setting {
     value: toml::Value,
@@ -49,7 +49,7 @@ impl Settings {
         set.unwrap_or_else(|| Origin::File { path: self.file.clone(), line: 1 })
     }
 
-    /// Whether the file says what a key is.
+    /// Whether the key is set in the file.
     pub(super) fn is_in_file(&self, path: &str) -> bool {
         matches!(self.values.get(path), Some(Setting { origin: Origin::File { .. }, .. }))
     }
@@ -78,17 +78,17 @@ impl Settings {
         })
     }
 
-    /// The refusal of a key's value.
+    /// The error for an invalid value of a key.
     pub(super) fn refuse(&self, key: &'static str, expected: &str) -> ConfigError {
         ConfigError::Invalid { key, origin: self.origin(key), expected: expected.to_owned() }
     }
 
-    /// What the log should say about the settings, one line each.
+    /// Lines to log about the settings.
     pub(super) fn notices(&self) -> Vec<String> {
         let mut notices = self.notices.clone();
         if !self.ignored.is_empty() {
             let keys = self.ignored.join(", ");
-            notices.push(format!("ignored, as they concern what Troupe does not have: {keys}"));
+            notices.push(format!("ignored, because Troupe does not have these features: {keys}"));
         }
         notices
     }
@@ -103,7 +103,7 @@ impl Settings {
             message: message.to_owned(),
         };
         let document = DeTable::parse(text).map_err(|e| syntax(e.message(), e.span()))?;
-        // The same text once more, as values that own what they hold.
+        // Parse the text again, into owned values.
         let values: toml::Table = toml::from_str(text).map_err(|e| syntax(e.message(), e.span()))?;
         for (name, value) in document.get_ref() {
             let origin = |name: &Spanned<_>| Origin::File {
@@ -143,8 +143,8 @@ impl Settings {
             });
         };
         match key.used {
-            Use::Ignored => self.ignored.push(path.to_owned()),
-            Use::Obeyed => {
+            Support::Ignored => self.ignored.push(path.to_owned()),
+            Support::Supported => {
                 self.values.insert(key.path, Setting { value: value.clone(), origin });
             }
         }
@@ -153,16 +153,16 @@ impl Settings {
 
     fn read_environment(&mut self, environment: &BTreeMap<String, String>) {
         for key in KEYS {
-            // The strongest variable is looked at last and stays.
+            // The variable with the highest precedence is applied last.
             for variable in key.variables().collect::<Vec<_>>().into_iter().rev() {
-                // Compose files set to nothing what they leave open.
+                // Compose files set unused variables to the empty string.
                 let Some(text) = environment.get(&variable).filter(|text| !cleaned(text).is_empty()) else {
                     continue;
                 };
                 match key.used {
-                    Use::Ignored => self.ignored.push(variable),
-                    Use::Obeyed => {
-                        self.forget_rival(key);
+                    Support::Ignored => self.ignored.push(variable),
+                    Support::Supported => {
+                        self.remove_other_form(key);
                         let setting =
                             Setting { value: text.clone().into(), origin: Origin::Variable(variable) };
                         self.values.insert(key.path, setting);
@@ -170,24 +170,24 @@ impl Settings {
                 }
             }
         }
-        self.note_strange_variables(environment);
+        self.note_unknown_variables(environment);
     }
 
-    /// A secret from the environment also wins over the file's *other* way of giving it.
-    fn forget_rival(&mut self, key: &Key) {
-        let rival = KEYS.iter().map(|other| other.path).find(|other| {
+    /// A secret from the environment also overrides the file's other form of it (inline or as a file).
+    fn remove_other_form(&mut self, key: &Key) {
+        let other_form = KEYS.iter().map(|other| other.path).find(|other| {
             other.strip_suffix("_file") == Some(key.path) || key.path.strip_suffix("_file") == Some(other)
         });
-        if let Some(rival) = rival
-            && matches!(self.values.get(rival), Some(Setting { origin: Origin::File { .. }, .. }))
+        if let Some(other_form) = other_form
+            && matches!(self.values.get(other_form), Some(Setting { origin: Origin::File { .. }, .. }))
         {
-            self.values.remove(rival);
+            self.values.remove(other_form);
         }
     }
 
-    /// An unknown variable is only noted: orchestrators put `TROUPE_PORT` and its like into the environment
-    /// of everything that runs beside a service called troupe.
-    fn note_strange_variables(&mut self, environment: &BTreeMap<String, String>) {
+    /// An unknown variable is only logged, because orchestrators set `TROUPE_PORT` and similar variables for everything
+    /// that runs beside a service called troupe.
+    fn note_unknown_variables(&mut self, environment: &BTreeMap<String, String>) {
         for name in environment.keys().filter(|name| name.starts_with("TROUPE_")) {
             let known = KEYS.iter().any(|key| key.variables().any(|variable| variable == *name));
             if known || super::OTHER_VARIABLES.contains(&name.as_str()) {

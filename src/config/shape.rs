@@ -1,4 +1,4 @@
-//! The shape of the configuration: every key that is obeyed, its type, and what its value must be.
+//! The shape of the configuration: every supported key, its type and its valid values.
 
 use super::secret::Secret;
 use super::size::Bytes;
@@ -38,7 +38,7 @@ pub(super) struct Shape {
     #[serde(default)]
     pub(super) admin: AdminApi,
     #[serde(default)]
-    pub(super) troupe: Own,
+    pub(super) troupe: TroupeSection,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -67,17 +67,17 @@ pub(super) struct AdminApi {
     pub(super) tls_key_file: Option<Text>,
 }
 
-/// What only Troupe has.
+/// Troupe's own section.
 #[derive(Debug, Default, Deserialize)]
-pub(super) struct Own {
+pub(super) struct TroupeSection {
     pub(super) bootstrap_expect: Option<Count>,
     pub(super) zone: Option<Text>,
     pub(super) capacity: Option<Capacity>,
     pub(super) durability: Option<Durability>,
-    pub(super) lanes: Option<Share>,
-    pub(super) http_workers: Option<Share>,
+    pub(super) lanes: Option<ThreadCount>,
+    pub(super) http_workers: Option<ThreadCount>,
     pub(super) connections_max: Option<Count>,
-    pub(super) shard_workers: Option<Share>,
+    pub(super) shard_workers: Option<ThreadCount>,
     pub(super) value_bytes_max: Option<Limit>,
     pub(super) body_bytes_max: Option<Limit>,
     pub(super) item_bytes_max: Option<Limit>,
@@ -97,7 +97,7 @@ pub(super) struct Factor(pub(super) NonZeroUsize);
 #[derive(Debug)]
 pub(super) struct ReplicationMode(pub(super) NonZeroUsize, pub(super) ConsistencyMode);
 
-/// The database that somebody asked for. There is only one.
+/// The requested database engine. Troupe always uses LMDB.
 #[derive(Debug)]
 pub(super) enum Engine {
     Lmdb,
@@ -121,7 +121,7 @@ pub(super) struct Flag(pub(super) bool);
 
 /// A number of threads or lanes.
 #[derive(Debug)]
-pub(super) struct Share(pub(super) NonZeroUsize);
+pub(super) struct ThreadCount(pub(super) NonZeroUsize);
 
 /// A number of connections or values.
 #[derive(Debug)]
@@ -131,11 +131,11 @@ pub(super) struct Count(pub(super) NonZeroUsize);
 #[derive(Debug)]
 pub(super) struct MapSize(pub(super) u64);
 
-/// Bytes that a node offers.
+/// A node's capacity in bytes.
 #[derive(Debug)]
 pub(super) struct Capacity(pub(super) u64);
 
-/// Bytes that a client may send.
+/// A size limit on requests, in bytes.
 #[derive(Debug)]
 pub(super) struct Limit(pub(super) usize);
 
@@ -145,18 +145,18 @@ pub(super) struct Seconds(pub(super) Duration);
 #[derive(Debug)]
 pub(super) struct Milliseconds(pub(super) Duration);
 
-/// Time between two runs of something, at least a second.
+/// An interval of at least a second.
 #[derive(Debug)]
 pub(super) struct Interval(pub(super) Duration);
 
-/// LMDB and postcard count in 32 bits: no value or body comes near.
+/// The largest size limit. LMDB and postcard use 32-bit lengths, so values and bodies must stay well below that.
 const LIMIT_BYTES_MAX: u64 = 1 << 30;
 
-/// Threads of one kind, or lanes: not more than there are shards. Each takes a stack and file descriptors, and the system
-/// would run out of either first.
-const SHARES_MAX: usize = SHARD_COUNT;
+/// The most threads of one kind, or lanes: one per shard. Each needs a stack and file descriptors, and the system would
+/// run out of those first.
+const THREADS_MAX: usize = SHARD_COUNT;
 
-/// A value of any type. The environment has only text, which stands for all of them.
+/// An untyped value. Environment variables are text, which can represent every type.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum Raw {
@@ -195,7 +195,7 @@ impl Raw {
     }
 }
 
-/// A type of the shape: what a value means, and what it must be.
+/// Defines how a type of the shape is parsed, and the description of its valid values.
 macro_rules! taken {
     ($type:ty, $expected:literal, $meaning:expr) => {
         impl<'de> Deserialize<'de> for $type {
@@ -237,8 +237,8 @@ taken!(Flag, "true or false", |raw| match raw {
     _ => None,
 });
 taken!(Count, "a whole number above 0", |raw| raw.count().map(Count));
-taken!(Share, "a whole number from 1 to 1024", |raw| {
-    raw.count().filter(|count| count.get() <= SHARES_MAX).map(Share)
+taken!(ThreadCount, "a whole number from 1 to 1024", |raw| {
+    raw.count().filter(|count| count.get() <= THREADS_MAX).map(ThreadCount)
 });
 taken!(Seconds, "a number of seconds", |raw| raw.number().map(|s| Seconds(Duration::from_secs(s))));
 taken!(Milliseconds, "a number of milliseconds", |raw| {

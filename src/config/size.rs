@@ -16,7 +16,7 @@ impl FromStr for Bytes {
 
     fn from_str(text: &str) -> Result<Bytes, NotBytes> {
         let ByteSize(bytes) = text.trim().parse().map_err(|_| NotBytes)?;
-        // The crate takes what is too large for the largest number.
+        // The parser saturates on overflow.
         if bytes == u64::MAX { Err(NotBytes) } else { Ok(Bytes(bytes)) }
     }
 }
@@ -49,7 +49,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_a_size_is_refused_and_nothing_overflows() {
+    fn invalid_and_overflowing_sizes_are_refused() {
         for text in
             ["", "G", "-1", "1X", "i", "1i", "20000E", "1e400", "99999999999999999999999", "1.2.3", "0x10"]
         {

@@ -44,7 +44,7 @@ fn parse(text: &str, environment: &[(&str, &str)]) -> Result<Config, ConfigError
     Config::parse(Path::new("garage.toml"), text, &environment)
 }
 
-/// What the person reads who wrote `text`.
+/// Checks the error message for the configuration `text`.
 fn check_error(text: &str, expect: &str) {
     let text = format!("metadata_dir = \"/m\"\nreplication_factor = 1\n{text}");
     assert_eq!(parse(&text, &[]).map(|_| ()).map_err(|e| e.to_string()), Err(expect.to_owned()));
@@ -70,12 +70,12 @@ fn an_existing_garage_file_works_unchanged() {
 }
 
 #[test]
-fn what_only_concerns_objects_is_named_in_one_line() {
+fn keys_for_objects_are_listed_in_one_line() {
     let config = parse(GARAGE_V2, &[]).unwrap();
     assert_eq!(
         config.notices,
         [
-            "ignored, as they concern what Troupe does not have: admin.trace_sink, block_size, compression_level, \
+            "ignored, because Troupe does not have these features: admin.trace_sink, block_size, compression_level, \
              [consul_discovery], data_dir, s3_api.api_bind_addr, s3_api.root_domain, \
              [s3_web]",
             "db_engine = \"sqlite\" is not used: Troupe keeps everything in LMDB",
@@ -151,7 +151,7 @@ fn a_value_of_the_wrong_kind_is_an_error_that_says_what_is_expected() {
 }
 
 #[test]
-fn a_secret_of_another_form_is_used_and_noted_without_being_told() {
+fn a_secret_of_another_form_is_used_and_noted_without_being_revealed() {
     let text = "metadata_dir = \"/m\"\nreplication_factor = 1\nrpc_secret = \"your-rpc-secret\"";
     let config = parse(text, &[]).unwrap();
     assert_eq!(config.rpc.secret, Some(Secret::new("your-rpc-secret")));
@@ -172,7 +172,7 @@ fn a_file_that_is_not_toml_is_an_error_with_its_line() {
 }
 
 #[test]
-fn what_a_node_cannot_do_without_is_asked_for() {
+fn missing_required_keys_are_reported() {
     assert_eq!(
         parse("replication_factor = 1", &[]).unwrap_err().to_string(),
         "`metadata_dir` is not set: add it to garage.toml, or set TROUPE_METADATA_DIR"
@@ -272,7 +272,7 @@ fn our_variable_wins_over_garages_and_a_bad_one_is_named() {
 }
 
 #[test]
-fn a_variable_that_nobody_knows_is_noted_but_does_not_stop_the_node() {
+fn an_unknown_variable_is_noted_but_does_not_stop_the_node() {
     let config = minimal(&[("TROUPE_METADATA_DIRR", "/x"), ("TROUPE_PORT", "tcp://10.0.0.1:3904")]).unwrap();
     assert_eq!(
         config.notices,
@@ -284,7 +284,7 @@ fn a_variable_that_nobody_knows_is_noted_but_does_not_stop_the_node() {
 }
 
 #[test]
-fn a_secret_may_lie_in_a_file_that_nobody_else_can_read() {
+fn a_secret_can_be_read_from_a_private_file() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("token");
     std::fs::write(&file, "open sesame\n").unwrap();

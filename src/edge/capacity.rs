@@ -1,6 +1,6 @@
-//! How many connections a listener may have, and who has one of them.
+//! The connection slots of a listener.
 
-use super::shares::{Party, Purpose, ShareUsedUp, Shares};
+use super::shares::{Principal, Purpose, ShareUsedUp, Shares};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -12,15 +12,15 @@ pub(crate) struct Capacity {
     shares: Mutex<Shares>,
 }
 
-/// A connection's part of a [`Capacity`], given back when dropped.
+/// One connection slot of a [`Capacity`], released on drop.
 #[derive(Debug)]
-pub(super) struct Seat(Arc<Capacity>);
+pub(super) struct Slot(Arc<Capacity>);
 
-/// A request's part of its party's share, given back when dropped.
+/// A request's part of its principal's share, released on drop.
 #[derive(Debug)]
 pub(super) struct Claim {
     capacity: Arc<Capacity>,
-    pub(super) party: Party,
+    pub(super) principal: Principal,
     purpose: Purpose,
 }
 
@@ -38,11 +38,11 @@ impl Capacity {
         self.open.load(Ordering::Relaxed) > 0 || !self.shares().is_empty()
     }
 
-    /// `None` if all are taken.
-    pub(super) fn seat(self: &Arc<Capacity>) -> Option<Seat> {
-        let seat = Seat(Arc::clone(self));
+    /// Takes a slot; `None` if all are in use.
+    pub(super) fn slot(self: &Arc<Capacity>) -> Option<Slot> {
+        let slot = Slot(Arc::clone(self));
         let taken = self.open.fetch_add(1, Ordering::Relaxed);
-        (taken < self.connections_max).then_some(seat)
+        (taken < self.connections_max).then_some(slot)
     }
 
     fn shares(&self) -> MutexGuard<'_, Shares> {
@@ -50,21 +50,21 @@ impl Capacity {
     }
 }
 
-impl Seat {
-    /// Counts a request in the share that `party` has at this seat's listener.
-    pub(super) fn claim(&self, party: Party, purpose: Purpose) -> Result<Claim, ShareUsedUp> {
-        self.0.shares().take(party, purpose)?;
-        Ok(Claim { capacity: Arc::clone(&self.0), party, purpose })
+impl Slot {
+    /// Counts a request in the share of `principal` at this slot's listener.
+    pub(super) fn claim(&self, principal: Principal, purpose: Purpose) -> Result<Claim, ShareUsedUp> {
+        self.0.shares().take(principal, purpose)?;
+        Ok(Claim { capacity: Arc::clone(&self.0), principal, purpose })
     }
 }
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        self.capacity.shares().give_back(self.party, self.purpose);
+        self.capacity.shares().release(self.principal, self.purpose);
     }
 }
 
-impl Drop for Seat {
+impl Drop for Slot {
     fn drop(&mut self) {
         self.0.open.fetch_sub(1, Ordering::Relaxed);
     }

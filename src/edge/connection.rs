@@ -1,66 +1,66 @@
-//! What a connection is doing, and how long it may go on with it.
+//! The phase of a connection, and the deadline of each phase.
 
 use super::limits::{HEAD_TIMEOUT, KEEP_ALIVE, LEFTOVER_BYTES_MAX, LEFTOVER_TIMEOUT};
 use crate::budget::limits::UNCOUNTED_BYTES_MAX;
-use crate::budget::{NoRoom, Share};
+use crate::budget::{BudgetExhausted, Share};
 use std::time::{Duration, Instant};
 
 /// What the client is expected to do next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
-    /// Nothing: its last answer is sent, or it has just connected.
+    /// Nothing: its last response was sent, or it has just connected.
     Idle,
     /// Finish a head.
     Head,
-    /// Send a body that somebody reads.
+    /// Send a body that the application reads.
     Body,
-    /// Wait for its answer, and take it.
+    /// Wait for its response and receive it.
     Answer,
-    /// Notice that its answer came before its body was read.
+    /// Notice that the response was sent before its body was read.
     Leftover,
-    /// Wait for the answers to several requests, and take them.
+    /// Wait for the responses to several requests and receive them.
     Streams,
 }
 
 /// Why a connection is closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Cut {
+pub(super) enum CloseReason {
     /// A head took too long.
     SlowHead,
-    /// There was nothing to do for too long, or others need the room.
+    /// The connection was idle for too long, or its slot is needed.
     Idle,
     /// An unread body does not end.
     Leftover,
     /// The memory for unfinished heads is used up.
-    NoRoom,
+    BudgetExhausted,
 }
 
-/// The state of one connection: a core, which knows nothing of sockets.
+/// The state of one connection. This is a core: it does no I/O.
 #[derive(Debug)]
 pub(super) struct Connection {
     phase: Phase,
     since: Instant,
-    /// Bytes that were read in this phase and belong to no body that somebody reads.
-    loose_bytes: usize,
-    /// Bytes that were read and not handed over.
+    /// Bytes read in this phase, other than those of a body that the application reads.
+    non_body_bytes: usize,
+    /// Bytes read ahead and not yet passed to the HTTP parser.
     ahead_bytes: usize,
-    /// Requests under way; `None` if it has one at a time.
+    /// The number of open HTTP/2 streams; `None` for HTTP/1.1.
     streams: Option<usize>,
-    /// Takes account of the bytes of a head until its answer is sent.
+    /// Accounts for the bytes of a head until its response is sent.
     head_share: Share,
     is_body_read: bool,
     /// From the first byte of a TLS handshake to the end of the phase.
     is_in_handshake: bool,
-    cut: Option<Cut>,
+    cut: Option<CloseReason>,
 }
 
 impl Connection {
-    /// A new connection has to send a head as if it had begun to: connecting costs nothing.
+    /// A new connection starts under the deadline for a head, because connecting costs a client nothing.
     pub(super) fn new(now: Instant, head_share: Share) -> Connection {
         Connection {
             phase: Phase::Head,
             since: now,
-            loose_bytes: 0,
+            non_body_bytes: 0,
             ahead_bytes: 0,
             streams: None,
             head_share,
@@ -70,11 +70,11 @@ impl Connection {
         }
     }
 
-    pub(super) fn cut_reason(&self) -> Option<Cut> {
+    pub(super) fn close_reason(&self) -> Option<CloseReason> {
         self.cut
     }
 
-    pub(super) fn cut(&mut self, reason: Cut) {
+    pub(super) fn cut(&mut self, reason: CloseReason) {
         self.cut.get_or_insert(reason);
     }
 
@@ -86,17 +86,17 @@ impl Connection {
         self.is_in_handshake
     }
 
-    /// Whether what comes now waits for the answer that is being made.
+    /// Whether incoming bytes must wait until the current response is sent.
     pub(super) fn is_ahead(&self) -> bool {
         self.phase == Phase::Answer
     }
 
-    /// So many bytes were read and wait for their turn.
+    /// Records how many bytes are buffered by read-ahead.
     pub(super) fn keep(&mut self, ahead_bytes: usize) {
         self.ahead_bytes = ahead_bytes;
     }
 
-    /// Bytes were handed over.
+    /// Records bytes that were passed to the HTTP parser.
     pub(super) fn read(&mut self, bytes: usize, clock: impl FnOnce() -> Instant) {
         match self.phase {
             // Frames of HTTP/2 are bounded by its own settings.
@@ -105,14 +105,14 @@ impl Connection {
             Phase::Idle => self.enter(Phase::Head, clock()),
             Phase::Head | Phase::Leftover => {}
         }
-        self.loose_bytes += bytes;
+        self.non_body_bytes += bytes;
         match self.phase {
-            Phase::Head if self.loose_bytes > UNCOUNTED_BYTES_MAX => {
-                if self.head_share.grow_to(self.loose_bytes) == Err(NoRoom) {
-                    self.cut(Cut::NoRoom);
+            Phase::Head if self.non_body_bytes > UNCOUNTED_BYTES_MAX => {
+                if self.head_share.grow_to(self.non_body_bytes) == Err(BudgetExhausted) {
+                    self.cut(CloseReason::BudgetExhausted);
                 }
             }
-            Phase::Leftover if self.loose_bytes > LEFTOVER_BYTES_MAX => self.cut(Cut::Leftover),
+            Phase::Leftover if self.non_body_bytes > LEFTOVER_BYTES_MAX => self.cut(CloseReason::Leftover),
             Phase::Idle | Phase::Head | Phase::Body | Phase::Answer | Phase::Leftover | Phase::Streams => {}
         }
     }
@@ -121,7 +121,7 @@ impl Connection {
         self.streams.is_some()
     }
 
-    /// Its client speaks HTTP/2: from now on it has any number of requests at a time.
+    /// Switches to HTTP/2, where the connection can have several requests at a time.
     pub(super) fn multiplex(&mut self, now: Instant) {
         self.streams = Some(0);
         self.enter(Phase::Idle, now);
@@ -131,7 +131,7 @@ impl Connection {
         self.streams.is_some_and(|streams| streams > 0)
     }
 
-    /// One of several requests begins, unless the connection was cut.
+    /// Begins an HTTP/2 request. Returns false if the connection was closed.
     pub(super) fn begin_stream(&mut self, now: Instant) -> bool {
         if self.cut.is_some() {
             return false;
@@ -141,7 +141,7 @@ impl Connection {
         true
     }
 
-    /// One of several requests has ended.
+    /// Ends an HTTP/2 request.
     pub(super) fn end_stream(&mut self, now: Instant) {
         self.streams = self.streams.map(|streams| streams.saturating_sub(1));
         if !self.has_streams() {
@@ -149,7 +149,8 @@ impl Connection {
         }
     }
 
-    /// A head is complete. Says whether its request begins: not on a connection that was cut, as the answer would not leave.
+    /// Begins a request whose head is complete. Returns false if the connection was closed, because the response could
+    /// not be sent.
     pub(super) fn begin(&mut self, has_body: bool, now: Instant) -> bool {
         if self.cut.is_some() {
             return false;
@@ -164,7 +165,7 @@ impl Connection {
         self.is_body_read
     }
 
-    /// The body is no longer read; perhaps because it was read to its end.
+    /// Records that the application stopped reading the body. `is_read` is true if it reached the end.
     pub(super) fn end_body(&mut self, is_read: bool, now: Instant) {
         self.is_body_read = is_read;
         if self.phase == Phase::Body {
@@ -172,12 +173,12 @@ impl Connection {
         }
     }
 
-    /// The answer has left. Says whether something was read ahead that has its turn now.
+    /// Records that the response was sent. Returns whether bytes that were read ahead can be processed now.
     pub(super) fn end(&mut self, now: Instant) -> bool {
         let waits = self.ahead_bytes > 0;
         let next = match (self.is_body_read, self.ahead_bytes) {
             (false, _) => Phase::Leftover,
-            // What was read ahead may be the beginning of a head.
+            // The bytes read ahead may be the start of a head.
             (true, 1..) => Phase::Head,
             (true, 0) => Phase::Idle,
         };
@@ -191,13 +192,13 @@ impl Connection {
         self.allowance().map(|_| now.saturating_duration_since(self.since))
     }
 
-    /// Cuts it if its time is over.
+    /// Closes the connection if its deadline has passed.
     pub(super) fn check_time(&mut self, now: Instant) {
         if self.allowance().is_some_and(|allowance| now >= self.since + allowance) {
             self.cut(match self.phase {
-                Phase::Head => Cut::SlowHead,
-                Phase::Idle | Phase::Body | Phase::Answer | Phase::Streams => Cut::Idle,
-                Phase::Leftover => Cut::Leftover,
+                Phase::Head => CloseReason::SlowHead,
+                Phase::Idle | Phase::Body | Phase::Answer | Phase::Streams => CloseReason::Idle,
+                Phase::Leftover => CloseReason::Leftover,
             });
         }
     }
@@ -215,7 +216,7 @@ impl Connection {
         self.phase = phase;
         self.since = now;
         self.is_in_handshake = false;
-        self.loose_bytes = 0;
+        self.non_body_bytes = 0;
     }
 }
 

@@ -1,4 +1,4 @@
-//! How many connections there are file descriptors for.
+//! Derives the connection limits from the available file descriptors.
 
 use super::capacity::Capacity;
 use super::limits::{
@@ -9,42 +9,42 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 
-/// The most connections that each listener takes.
+/// The connection limit of each listener.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Room {
+pub(crate) struct ConnectionLimits {
     k2v: usize,
     admin: usize,
 }
 
-impl Room {
-    /// Raises the process's limit of open files to what it may be raised to, and divides it up: first `threads` workers
-    /// and lanes are served, then connections.
+impl ConnectionLimits {
+    /// Raises the soft limit of open files to the hard limit and divides it: first among `threads` workers and lanes,
+    /// then among connections.
     ///
     /// # Errors
     /// [`TooFewDescriptors`] if nothing would be left for connections.
     pub(crate) fn make(
         connections_max: Option<NonZeroUsize>,
         threads: usize,
-    ) -> Result<Room, TooFewDescriptors> {
+    ) -> Result<ConnectionLimits, TooFewDescriptors> {
         let own = DESCRIPTORS_RESERVED.saturating_add(threads.saturating_mul(DESCRIPTORS_PER_THREAD));
         let limit = limit_of_at_least(own)?;
-        let room = Room::within(limit - own, connections_max);
-        if connections_max.is_some_and(|wanted| wanted.get() > room.k2v) {
+        let limits = ConnectionLimits::within(limit - own, connections_max);
+        if connections_max.is_some_and(|wanted| wanted.get() > limits.k2v) {
             log::warn!(
-                "`connections_max` is more than there are file descriptors for: {} connections are taken. \
-                 Raise the hard limit of open files (`ulimit -Hn`, `LimitNOFILE=`)",
-                room.k2v
+                "`connections_max` exceeds the available file descriptors: at most {} connections are accepted. Raise \
+                 the hard limit of open files (`ulimit -Hn`, `LimitNOFILE=`)",
+                limits.k2v
             );
         }
-        Ok(room)
+        Ok(limits)
     }
 
-    fn within(descriptors: usize, connections_max: Option<NonZeroUsize>) -> Room {
+    fn within(descriptors: usize, connections_max: Option<NonZeroUsize>) -> ConnectionLimits {
         let admin = ADMIN_CONNECTIONS_MAX.min(descriptors / 8).max(1);
         let k2v = connections_max.map_or(CONNECTIONS_MAX_DEFAULT, NonZeroUsize::get);
         let peers = DESCRIPTORS_FOR_PEERS.min(descriptors / 8);
         // The admin API has two listeners.
-        Room { k2v: k2v.min(descriptors.saturating_sub(2 * admin + peers)).max(1), admin }
+        ConnectionLimits { k2v: k2v.min(descriptors.saturating_sub(2 * admin + peers)).max(1), admin }
     }
 
     /// For the K2V API.
@@ -58,20 +58,21 @@ impl Room {
     }
 }
 
-/// The process may open too few files.
+/// The limit of open files is too low.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the limit of open files is {limit}, a node with these workers and lanes needs {needed}: raise the hard limit \
      (`ulimit -Hn`, `LimitNOFILE=`), or configure fewer `http_workers`"
 )]
 pub struct TooFewDescriptors {
-    /// What the system allows.
+    /// The limit of open files.
     pub limit: usize,
-    /// What is needed before the first connection.
+    /// The descriptors needed before the first connection.
     pub needed: usize,
 }
 
-/// Whether the process may open what any node needs. To be asked before there is a runtime, which panics without.
+/// Checks that the process may open the minimum that any node needs. Call it before starting a runtime, which would
+/// panic without descriptors.
 pub(crate) fn check() -> Result<(), TooFewDescriptors> {
     limit_of_at_least(DESCRIPTORS_RESERVED).map(|_| ())
 }
@@ -101,8 +102,9 @@ mod tests {
 
     #[track_caller]
     fn check(descriptors: usize, connections_max: usize, k2v: usize, admin: usize) {
-        let room = Room::within(descriptors - DESCRIPTORS_RESERVED, NonZeroUsize::new(connections_max));
-        assert_eq!(room, Room { k2v, admin });
+        let limits =
+            ConnectionLimits::within(descriptors - DESCRIPTORS_RESERVED, NonZeroUsize::new(connections_max));
+        assert_eq!(limits, ConnectionLimits { k2v, admin });
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The threads that compute a listener's TLS handshakes, so that replayed hellos delay no request.
 //!
-//! The budget is one of time, because the cost of a handshake depends on the certificate's key. When it is used up, the clients'
-//! addresses take turns (McKenney, "Stochastic Fairness Queueing", 1990).
+//! The budget limits time, because the cost of a handshake depends on the certificate's key. When it is used up, client
+//! addresses are served round-robin (McKenney, "Stochastic Fairness Queueing", 1990).
 
 use super::connection::Connection;
 use super::limits::{
@@ -31,7 +31,7 @@ pub(super) struct Handshakes {
 }
 
 impl Handshakes {
-    /// Starts the threads for a listener with so many `workers`; `None` for one per core.
+    /// Starts the threads for a listener with `workers` workers; `None` means one per core.
     pub(super) fn start(
         certificate: Arc<Certificate>,
         workers: Option<usize>,
@@ -41,7 +41,7 @@ impl Handshakes {
         Ok(Arc::new(Handshakes { certificate, threads: threads.collect::<io::Result<_>>()? }))
     }
 
-    /// Completes the handshake of a connection, unless the connection is cut first.
+    /// Completes the handshake of a connection, unless the connection is closed first.
     pub(super) async fn secure(&self, tcp: TcpStream, link: &Link) -> io::Result<TlsStream<TcpStream>> {
         let cut = poll_fn(|context| link.wake_later(context).map_or(Poll::Pending, Poll::Ready));
         tokio::select! {
@@ -59,7 +59,7 @@ impl Handshakes {
         // Dropping the set ends the task, which closes the socket.
         let mut task = JoinSet::new();
         task.spawn_on(
-            Arc::clone(&thread.turns).run(link.source, self.certificate.accept(tcp)),
+            Arc::clone(&thread.scheduler).run(link.source, self.certificate.accept(tcp)),
             &thread.runtime,
         );
         task.join_next().await.ok_or(io::ErrorKind::Interrupted)??
@@ -68,7 +68,7 @@ impl Handshakes {
 
 struct HandshakeThread {
     runtime: Handle,
-    turns: Arc<Turns>,
+    scheduler: Arc<HandshakeScheduler>,
     _stop: oneshot::Sender<()>,
 }
 
@@ -86,29 +86,29 @@ impl HandshakeThread {
         std::thread::Builder::new().name("tls-handshakes".to_owned()).spawn(run)?;
         Ok(HandshakeThread {
             runtime: runtime.recv().map_err(io::Error::other)??,
-            turns: Turns::new(),
+            scheduler: HandshakeScheduler::new(),
             _stop: stop,
         })
     }
 }
 
-/// The time of one thread. Its mutexes serve waiters in order of arrival.
-struct Turns {
+/// Schedules the handshakes of one thread. Its mutexes serve waiters in order of arrival.
+struct HandshakeScheduler {
     hasher: RandomState,
     /// Only the first handshake of each queue waits for the budget.
     queues: [Mutex<()>; HANDSHAKE_QUEUES],
     budget: Mutex<TimeBudget>,
 }
 
-impl Turns {
-    fn new() -> Arc<Turns> {
+impl HandshakeScheduler {
+    fn new() -> Arc<HandshakeScheduler> {
         let (queues, budget) =
             (std::array::from_fn(|_| Mutex::new(())), TimeBudget { spent_until: Instant::now() });
-        Arc::new(Turns { hasher: RandomState::new(), queues, budget: Mutex::new(budget) })
+        Arc::new(HandshakeScheduler { hasher: RandomState::new(), queues, budget: Mutex::new(budget) })
     }
 
-    /// Every poll of `work` takes a turn, because the client decides which of them is the expensive one.
-    async fn run<T>(self: Arc<Turns>, source: Source, work: impl Future<Output = T>) -> T {
+    /// Schedules every poll of `work` separately, because the client decides which poll is the expensive one.
+    async fn run<T>(self: Arc<HandshakeScheduler>, source: Source, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         loop {
             let first_in_queue = self.queues[self.queue_of(source)].lock().await;
@@ -175,11 +175,13 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_client_of_another_address_overtakes_a_flood() {
-        let (turns, flood, served) = (Turns::new(), Source::default(), &RefCell::new(Vec::new()));
+        let (scheduler, flood, served) =
+            (HandshakeScheduler::new(), Source::default(), &RefCell::new(Vec::new()));
         let mut others = (0..=255).map(|last| Source::of([10, 0, 0, last].into()));
-        let other = others.find(|other| turns.queue_of(*other) != turns.queue_of(flood)).unwrap();
-        turns.budget.lock().await.charge(Instant::now(), HANDSHAKE_BURST);
-        let run = |source| Arc::clone(&turns).run(source, async move { served.borrow_mut().push(source) });
+        let other = others.find(|other| scheduler.queue_of(*other) != scheduler.queue_of(flood)).unwrap();
+        scheduler.budget.lock().await.charge(Instant::now(), HANDSHAKE_BURST);
+        let run =
+            |source| Arc::clone(&scheduler).run(source, async move { served.borrow_mut().push(source) });
         futures_util::future::join_all([flood, flood, flood, other].map(run)).await;
         assert_eq!(*served.borrow(), [flood, other, flood, flood]);
     }

@@ -1,16 +1,16 @@
 //! HTTP/2: many requests at a time on one connection.
 //!
 //! ```text
-//! connection ─▶ request ─▶ a place among all connections ─▶ exchange ─▶ outgoing, one share for all of a connection's answers
-//!                                      └─▶ none left: refused unseen, the client may send it again
+//! connection ─▶ request ─▶ a connection slot ─▶ exchange ─▶ outgoing, shared by the connection's responses
+//!                                └─▶ none free: refused unprocessed, so the client may retry
 //! ```
 //!
-//! What bounds connections elsewhere would not bound one that carries a hundred requests. So each request beside another takes the
-//! place of a connection (`connections_max`), polls included, and a connection holds no more of answers that its client does
-//! not take than one of HTTP/1.1 does. Its requests end with it, and each with its stream.
+//! The connection limit alone would not bound a connection with a hundred requests. So every concurrent request after
+//! the first, polls included, takes a connection slot (`connections_max`). A connection buffers no more unsent response
+//! bytes than an HTTP/1.1 connection does. A request ends when its stream or its connection does.
 
-pub(super) mod door;
 mod exchange;
+pub(super) mod in_memory;
 mod outgoing;
 
 use self::outgoing::Outgoing;
@@ -38,34 +38,34 @@ use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncWrite};
 use troupe_actors::clock::monotonic_now;
 
-/// What the requests of a worker are served by.
-pub(super) struct Serving<App, Judge> {
+/// The services that handle the requests of one worker.
+pub(super) struct WorkerServices<App, CheckExpect> {
     pub(super) app: App,
-    /// Says whether a client that waits for the word should send its body.
-    pub(super) judge: Judge,
+    /// Decides whether a client that sent `Expect: 100-continue` may send its body.
+    pub(super) check_expect: CheckExpect,
     pub(super) stopping: GracefulShutdownSignal,
     pub(super) registry: Arc<Registry>,
 }
 
-/// Serves a connection until its client leaves, or until the server stops and the last answer has left.
+/// Serves a connection until the client disconnects, or until the server stops and the last response is sent.
 ///
 /// # Errors
-/// The connection broke, was cut, or its client does not keep to the protocol.
-pub(super) async fn serve<Io, App, Judge>(
+/// The connection broke or was closed, or the client violated the protocol.
+pub(super) async fn serve<Io, App, CheckExpect>(
     stream: Stream<Io>,
-    serving: Rc<Serving<App, Judge>>,
+    services: Rc<WorkerServices<App, CheckExpect>>,
 ) -> io::Result<()>
 where
     Io: AsyncRead + AsyncWrite + Unpin,
     App: Service<Request, Response = ServiceResponse, Error = Response<BoxBody>>,
-    Judge: Fn(&Request) -> Result<(), Response<BoxBody>>,
+    CheckExpect: Fn(&Request) -> Result<(), Response<BoxBody>>,
 {
     let link = Arc::clone(stream.link());
     link.with(|connection| connection.multiplex(monotonic_now()));
-    let outgoing = Rc::new(Outgoing::new(stream.is_write_open()));
+    let outgoing = Rc::new(Outgoing::new(stream.is_write_pending()));
     let mut connection = settings().handshake::<_, Bytes>(stream).await.map_err(io::Error::other)?;
     let (mut exchanges, mut is_leaving) = (FuturesUnordered::new(), false);
-    let mut stopped = pin!(serving.stopping.notified());
+    let mut stopped = pin!(services.stopping.notified());
     loop {
         let accepted = poll_fn(|context| {
             let accepted = connection.poll_accept(context);
@@ -73,7 +73,8 @@ where
             accepted
         });
         let asks_to_leave = tokio::select! {
-            // Each request is verified before the next is accepted, or a tenant's burst would count as that of a stranger.
+            // Each request is verified before the next is accepted. Otherwise a tenant's burst would count as
+            // unauthenticated.
             biased;
             () = &mut stopped, if !is_leaving => true,
             Some(asks_to_leave) = exchanges.next(), if !exchanges.is_empty() => asks_to_leave == Ok(true),
@@ -81,23 +82,24 @@ where
                 let Some(accepted) = accepted else { return Ok(()) };
                 let (request, mut respond) = accepted.map_err(io::Error::other)?;
                 let (abort, shed) = AbortHandle::new_pair();
-                match begin(&link, &serving.registry, abort) {
+                match begin(&link, &services.registry, abort) {
                     Some(in_progress) => {
-                        let (serving, outgoing) = (Rc::clone(&serving), Rc::clone(&outgoing));
+                        let (services, outgoing) = (Rc::clone(&services), Rc::clone(&outgoing));
                         let exchange =
-                            async move { exchange::run(&serving, in_progress, request, respond, &outgoing).await };
+                            async move { exchange::run(&services, in_progress, request, respond, &outgoing).await };
                         exchanges.push(Abortable::new(exchange, shed));
                     }
                     None => respond.send_reset(Reason::REFUSED_STREAM),
                 }
-                // One read may bring hundreds of requests. Other connections have their turn between two of them.
-                // A task of its own yields, because this one wakes itself and would go on before sockets are polled.
+                // One read may deliver hundreds of requests, so let other connections run between two of them. The
+                // yield happens in a separate task, because this task wakes itself and would resume before sockets are
+                // polled.
                 let _ = actix_rt::spawn(tokio::task::yield_now()).await;
                 false
             }
         };
         if asks_to_leave && !is_leaving {
-            // Whatever is on its way is served; the client sends the next request on another connection.
+            // Requests in flight are still served. The client sends its next request on another connection.
             connection.graceful_shutdown();
             is_leaving = true;
         }
@@ -115,12 +117,12 @@ fn settings() -> Builder {
     settings
 }
 
-/// Gives a request its place: its connection's own if it is the only one there.
+/// Gives a request a slot. The only request of a connection uses the connection's slot.
 fn begin(link: &Arc<Link>, registry: &Registry, abort: AbortHandle) -> Option<InProgress> {
     let now = monotonic_now();
     let is_alone = link.with(|connection| !connection.has_streams());
-    let seat = if is_alone { None } else { Some(registry.seat(now)?) };
-    // It may have been cut to make room, perhaps at this moment.
-    let number = link.begin_stream(seat, abort, now)?;
+    let slot = if is_alone { None } else { Some(registry.slot(now)?) };
+    // Another thread may have shed the connection just now.
+    let number = link.begin_stream(slot, abort, now)?;
     Some(InProgress::of_stream(Arc::clone(link), number))
 }

@@ -1,10 +1,10 @@
 //! One connection, shared between its stream, its requests and the registry.
 
-use super::capacity::{Claim, Seat};
-use super::connection::{Connection, Cut};
+use super::capacity::{Claim, Slot};
+use super::connection::{CloseReason, Connection};
 use super::limits::STALLED_AFTER;
-use super::progress::Progress;
-use super::shares::{Party, Purpose, ShareUsedUp};
+use super::progress::TransferProgress;
+use super::shares::{Principal, Purpose, ShareUsedUp};
 use super::shedding::{Candidate, Holder, Source};
 use futures_util::future::AbortHandle;
 use smallvec::{SmallVec, smallvec};
@@ -12,12 +12,12 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Waker};
 use std::time::Instant;
 
-/// A connection as its worker and the registry see it. Its lock is held for some instructions at a time and, but for the
-/// second in which the registry looks at it, taken by its worker alone.
+/// A connection, shared by its worker and the registry. The lock is held for a few instructions at a time. Only the
+/// worker takes it, except when the registry checks the connection.
 #[derive(Debug)]
 pub(super) struct Link {
     pub(super) source: Source,
-    state: Mutex<State>,
+    state: Mutex<LinkInner>,
 }
 
 /// The number of a request on its connection.
@@ -25,87 +25,89 @@ pub(super) struct Link {
 pub(super) struct RequestNumber(u64);
 
 #[derive(Debug)]
-struct State {
+struct LinkInner {
     connection: Connection,
     /// Wakes the task that drives the connection.
     waker: Option<Waker>,
     /// One for each request, and at least one until the connection is closed.
-    seats: SmallVec<[Seat; 1]>,
+    slots: SmallVec<[Slot; 1]>,
     /// Ordered by number.
     requests: SmallVec<[OpenRequest; 1]>,
     requests_begun: u64,
-    /// The party of the last request. It holds the connection until the next one.
-    party: Option<Party>,
+    /// The principal of the last request. The connection counts as its connection until the next request.
+    principal: Option<Principal>,
 }
 
 #[derive(Debug)]
 struct OpenRequest {
     number: RequestNumber,
     claim: Option<Claim>,
-    progress: Progress,
-    /// Resets its stream of HTTP/2.
+    progress: TransferProgress,
+    /// Resets the request's HTTP/2 stream.
     abort: Option<AbortHandle>,
 }
 
 impl Link {
-    pub(super) fn new(connection: Connection, seat: Seat, source: Source) -> Link {
-        let (seats, requests) = (smallvec![seat], SmallVec::new());
-        let state = State { connection, waker: None, seats, requests, requests_begun: 0, party: None };
+    pub(super) fn new(connection: Connection, slot: Slot, source: Source) -> Link {
+        let (slots, requests) = (smallvec![slot], SmallVec::new());
+        let state =
+            LinkInner { connection, waker: None, slots, requests, requests_begun: 0, principal: None };
         Link { source, state: Mutex::new(state) }
     }
 
-    /// Begins a request of HTTP/1.1, unless the connection was cut.
+    /// Begins an HTTP/1.1 request, unless the connection was closed.
     pub(super) fn begin(&self, has_body: bool, now: Instant) -> Option<RequestNumber> {
         let mut state = self.lock();
         state.connection.begin(has_body, now).then(|| state.add(None))
     }
 
-    /// Begins a request of HTTP/2, unless the connection was cut. A request beside another brings a `seat`.
+    /// Begins an HTTP/2 request, unless the connection was closed. Every concurrent request after the first brings a
+    /// `slot`.
     pub(super) fn begin_stream(
         &self,
-        seat: Option<Seat>,
+        slot: Option<Slot>,
         abort: AbortHandle,
         now: Instant,
     ) -> Option<RequestNumber> {
         let mut state = self.lock();
         state.connection.begin_stream(now).then(|| {
-            state.seats.extend(seat);
+            state.slots.extend(slot);
             state.add(Some(abort))
         })
     }
 
-    /// Moves a request into the share of `party`. Also fails if the request was shed.
+    /// Moves a request into the share of `principal`. Also fails if the request was shed.
     pub(super) fn claim(
         &self,
         number: RequestNumber,
-        party: Party,
+        principal: Principal,
         purpose: Purpose,
     ) -> Result<(), ShareUsedUp> {
         let mut state = self.lock();
-        let (at, seat) = state.position(number).zip(state.seats.first()).ok_or(ShareUsedUp)?;
-        state.requests[at].claim = Some(seat.claim(party, purpose)?);
+        let (at, slot) = state.position(number).zip(state.slots.first()).ok_or(ShareUsedUp)?;
+        state.requests[at].claim = Some(slot.claim(principal, purpose)?);
         Ok(())
     }
 
-    /// `None` for the request of a stranger.
-    pub(super) fn party_of(&self, number: RequestNumber) -> Option<Party> {
+    /// `None` for an unauthenticated request.
+    pub(super) fn principal_of(&self, number: RequestNumber) -> Option<Principal> {
         let state = self.lock();
-        state.requests[state.position(number)?].party()
+        state.requests[state.position(number)?].principal()
     }
 
-    pub(super) fn report(&self, number: RequestNumber, event: impl FnOnce(&mut Progress)) {
+    pub(super) fn report(&self, number: RequestNumber, event: impl FnOnce(&mut TransferProgress)) {
         let mut state = self.lock();
         if let Some(at) = state.position(number) {
             event(&mut state.requests[at].progress);
         }
     }
 
-    /// The answer has left, or never will.
+    /// Ends a request whose response was sent or abandoned.
     pub(super) fn end(&self, number: RequestNumber, now: Instant) {
         let mut state = self.lock();
         let Some(at) = state.position(number) else { return };
-        // Anybody can send a probe, so it gives the connection no rights.
-        state.party = state.requests[at].party().filter(|party| *party != Party::Probes);
+        // Probes need no credentials, so they give the connection no rights.
+        state.principal = state.requests[at].principal().filter(|principal| *principal != Principal::Probes);
         if state.connection.is_multiplexed() {
             state.remove_stream(at, now);
         } else {
@@ -117,19 +119,20 @@ impl Link {
         }
     }
 
-    /// Looks at the connection, or tells it something. Not to be nested.
+    /// Runs `f` on the connection's state, under the lock. Calls must not be nested.
     pub(super) fn with<T>(&self, f: impl FnOnce(&mut Connection) -> T) -> T {
         f(&mut self.lock().connection)
     }
 
-    /// Wakes the task of `context` when the connection is cut, or may read again. `Some` if it is cut already.
-    pub(super) fn wake_later(&self, context: &Context<'_>) -> Option<Cut> {
+    /// Wakes the task of `context` when the connection is closed or may read again. Returns `Some` if it is closed
+    /// already.
+    pub(super) fn wake_later(&self, context: &Context<'_>) -> Option<CloseReason> {
         let mut state = self.lock();
         match &mut state.waker {
             Some(waker) => waker.clone_from(context.waker()),
             None => state.waker = Some(context.waker().clone()),
         }
-        state.connection.cut_reason()
+        state.connection.close_reason()
     }
 
     fn wake(&self) {
@@ -139,7 +142,7 @@ impl Link {
         }
     }
 
-    /// Visits the places that may be shed: those of requests, or without a number that of the connection itself.
+    /// Visits the slots that may be shed: those of requests, or the connection's own, which has no request number.
     pub(super) fn candidates(&self, now: Instant, mut visit: impl FnMut(Option<RequestNumber>, Candidate)) {
         let state = self.lock();
         for number in state.requests.iter().map(|request| Some(request.number)).chain([None]) {
@@ -149,7 +152,7 @@ impl Link {
         }
     }
 
-    /// Frees a seat at once, if the place is still a candidate. The connection is closed unless it has other requests.
+    /// Frees a slot at once, if it is still a candidate. The connection is closed unless it has other requests.
     pub(super) fn shed(&self, number: Option<RequestNumber>, now: Instant) -> bool {
         let mut state = self.lock();
         if state.candidate(number, self.source, now).is_none() {
@@ -160,40 +163,40 @@ impl Link {
                 state.remove_stream(at, now).abort.inspect(AbortHandle::abort);
             }
             Some(_) | None => {
-                state.connection.cut(Cut::Idle);
+                state.connection.cut(CloseReason::Idle);
                 self.close(state);
             }
         }
         true
     }
 
-    /// Closes it if its time is over.
+    /// Closes the connection if its deadline has passed.
     pub(super) fn sweep(&self, now: Instant) {
         let mut state = self.lock();
         state.connection.check_time(now);
-        if state.connection.cut_reason().is_some() {
-            // Woken once more if it did not run since: a task that hangs up says so only once.
+        if state.connection.close_reason().is_some() {
+            // Wake the task again if it has not run since, because a disconnect is signalled only once.
             self.close(state);
         }
     }
 
-    fn close(&self, mut state: MutexGuard<'_, State>) {
-        state.seats.clear();
+    fn close(&self, mut state: MutexGuard<'_, LinkInner>) {
+        state.slots.clear();
         state.requests.clear();
         drop(state);
         self.wake();
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, LinkInner> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl State {
+impl LinkInner {
     fn add(&mut self, abort: Option<AbortHandle>) -> RequestNumber {
         self.requests_begun += 1;
         let number = RequestNumber(self.requests_begun);
-        self.requests.push(OpenRequest { number, claim: None, progress: Progress::default(), abort });
+        self.requests.push(OpenRequest { number, claim: None, progress: TransferProgress::default(), abort });
         number
     }
 
@@ -204,30 +207,30 @@ impl State {
     fn remove_stream(&mut self, at: usize, now: Instant) -> OpenRequest {
         let request = self.requests.remove(at);
         self.connection.end_stream(now);
-        self.seats.truncate(self.requests.len().max(1));
+        self.slots.truncate(self.requests.len().max(1));
         request
     }
 
     fn candidate(&self, number: Option<RequestNumber>, source: Source, now: Instant) -> Option<Candidate> {
-        if self.connection.cut_reason().is_some() {
+        if self.connection.close_reason().is_some() {
             return None;
         }
-        let (party, lag) = match number {
-            None => (self.party, self.connection.waited(now)?),
+        let (principal, lag) = match number {
+            None => (self.principal, self.connection.waited(now)?),
             Some(number) => {
                 let request = &self.requests[self.position(number)?];
                 let lag = request.progress.lag(now).unwrap_or_default();
-                // The request of a stranger changes nothing, so it can end at any moment.
-                (request.claim.is_none() || lag >= STALLED_AFTER).then_some((request.party(), lag))?
+                // An unauthenticated request changes nothing, so it can be dropped at any moment.
+                (request.claim.is_none() || lag >= STALLED_AFTER).then_some((request.principal(), lag))?
             }
         };
-        let holder = party.map_or(Holder::Stranger(source), Holder::Party);
+        let holder = principal.map_or(Holder::Stranger(source), Holder::Principal);
         Some(Candidate { holder, lag, is_in_handshake: self.connection.is_in_handshake() })
     }
 }
 
 impl OpenRequest {
-    fn party(&self) -> Option<Party> {
-        self.claim.as_ref().map(|claim| claim.party)
+    fn principal(&self) -> Option<Principal> {
+        self.claim.as_ref().map(|claim| claim.principal)
     }
 }

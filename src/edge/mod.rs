@@ -1,22 +1,24 @@
-//! Where clients connect: sockets, how long a client may take for what it has to send, and how many there may be.
+//! Client connections: sockets, deadlines and connection limits.
 //!
-//! actix-web speaks HTTP on a connection, and times nothing but its first head. So each socket is wrapped in a
-//! [`stream`] that knows what the connection is doing, as its [`connection`] core says, and ends when its time is over:
+//! actix-web handles HTTP on a connection, but has a deadline only for the first head. So each socket is wrapped in a
+//! [`stream`], which tracks its phase in a [`connection`] core and closes when a deadline passes:
 //!
 //! ```text
-//!            first byte         end of the head      nobody reads more of it    last byte left
+//!            first byte         end of the head      end of the body        last byte sent
 //!   Idle ───────────────▶ Head ─────────────────▶ Body ────────────────▶ Answer ─────────────▶ Idle
 //!   75 s                  10 s                    paced by its reader                 └──────▶ Leftover   1 s, 8 MiB
 //! ```
 //!
-//! With [`tls`] the handshake is a part of the first head. A [`request`] tells the core when it begins and when the last of its answer has left. The [`registry`] of a listener
-//! looks at the time of all its connections once a second, which costs a request nothing. With [`http2`] a connection has several
-//! requests, and is idle while it has none.
+//! With [`tls`], the handshake counts as part of the first head. A [`request`] notifies the core when it begins and
+//! when its response is fully sent. The [`registry`] of a listener checks the deadlines of all its connections once a
+//! second, which adds no cost to a request. With [`http2`], a connection has several requests and is idle while it has
+//! none.
 //!
-//! A request is a stranger's until the application has verified it and calls [`claim`]. From then on it counts in the [`shares`]
-//! of its key or token. A full listener takes places back by their [`progress`], in the order of [`shedding`]. TLS [`handshakes`]
-//! have their own threads.
+//! A request is unauthenticated until the application has verified it and calls [`claim`]. From then on it counts in
+//! the [`shares`] of its key or token. A full listener reclaims slots according to their [`progress`], in the order
+//! defined by [`shedding`]. TLS [`handshakes`] have their own threads.
 
+mod bound_socket;
 mod capacity;
 mod connection;
 mod descriptors;
@@ -24,7 +26,6 @@ mod handshakes;
 mod http2;
 pub(crate) mod limits;
 mod link;
-mod place;
 mod progress;
 mod registry;
 mod request;
@@ -34,11 +35,11 @@ mod shedding;
 mod stream;
 mod tls;
 
+pub(crate) use bound_socket::{AcceptGate, BoundSocket};
 pub(crate) use capacity::Capacity;
-pub(crate) use descriptors::{Room, TooFewDescriptors, check as check_descriptors};
-pub(crate) use http2::door::serve_frames;
-pub(crate) use place::{Gate, Place};
+pub(crate) use descriptors::{ConnectionLimits, TooFewDescriptors, check as check_descriptors};
+pub(crate) use http2::in_memory::serve_frames;
 pub(crate) use request::claim;
 pub(crate) use server::{Listener, serve};
-pub(crate) use shares::{Party, Purpose, ShareUsedUp};
+pub(crate) use shares::{Principal, Purpose, ShareUsedUp};
 pub(crate) use tls::{Certificate, CertificateError};

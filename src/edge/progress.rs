@@ -1,22 +1,22 @@
-//! How far a client lags behind in sending its body or taking its answer.
+//! How far a client lags behind in sending its body or receiving its response.
 
 use super::limits::PROGRESS_BYTES_PER_S_MIN;
 use std::time::{Duration, Instant};
 
 /// The lag grows while the server waits for the client, and shrinks with the bytes that move. Speed earns no credit for later.
 #[derive(Debug, Default)]
-pub(super) struct Progress {
+pub(super) struct TransferProgress {
     lag: Duration,
     waiting_since: Option<Instant>,
 }
 
-impl Progress {
+impl TransferProgress {
     /// The server waits for the client.
     pub(super) fn wait(&mut self, now: Instant) {
         self.waiting_since.get_or_insert(now);
     }
 
-    /// The client has sent or taken `bytes`, and the server no longer waits.
+    /// The client has sent or received `bytes`, and the server no longer waits.
     pub(super) fn advance(&mut self, bytes: usize, now: Instant) {
         let earned = Duration::from_secs(bytes as u64) / PROGRESS_BYTES_PER_S_MIN;
         self.lag = self.lag(now).unwrap_or(self.lag).saturating_sub(earned);
@@ -35,7 +35,7 @@ mod tests {
 
     /// The lag in milliseconds of a client that moves each of `pieces` after a second.
     fn lag_ms(pieces: &[usize]) -> u128 {
-        let (mut progress, mut now) = (Progress::default(), Instant::now());
+        let (mut progress, mut now) = (TransferProgress::default(), Instant::now());
         for bytes in pieces {
             progress.wait(now);
             now += Duration::from_secs(1);

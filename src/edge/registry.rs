@@ -1,16 +1,16 @@
-//! The connections of one listener: looked at every second, and shed when there are too many.
+//! The connections of one listener. The registry checks their deadlines every second and sheds some when it is full.
 //!
-//! At the cap, room is made for a newcomer in the order of [`shedding`]. A verified request that makes progress or waits for the
-//! server is never shed: if nothing else is left, the newcomer is refused. There is no cap per address: the users behind one proxy
-//! share one.
+//! A full listener frees a slot for a new client in the order of [`shedding`]. It never sheds a verified request that
+//! makes progress or waits for the server. If only those remain, it refuses the new client. There is no limit per
+//! address, because the users behind a proxy share one.
 //!
-//! The workers of a listener share its registry, as they share its capacity: one that sheds its own connections only has nothing
-//! to shed if its thread was held up while the others took all seats. Its lock is taken when a client connects or opens a
-//! stream beside another, and once a second.
+//! All workers of a listener share its registry and its capacity. With a registry per worker, a worker that was delayed
+//! while the others took all slots would have nothing to shed. The lock is taken when a client connects or opens an
+//! additional stream, and once a second.
 
-use super::capacity::{Capacity, Seat};
+use super::capacity::{Capacity, Slot};
 use super::connection::Connection;
-use super::limits::{SHED_DIVISOR, STRANGERS_DIVISOR, SWEEP_INTERVAL};
+use super::limits::{SHED_DIVISOR, SWEEP_INTERVAL, UNAUTHENTICATED_DIVISOR};
 use super::link::Link;
 use super::shedding::{self, Source};
 use crate::budget::Share;
@@ -21,19 +21,19 @@ use std::time::Instant;
 #[derive(Debug)]
 pub(super) struct Registry {
     capacity: Arc<Capacity>,
-    state: Mutex<State>,
+    state: Mutex<RegistryState>,
 }
 
 #[derive(Debug, Default)]
-struct State {
-    /// Since the last look.
-    turned_away: usize,
-    /// Closed ones stay listed until the next look.
+struct RegistryState {
+    /// Clients refused since the last sweep.
+    refused: usize,
+    /// Closed connections stay listed until the next sweep.
     links: Vec<Weak<Link>>,
 }
 
 impl Registry {
-    /// A registry, and the task that looks after it until it is dropped.
+    /// Creates a registry and spawns its sweep task, which ends when the registry is dropped.
     pub(super) fn start(capacity: Arc<Capacity>) -> Arc<Registry> {
         let registry = Arc::new(Registry { capacity, state: Mutex::default() });
         let weak = Arc::downgrade(&registry);
@@ -48,32 +48,32 @@ impl Registry {
         registry
     }
 
-    /// Takes in a connection; `None` if it has to be turned away.
+    /// Admits a connection; `None` if it must be refused.
     pub(super) fn admit(&self, now: Instant, source: Source, head_share: Share) -> Option<Arc<Link>> {
         let mut state = self.lock();
-        let seat = self.seat_among(&mut state, now)?;
-        let link = Arc::new(Link::new(Connection::new(now, head_share), seat, source));
+        let slot = self.take_slot(&mut state, now)?;
+        let link = Arc::new(Link::new(Connection::new(now, head_share), slot, source));
         state.links.push(Arc::downgrade(&link));
         Some(link)
     }
 
-    /// A place for one more request of a connection that has some; `None` if it has to be turned away.
-    pub(super) fn seat(&self, now: Instant) -> Option<Seat> {
-        self.seat_among(&mut self.lock(), now)
+    /// A slot for an additional request on a connection; `None` if it must be refused.
+    pub(super) fn slot(&self, now: Instant) -> Option<Slot> {
+        self.take_slot(&mut self.lock(), now)
     }
 
-    /// The lock is held from the shedding on, so that no other worker's newcomer takes the seat.
-    fn seat_among(&self, state: &mut State, now: Instant) -> Option<Seat> {
-        let seat = self.capacity.seat().or_else(|| {
-            shed(&state.links, self.capacity.connections_max.div_ceil(STRANGERS_DIVISOR), now);
-            self.capacity.seat()
+    /// The caller holds the lock during shedding, so that no other worker takes the freed slot.
+    fn take_slot(&self, state: &mut RegistryState, now: Instant) -> Option<Slot> {
+        let slot = self.capacity.slot().or_else(|| {
+            shed(&state.links, self.capacity.connections_max.div_ceil(UNAUTHENTICATED_DIVISOR), now);
+            self.capacity.slot()
         });
-        state.turned_away += usize::from(seat.is_none());
-        seat
+        state.refused += usize::from(slot.is_none());
+        slot
     }
 
     fn sweep(&self, now: Instant) {
-        let (turned_away, links) = {
+        let (refused, links) = {
             let mut state = self.lock();
             let mut links = Vec::with_capacity(state.links.len());
             state.links.retain(|link| {
@@ -82,11 +82,11 @@ impl Registry {
                 links.extend(link);
                 is_open
             });
-            (std::mem::take(&mut state.turned_away), links)
+            (std::mem::take(&mut state.refused), links)
         };
-        if turned_away > 0 {
+        if refused > 0 {
             log::warn!(
-                "{turned_away} clients were turned away: all {} connections are busy (`connections_max`)",
+                "{refused} clients were turned away: all {} connections are busy (`connections_max`)",
                 self.capacity.connections_max
             );
         }
@@ -95,34 +95,34 @@ impl Registry {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, RegistryState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Frees some seats, if there are places that can be shed.
-fn shed(links: &[Weak<Link>], strangers_share: usize, now: Instant) {
+/// Frees some slots, if any can be shed.
+fn shed(links: &[Weak<Link>], unauthenticated_share: usize, now: Instant) {
     let links: Vec<Arc<Link>> = links.iter().filter_map(Weak::upgrade).collect();
-    let (mut places, mut candidates) = (Vec::new(), Vec::new());
+    let (mut slots, mut candidates) = (Vec::new(), Vec::new());
     for link in &links {
         link.candidates(now, |request, candidate| {
-            places.push((link, request));
+            slots.push((link, request));
             candidates.push(candidate);
         });
     }
     let in_order =
-        shedding::order(&candidates, strangers_share, rand::random).into_iter().map(|at| places[at]);
-    // A place may have made progress since it was looked at: then the next goes.
+        shedding::order(&candidates, unauthenticated_share, rand::random).into_iter().map(|at| slots[at]);
+    // A candidate may have made progress since it was listed. The next one is shed instead.
     let shed = in_order.filter(|(link, request)| link.shed(*request, now));
     let count = shed.take(candidates.len().div_ceil(SHED_DIVISOR)).count();
-    log::debug!("{count} connections and streams were closed to make room");
+    log::debug!("{count} connections and streams were closed to free slots");
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::budget::{Budget, Owner};
-    use crate::edge::{Party, Purpose};
+    use crate::edge::{Principal, Purpose};
     use futures_util::future::AbortHandle;
     use std::time::Duration;
 
@@ -143,11 +143,11 @@ mod tests {
     }
 
     fn is_cut(link: &Link) -> bool {
-        link.with(|connection| connection.cut_reason().is_some())
+        link.with(|connection| connection.close_reason().is_some())
     }
 
     #[actix_web::test]
-    async fn at_the_cap_the_stalest_makes_room() {
+    async fn a_full_listener_sheds_the_stalest_connection() {
         let story = begin(2);
         let oldest = story.admit(0).unwrap();
         let second = story.admit(1000).unwrap();
@@ -156,10 +156,10 @@ mod tests {
     }
 
     #[actix_web::test]
-    async fn whoever_waits_for_an_answer_is_not_shed_for_a_newcomer() {
+    async fn a_client_that_waits_for_its_response_is_not_shed() {
         let story = begin(1);
         let busy = story.admit(0).unwrap();
-        busy.claim(busy.begin(false, story.now).unwrap(), Party::Operator, Purpose::Call).unwrap();
+        busy.claim(busy.begin(false, story.now).unwrap(), Principal::Operator, Purpose::Call).unwrap();
         assert!(story.admit(60_000).is_none());
         assert!(!is_cut(&busy));
         drop(busy);
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[actix_web::test]
-    async fn the_time_of_every_connection_is_looked_at_and_closed_ones_are_forgotten() {
+    async fn the_sweep_checks_every_deadline_and_removes_closed_connections() {
         let story = begin(2);
         let (slow, gone) = (story.admit(0).unwrap(), story.admit(0).unwrap());
         drop(gone);
@@ -176,10 +176,10 @@ mod tests {
         assert_eq!(story.registry.lock().links.len(), 1);
     }
 
-    /// At the cap a worker once shed only its own connections: one whose thread was held up while the others took all
-    /// seats had nothing to shed, and turned clients away beside any number of idle connections.
+    /// Regression test: a worker used to shed only its own connections. If it was delayed while the others took all
+    /// slots, it refused clients despite any number of idle connections.
     #[actix_web::test]
-    async fn a_worker_without_connections_makes_room_among_those_of_another() {
+    async fn a_worker_without_connections_sheds_those_of_another() {
         let story = begin(2);
         std::thread::scope(|workers| {
             let all = workers.spawn(|| (story.admit(0).unwrap(), story.admit(1000).unwrap()));
@@ -211,7 +211,7 @@ mod tests {
         let story = begin(1);
         let link = story.admit(0).unwrap();
         let request = link.begin(true, story.now).unwrap();
-        link.claim(request, Party::Operator, Purpose::Call).unwrap();
+        link.claim(request, Principal::Operator, Purpose::Call).unwrap();
         link.report(request, |progress| progress.wait(story.now));
         assert!(story.admit(999).is_none());
         assert!(story.admit(1000).is_some());
@@ -222,13 +222,13 @@ mod tests {
     async fn a_stream_is_shed_without_the_others_of_its_connection_and_is_not_served_afterwards() {
         let story = begin(2);
         let link = story.admit(0).unwrap();
-        let [(unsigned, reset), (poll, kept)] = [None, story.registry.seat(story.now)].map(|seat| {
+        let [(unsigned, reset), (poll, kept)] = [None, story.registry.slot(story.now)].map(|slot| {
             let (abort, _) = AbortHandle::new_pair();
-            (link.begin_stream(seat, abort.clone(), story.now).unwrap(), abort)
+            (link.begin_stream(slot, abort.clone(), story.now).unwrap(), abort)
         });
-        link.claim(poll, Party::Operator, Purpose::Poll).unwrap();
+        link.claim(poll, Principal::Operator, Purpose::Poll).unwrap();
         assert!(story.admit(0).is_some());
         assert!(reset.is_aborted() && !kept.is_aborted() && !is_cut(&link));
-        assert!(link.claim(unsigned, Party::Operator, Purpose::Call).is_err());
+        assert!(link.claim(unsigned, Principal::Operator, Purpose::Call).is_err());
     }
 }

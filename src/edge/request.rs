@@ -1,8 +1,8 @@
-//! One request on its connection: when it begins, when its body is read, and when the last of its answer has left.
+//! Tracks one request on its connection: its start, the end of its body and the end of its response.
 
 use super::limits::PIECE_BYTES_MAX;
 use super::link::{Link, RequestNumber};
-use super::shares::{Party, Purpose, ShareUsedUp};
+use super::shares::{Principal, Purpose, ShareUsedUp};
 use actix_http::error::PayloadError;
 use actix_http::{BoxedPayloadStream, ConnectionType, Payload, Request, Response};
 use actix_web::body::{BodySize, BoxBody, MessageBody};
@@ -16,32 +16,36 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Instant;
 
-/// Moves a request from the share of strangers to that of `party`, until its answer has left. To be called before the request
-/// has any effect, because a stranger's request can be dropped at any moment.
-pub(crate) fn claim(request: &HttpRequest, party: Party, purpose: Purpose) -> Result<(), ShareUsedUp> {
+/// Moves a request from the unauthenticated share to that of `principal`, until its response is sent. Call it before the
+/// request has any effect, because an unauthenticated request can be dropped at any moment.
+pub(crate) fn claim(
+    request: &HttpRequest,
+    principal: Principal,
+    purpose: Purpose,
+) -> Result<(), ShareUsedUp> {
     request
         .extensions()
-        .get::<Tracker>()
-        .map_or(Ok(()), |Tracker { link, number }| link.claim(*number, party, purpose))
+        .get::<ProgressReporter>()
+        .map_or(Ok(()), |ProgressReporter { link, number }| link.claim(*number, principal, purpose))
 }
 
-/// A request that was begun and whose answer has not left completely.
+/// A request whose response is not fully sent yet.
 #[derive(Debug)]
 pub(super) struct InProgress {
-    tracker: Tracker,
-    /// Whether the client asked for another protocol. It is answered in this one, on a connection that then ends: what
-    /// follows such a request has no length.
+    reporter: ProgressReporter,
+    /// Whether the client asked for a protocol upgrade. The response uses HTTP/1.1 and closes the connection, because
+    /// the bytes after such a request have no length.
     asked_for_upgrade: bool,
 }
 
 /// Reports the progress of a request to its connection.
 #[derive(Debug, Clone)]
-struct Tracker {
+struct ProgressReporter {
     link: Arc<Link>,
     number: RequestNumber,
 }
 
-impl Tracker {
+impl ProgressReporter {
     fn wait(&self) {
         self.link.report(self.number, |progress| progress.wait(Instant::now()));
     }
@@ -52,39 +56,40 @@ impl Tracker {
 }
 
 impl InProgress {
-    /// Begins a request of HTTP/1.1 whose head is complete; `None` if its connection was cut before, perhaps by another thread.
+    /// Begins an HTTP/1.1 request whose head is complete; `None` if the connection was closed, possibly by another
+    /// thread.
     pub(super) fn begin(link: Arc<Link>, request: &mut Request) -> Option<InProgress> {
         let number = link.begin(!matches!(request.payload(), Payload::None), Instant::now())?;
         let asked_for_upgrade =
             request.headers().contains_key(UPGRADE) || request.method() == Method::CONNECT;
-        let in_progress = InProgress { tracker: Tracker { link, number }, asked_for_upgrade };
+        let in_progress = InProgress { reporter: ProgressReporter { link, number }, asked_for_upgrade };
         in_progress.watch_request(request);
         Some(in_progress)
     }
 
-    /// A request of HTTP/2 that `link` has begun.
+    /// Wraps an HTTP/2 request that `link` has begun.
     pub(super) fn of_stream(link: Arc<Link>, number: RequestNumber) -> InProgress {
-        InProgress { tracker: Tracker { link, number }, asked_for_upgrade: false }
+        InProgress { reporter: ProgressReporter { link, number }, asked_for_upgrade: false }
     }
 
     /// Measures the progress of the body, and lets the application [`claim`] the request.
     pub(super) fn watch_request(&self, request: &mut Request) {
-        request.extensions_mut().insert(self.tracker.clone());
+        request.extensions_mut().insert(self.reporter.clone());
         let payload = request.take_payload();
         if !matches!(payload, Payload::None) {
             let left = announced(request);
-            let body = WatchedBody { left, payload, tracker: self.tracker.clone(), is_read: false };
+            let body = WatchedBody { left, payload, reporter: self.reporter.clone(), is_read: false };
             let body: BoxedPayloadStream = Box::pin(body);
             *request.payload() = Payload::from(body);
         }
     }
 
-    /// `None` for the request of a stranger.
-    pub(super) fn party(&self) -> Option<Party> {
-        self.tracker.link.party_of(self.tracker.number)
+    /// `None` for an unauthenticated request.
+    pub(super) fn principal(&self) -> Option<Principal> {
+        self.reporter.link.principal_of(self.reporter.number)
     }
 
-    /// Ends it without its body, which is refused.
+    /// Ends a request whose body is refused.
     pub(super) fn refuse(link: &Link) {
         let now = Instant::now();
         link.with(|connection| {
@@ -94,29 +99,29 @@ impl InProgress {
         });
     }
 
-    /// The answer over HTTP/1.1. It closes a connection on which the next head could not be found.
-    pub(super) fn answer(self, mut response: Response<BoxBody>) -> Response<Answer> {
-        if self.asked_for_upgrade || !self.tracker.link.with(|connection| connection.is_body_read()) {
+    /// Prepares an HTTP/1.1 response. It closes the connection if the start of the next head cannot be found.
+    pub(super) fn answer(self, mut response: Response<BoxBody>) -> Response<ResponseBody> {
+        if self.asked_for_upgrade || !self.reporter.link.with(|connection| connection.is_body_read()) {
             response.head_mut().set_connection_type(ConnectionType::Close);
         }
         self.watch_answer(response)
     }
 
-    /// Lets the answer go, in pieces; with its last one the request ends.
-    pub(super) fn watch_answer(self, response: Response<BoxBody>) -> Response<Answer> {
-        // The first piece is not asked for while earlier answers fill the socket.
-        self.tracker.wait();
-        response.map_body(|_, body| Answer { body, rest: Bytes::new(), last_bytes: 0, request: self })
+    /// Sends the response in pieces. The request ends with the last piece.
+    pub(super) fn watch_answer(self, response: Response<BoxBody>) -> Response<ResponseBody> {
+        // The first piece is not polled while earlier responses fill the socket.
+        self.reporter.wait();
+        response.map_body(|_, body| ResponseBody { body, rest: Bytes::new(), last_bytes: 0, request: self })
     }
 }
 
 impl Drop for InProgress {
     fn drop(&mut self) {
-        self.tracker.link.end(self.tracker.number, Instant::now());
+        self.reporter.link.end(self.reporter.number, Instant::now());
     }
 }
 
-/// The length of the body; `None` if its end is marked. A request for another protocol has none but what it announces.
+/// The length of the body; `None` if it is chunked. An upgrade request has only the body that its headers announce.
 fn announced(request: &Request) -> Option<u64> {
     if request.version() == Version::HTTP_2 {
         return None;
@@ -129,11 +134,11 @@ fn announced(request: &Request) -> Option<u64> {
     }
 }
 
-/// A body that reports its end, or that no more of it is wanted.
+/// A request body that notifies the connection when it ends or is dropped.
 struct WatchedBody {
     payload: Payload,
     left: Option<u64>,
-    tracker: Tracker,
+    reporter: ProgressReporter,
     is_read: bool,
 }
 
@@ -149,18 +154,18 @@ impl Stream for WatchedBody {
         let next = Pin::new(&mut body.payload).poll_next(context);
         match &next {
             Poll::Ready(Some(Ok(chunk))) => {
-                body.tracker.advance(chunk.len());
+                body.reporter.advance(chunk.len());
                 if let Some(left) = &mut body.left {
                     *left = left.saturating_sub(chunk.len() as u64);
                     body.is_read = *left == 0;
                 }
             }
             Poll::Ready(None) => {
-                body.tracker.advance(0);
+                body.reporter.advance(0);
                 body.is_read = true;
             }
             Poll::Ready(Some(Err(_))) => {}
-            Poll::Pending => body.tracker.wait(),
+            Poll::Pending => body.reporter.wait(),
         }
         next
     }
@@ -168,22 +173,22 @@ impl Stream for WatchedBody {
 
 impl Drop for WatchedBody {
     fn drop(&mut self) {
-        self.tracker.advance(0);
-        self.tracker.link.with(|connection| connection.end_body(self.is_read, Instant::now()));
+        self.reporter.advance(0);
+        self.reporter.link.with(|connection| connection.end_body(self.is_read, Instant::now()));
     }
 }
 
-/// The body of an answer.
-pub(super) struct Answer {
+/// A response body that is sent in pieces and reports its progress.
+pub(super) struct ResponseBody {
     body: BoxBody,
-    /// What is left of a long piece.
+    /// The remainder of a long piece.
     rest: Bytes,
     /// The length of the last piece. The connection has sent it when it asks for the next one.
     last_bytes: usize,
     request: InProgress,
 }
 
-impl MessageBody for Answer {
+impl MessageBody for ResponseBody {
     type Error = <BoxBody as MessageBody>::Error;
 
     fn size(&self) -> BodySize {
@@ -195,7 +200,7 @@ impl MessageBody for Answer {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Bytes, Self::Error>>> {
         let answer = self.get_mut();
-        answer.request.tracker.advance(std::mem::take(&mut answer.last_bytes));
+        answer.request.reporter.advance(std::mem::take(&mut answer.last_bytes));
         if answer.rest.is_empty() {
             match Pin::new(&mut answer.body).poll_next(context) {
                 Poll::Ready(Some(Ok(piece))) => answer.rest = piece,
@@ -203,7 +208,7 @@ impl MessageBody for Answer {
             }
         }
         answer.last_bytes = answer.rest.len().min(PIECE_BYTES_MAX);
-        answer.request.tracker.wait();
+        answer.request.reporter.wait();
         Poll::Ready(Some(Ok(answer.rest.split_to(answer.last_bytes))))
     }
 }

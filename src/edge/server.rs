@@ -1,11 +1,11 @@
-//! An HTTP server whose connections are watched.
+//! An HTTP server that enforces deadlines and limits on its connections.
 
+use super::bound_socket::BoundSocket;
 use super::capacity::Capacity;
 use super::handshakes::Handshakes;
-use super::http2::{self, Serving};
+use super::http2::{self, WorkerServices};
 use super::limits::{CLIENT_SILENCE, LEFTOVER_TIMEOUT};
 use super::link::Link;
-use super::place::Place;
 use super::registry::Registry;
 use super::request::InProgress;
 use super::shedding::Source;
@@ -34,35 +34,35 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// Where a server listens, how, and for how many.
+/// The socket, TLS settings and limits of a server.
 pub(crate) struct Listener {
-    /// What the log calls it.
+    /// Its name in the log.
     pub(crate) name: &'static str,
     /// The bound socket.
-    pub(crate) place: Place,
-    /// What it shows to clients of a port, which then speaks TLS.
+    pub(crate) bound: BoundSocket,
+    /// The certificate, if the TCP port uses TLS.
     pub(crate) certificate: Option<Arc<Certificate>>,
     /// Threads; `None` for one per core.
     pub(crate) workers: Option<usize>,
     /// How long requests in progress have to finish after a stop was asked for.
     pub(crate) drain_s: u64,
-    /// For how many connections there is room.
+    /// The connection limit.
     pub(crate) capacity: Arc<Capacity>,
-    /// Takes account of the memory of long heads.
+    /// Accounts for the memory of long heads.
     pub(crate) requests: Arc<Budget>,
-    /// Where its threads show that they make progress.
+    /// Receives the heartbeats of its threads.
     pub(crate) beats: Beats,
 }
 
-/// Serves `app` at a listener. A head with `Expect: 100-continue` is first shown to `judge`: only if it is accepted is
-/// the client told to send its body.
+/// Serves `app` on a listener. A head with `Expect: 100-continue` goes to `check_expect` first, and the client is asked for
+/// its body only if that accepts it.
 ///
 /// # Errors
 /// The sockets cannot be used, or the system refuses a thread.
 pub(crate) fn serve<App, Factory, Init>(
     listener: Listener,
     app: App,
-    judge: impl Fn(&Request) -> Result<(), Response<BoxBody>> + Clone + Send + 'static,
+    check_expect: impl Fn(&Request) -> Result<(), Response<BoxBody>> + Clone + Send + 'static,
 ) -> io::Result<Server>
 where
     App: Fn() -> Init + Clone + Send + 'static,
@@ -70,68 +70,73 @@ where
     Factory: ServiceFactory<Request, Config = AppConfig, Response = ServiceResponse, Error = Error> + 'static,
     Factory::InitError: std::fmt::Debug,
 {
-    let Listener { name, place, certificate, workers, drain_s, capacity, requests, beats } = listener;
+    let Listener { name, bound, certificate, workers, drain_s, capacity, requests, beats } = listener;
     let mut server = ServerBuilder::new()
         .shutdown_timeout(drain_s)
-        // The registry counts them: at its cap it makes room instead of waiting for it.
+        // The registry enforces the limit: when full, it sheds connections instead of waiting.
         .max_concurrent_connections(usize::MAX)
         .disable_signals();
     if let Some(workers) = workers {
         server = server.workers(workers);
     }
     let stopping = server.graceful_shutdown_signal();
-    let watch = Watch { registry: Registry::start(capacity), requests, beats };
-    match place {
-        Place::Tcp(listeners) => {
+    let admission = Admission { registry: Registry::start(capacity), requests, beats };
+    match bound {
+        BoundSocket::Tcp(listeners) => {
             let handshakes =
                 certificate.map(|certificate| Handshakes::start(certificate, workers)).transpose()?;
             for listener in listeners {
-                let (app, judge, stopping) = (app.clone(), judge.clone(), stopping.clone());
-                let watch = watch.clone();
+                let (app, check_expect, stopping) = (app.clone(), check_expect.clone(), stopping.clone());
+                let admission = admission.clone();
                 server = match handshakes.clone() {
                     None => server.listen(name, listener, move || {
-                        watch.clone().service(prepare).map(plain).and_then(http(
+                        admission.clone().service(prepare).map(plain).and_then(http(
                             app(),
-                            judge.clone(),
+                            check_expect.clone(),
                             stopping.clone(),
                         ))
                     })?,
                     Some(handshakes) => server.listen(name, listener, move || {
-                        let (registry, handshakes) = (Arc::clone(&watch.registry), Arc::clone(&handshakes));
+                        let (registry, handshakes) =
+                            (Arc::clone(&admission.registry), Arc::clone(&handshakes));
                         let either =
-                            https(app.clone(), judge.clone(), stopping.clone(), registry, handshakes);
-                        watch.clone().service(prepare).and_then(either)
+                            https(app.clone(), check_expect.clone(), stopping.clone(), registry, handshakes);
+                        admission.clone().service(prepare).and_then(either)
                     })?,
                 };
             }
         }
-        Place::Unix(listener) => {
+        BoundSocket::Unix(listener) => {
             server = server.listen_uds(name, listener, move || {
                 let local = |_: &UnixStream| Source::default();
-                watch.clone().service(local).map(plain).and_then(http(app(), judge.clone(), stopping.clone()))
+                admission.clone().service(local).map(plain).and_then(http(
+                    app(),
+                    check_expect.clone(),
+                    stopping.clone(),
+                ))
             })?;
         }
     }
     Ok(server.run())
 }
 
-/// What connections are watched with.
+/// The state that a listener needs to admit connections.
 #[derive(Clone)]
-struct Watch {
+struct Admission {
     registry: Arc<Registry>,
     requests: Arc<Budget>,
     beats: Beats,
 }
 
-impl Watch {
-    /// Gives each socket a place. `prepare` sets the socket up and returns where it comes from.
+impl Admission {
+    /// Admits each socket to the registry. `prepare` sets the socket up and returns its source address.
     fn service<Io>(
         self,
         prepare: fn(&Io) -> Source,
     ) -> impl ServiceFactory<Io, Config = (), Response = (Io, Arc<Link>), Error = DispatchError, InitError = ()>
     {
         fn_factory(move || {
-            let Watch { registry, requests, beats } = self.clone();
+            let Admission { registry, requests, beats } = self.clone();
             beats.watch_this_thread(HTTP_WORKER);
             ready(Ok(fn_service(move |io: Io| {
                 let link =
@@ -145,17 +150,17 @@ impl Watch {
     }
 }
 
-/// What HTTP is spoken over.
-type Watched<Io> = (Stream<Io>, Protocol, Option<SocketAddr>);
+/// A watched socket with its protocol and peer address.
+type AdmittedStream<Io> = (Stream<Io>, Protocol, Option<SocketAddr>);
 
-fn plain<Io: AsyncRead + AsyncWrite + Unpin>((io, link): (Io, Arc<Link>)) -> Watched<Io> {
+fn plain<Io: AsyncRead + AsyncWrite + Unpin>((io, link): (Io, Arc<Link>)) -> AdmittedStream<Io> {
     (Stream::new(io, link), Protocol::Http1, None)
 }
 
-/// From a socket with a place to the requests on it, in the version of HTTP that its client chooses in the handshake.
+/// Serves an admitted socket over TLS, with the HTTP version that the client chooses in the handshake.
 fn https<Factory, Init>(
     app: impl Fn() -> Init + 'static,
-    judge: impl Fn(&Request) -> Result<(), Response<BoxBody>> + Clone + 'static,
+    check_expect: impl Fn(&Request) -> Result<(), Response<BoxBody>> + Clone + 'static,
     stopping: GracefulShutdownSignal,
     registry: Arc<Registry>,
     handshakes: Arc<Handshakes>,
@@ -165,25 +170,26 @@ where
     Factory: ServiceFactory<Request, Config = AppConfig, Response = ServiceResponse, Error = Error> + 'static,
     Factory::InitError: std::fmt::Debug,
 {
-    let (http1, requests) = (http(app(), judge.clone(), stopping.clone()), requests(app()));
+    let (http1, requests) = (http(app(), check_expect.clone(), stopping.clone()), requests(app()));
     fn_factory(move || {
         let (http1, app) = (http1.new_service(()), requests.new_service(()));
-        let (judge, stopping, registry) = (judge.clone(), stopping.clone(), Arc::clone(&registry));
+        let (check_expect, stopping, registry) =
+            (check_expect.clone(), stopping.clone(), Arc::clone(&registry));
         let handshakes = Arc::clone(&handshakes);
         async move {
             let http1 = Rc::new(http1.await?);
             let app = app.await.map_err(|error| log::error!("HTTP/2 cannot be served: {error:?}"))?;
-            let serving = Rc::new(Serving { app, judge, stopping, registry });
+            let services = Rc::new(WorkerServices { app, check_expect, stopping, registry });
             Ok(fn_service(move |(tcp, link): (TcpStream, Arc<Link>)| {
                 let handshakes = Arc::clone(&handshakes);
-                let (http1, serving) = (Rc::clone(&http1), Rc::clone(&serving));
+                let (http1, services) = (Rc::clone(&http1), Rc::clone(&services));
                 async move {
-                    // Boxed, as the connection's task would keep the room for both for all its life.
+                    // Boxed, or the connection's task would reserve memory for both for its whole lifetime.
                     let tls = Box::new(Box::pin(handshakes.secure(tcp, &link)).await?);
                     let is_http2 = tls.get_ref().1.alpn_protocol() == Some(HTTP2);
                     let stream = Stream::new(tls, link);
                     if is_http2 {
-                        Ok(http2::serve(stream, serving).await?)
+                        Ok(http2::serve(stream, services).await?)
                     } else {
                         http1.call((stream, Protocol::Http1, None)).await
                     }
@@ -193,7 +199,7 @@ where
     })
 }
 
-/// The application, whose errors are answers.
+/// The application, with its errors converted to responses.
 pub(super) fn requests<Factory>(
     app: impl IntoServiceFactory<Factory, Request> + 'static,
 ) -> impl ServiceFactory<
@@ -210,12 +216,12 @@ where
         .map_err(|error| Response::from(error.error_response()))
 }
 
-/// From a watched socket to the requests on it.
+/// Serves HTTP/1.1 on a watched socket.
 fn http<Io, Factory>(
     app: impl IntoServiceFactory<Factory, Request> + 'static,
-    judge: impl Fn(&Request) -> Result<(), Response<BoxBody>> + Clone + 'static,
+    check_expect: impl Fn(&Request) -> Result<(), Response<BoxBody>> + Clone + 'static,
     stopping: GracefulShutdownSignal,
-) -> impl ServiceFactory<Watched<Io>, Config = (), Response = (), Error = DispatchError, InitError = ()>
+) -> impl ServiceFactory<AdmittedStream<Io>, Config = (), Response = (), Error = DispatchError, InitError = ()>
 where
     Io: AsyncRead + AsyncWrite + Unpin + 'static,
     Factory: ServiceFactory<Request, Config = AppConfig, Response = ServiceResponse, Error = Error> + 'static,
@@ -226,7 +232,7 @@ where
         let in_progress = link.and_then(|link| InProgress::begin(link, &mut request));
         let begun = in_progress.map(|in_progress| (in_progress, Service::call(app, request)));
         async move {
-            let (in_progress, response) = begun.ok_or_else(cut_before)?;
+            let (in_progress, response) = begun.ok_or_else(shed_response)?;
             let response: ServiceResponse = response.await?;
             Ok(in_progress.answer(response.into()))
         }
@@ -236,38 +242,38 @@ where
             let stopping = stopping.clone();
             async move { stopping.notified().await }
         })
-        // Both are timed by the registry: here, only the first head of a connection would be.
+        // The registry enforces both deadlines. actix would time only the first head of a connection.
         .keep_alive(KeepAlive::Os)
         .client_request_timeout(Duration::ZERO)
         .client_disconnect_timeout(LEFTOVER_TIMEOUT)
-        // A client that hangs up frees what its poll holds at once.
+        // A disconnect frees the resources of a poll at once.
         .h1_allow_half_closed(false)
         .on_connect_ext(|stream: &Stream<Io>, data| {
             data.insert(Arc::clone(stream.link()));
         })
-        .expect(fn_service(move |request: Request| ready(expect(&judge, request))))
+        .expect(fn_service(move |request: Request| ready(expect(&check_expect, request))))
         .finish(watched)
 }
 
-/// The answer to a request that came when its connection had made room for another. Nothing was done.
-fn cut_before() -> Response<BoxBody> {
+/// The response to a request that arrived after its connection was shed. The request was not applied.
+fn shed_response() -> Response<BoxBody> {
     let mut answer = Response::new(StatusCode::SERVICE_UNAVAILABLE);
     answer.head_mut().set_connection_type(ConnectionType::Close);
     answer
 }
 
-/// Lets a request through whose client waits for the word to send its body, or answers it at once.
+/// Handles `Expect: 100-continue`: lets the request through, or refuses it at once.
 fn expect(
-    judge: &impl Fn(&Request) -> Result<(), Response<BoxBody>>,
+    check_expect: &impl Fn(&Request) -> Result<(), Response<BoxBody>>,
     request: Request,
 ) -> Result<Request, Response<BoxBody>> {
-    match judge(&request) {
+    match check_expect(&request) {
         Ok(()) => Ok(request),
         Err(mut refusal) => {
             if let Some(link) = request.conn_data::<Arc<Link>>() {
                 InProgress::refuse(link);
             }
-            // Whether the body comes is the client's choice: only a new connection is sure to begin with a head.
+            // The client may send the body anyway, so only a new connection is sure to start with a head.
             refusal.head_mut().set_connection_type(ConnectionType::Close);
             Err(refusal)
         }
@@ -275,21 +281,21 @@ fn expect(
 }
 
 fn prepare(stream: &TcpStream) -> Source {
-    notice_dead_clients(stream);
+    set_dead_client_timeouts(stream);
     stream.peer_addr().map(|addr| Source::of(addr.ip())).unwrap_or_default()
 }
 
-/// Has the kernel close a connection whose client has vanished, or takes nothing of an answer for too long:
-/// either would hold its memory without end.
-fn notice_dead_clients(stream: &TcpStream) {
+/// Makes the kernel close a connection whose client has vanished or reads nothing for too long. Either would hold
+/// memory indefinitely.
+fn set_dead_client_timeouts(stream: &TcpStream) {
     let socket = SockRef::from(stream);
     let keepalive = TcpKeepalive::new().with_time(CLIENT_SILENCE).with_interval(CLIENT_SILENCE / 4);
     let set = socket
         .set_tcp_keepalive(&keepalive)
         .and_then(|()| socket.set_tcp_user_timeout(Some(CLIENT_SILENCE)))
-        // Small answers leave at once.
+        // Send small responses without delay.
         .and_then(|()| stream.set_nodelay(true));
     if let Err(error) = set {
-        log::debug!("a connection is without a time limit: {error}");
+        log::debug!("cannot set the timeouts of a connection: {error}");
     }
 }

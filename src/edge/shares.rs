@@ -1,15 +1,16 @@
-//! How many of a listener's places the requests of one party may hold.
+//! How many slots of a listener the requests of one principal may hold.
 //!
-//! The rule is the dynamic threshold of the memory budgets: a party may hold a multiple of what is free, so the next party finds
-//! room. Polls are counted apart from other calls, so a key whose polls are at their limit can still write.
+//! The rule is the dynamic threshold of the memory budgets: a principal may hold a multiple of the free slots, so the
+//! next principal always finds some. Polls are counted separately from other calls, so a key whose polls are at their
+//! limit can still write.
 
-use super::limits::{ASSURED_DIVISOR, NO_POLLS_DIVISOR, SHARE_PER_FREE_PLACE, STRANGERS_DIVISOR};
+use super::limits::{ASSURED_DIVISOR, NO_POLLS_DIVISOR, SHARE_PER_FREE_SLOT, UNAUTHENTICATED_DIVISOR};
 use std::collections::BTreeMap;
 use troupe_actors::control::{AdminTokenId, KeyId};
 
-/// The owner of a share. A request without one belongs to a stranger.
+/// The owner of a share. A request without one is unauthenticated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Party {
+pub(crate) enum Principal {
     /// An access key whose signature was verified.
     Key(KeyId),
     /// An admin token of the control plane.
@@ -22,7 +23,7 @@ pub(crate) enum Party {
     Probes,
 }
 
-/// What a place is used for.
+/// What a slot is used for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Purpose {
     /// A request that is answered as soon as possible.
@@ -31,39 +32,39 @@ pub(crate) enum Purpose {
     Poll,
 }
 
-/// The party holds its whole share.
+/// The principal already holds its whole share.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ShareUsedUp;
 
-/// The requests under way at one listener, by party.
+/// The requests in progress at one listener, by principal.
 #[derive(Debug)]
 pub(super) struct Shares {
-    places: usize,
+    slots: usize,
     taken: usize,
     polls: usize,
-    /// Parties that hold nothing are not listed.
-    held: BTreeMap<(Party, Purpose), usize>,
+    /// Principals that hold nothing are not listed.
+    held: BTreeMap<(Principal, Purpose), usize>,
 }
 
 impl Shares {
-    pub(super) fn new(places: usize) -> Shares {
-        Shares { places, taken: 0, polls: 0, held: BTreeMap::new() }
+    pub(super) fn new(slots: usize) -> Shares {
+        Shares { slots, taken: 0, polls: 0, held: BTreeMap::new() }
     }
 
-    pub(super) fn take(&mut self, party: Party, purpose: Purpose) -> Result<(), ShareUsedUp> {
-        let held = self.held.get(&(party, purpose)).copied().unwrap_or(0);
+    pub(super) fn take(&mut self, principal: Principal, purpose: Purpose) -> Result<(), ShareUsedUp> {
+        let held = self.held.get(&(principal, purpose)).copied().unwrap_or(0);
         if held >= self.share(purpose) {
             return Err(ShareUsedUp);
         }
-        self.held.insert((party, purpose), held + 1);
+        self.held.insert((principal, purpose), held + 1);
         self.taken += 1;
         self.polls += usize::from(purpose == Purpose::Poll);
         Ok(())
     }
 
-    pub(super) fn give_back(&mut self, party: Party, purpose: Purpose) {
-        if let Some(held @ 2..) = self.held.remove(&(party, purpose)) {
-            self.held.insert((party, purpose), held - 1);
+    pub(super) fn release(&mut self, principal: Principal, purpose: Purpose) {
+        if let Some(held @ 2..) = self.held.remove(&(principal, purpose)) {
+            self.held.insert((principal, purpose), held - 1);
         }
         self.taken -= 1;
         self.polls -= usize::from(purpose == Purpose::Poll);
@@ -74,13 +75,13 @@ impl Shares {
     }
 
     fn share(&self, purpose: Purpose) -> usize {
-        let all_but = |divisor| self.places - self.places / divisor;
-        let free = all_but(STRANGERS_DIVISOR).saturating_sub(self.taken);
+        let all_but = |divisor| self.slots - self.slots / divisor;
+        let free = all_but(UNAUTHENTICATED_DIVISOR).saturating_sub(self.taken);
         let (free, assured) = match purpose {
-            Purpose::Call => (free, self.places.div_ceil(ASSURED_DIVISOR)),
+            Purpose::Call => (free, self.slots.div_ceil(ASSURED_DIVISOR)),
             Purpose::Poll => (free.min(all_but(NO_POLLS_DIVISOR) - self.polls), 0),
         };
-        free.saturating_mul(SHARE_PER_FREE_PLACE).max(assured)
+        free.saturating_mul(SHARE_PER_FREE_SLOT).max(assured)
     }
 }
 
@@ -89,8 +90,8 @@ mod tests {
     use super::*;
     use crate::edge::limits::CONNECTIONS_MAX_DEFAULT;
 
-    fn key(number: u8) -> Party {
-        Party::Key(KeyId([number; 12]))
+    fn key(number: u8) -> Principal {
+        Principal::Key(KeyId([number; 12]))
     }
 
     fn take_all(shares: &mut Shares, number: u8, purpose: Purpose) -> usize {
@@ -98,11 +99,11 @@ mod tests {
     }
 
     #[test]
-    fn polls_leave_room_for_other_keys_and_shares_even_out_as_polls_are_renewed() {
+    fn polls_leave_slots_for_other_keys_and_shares_even_out_as_polls_are_renewed() {
         let mut shares = Shares::new(CONNECTIONS_MAX_DEFAULT);
         assert_eq!([0, 1].map(|number| take_all(&mut shares, number, Purpose::Poll)), [10_240, 1707]);
         for _ in 0..10_240 {
-            shares.give_back(key(0), Purpose::Poll);
+            shares.release(key(0), Purpose::Poll);
             take_all(&mut shares, 0, Purpose::Poll);
             take_all(&mut shares, 1, Purpose::Poll);
         }
@@ -110,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn no_number_of_keys_takes_the_places_that_another_key_needs_for_its_calls() {
+    fn no_number_of_keys_takes_the_slots_that_another_key_needs_for_its_calls() {
         let mut shares = Shares::new(CONNECTIONS_MAX_DEFAULT);
         assert_eq!(
             (0..100).map(|number| take_all(&mut shares, number, Purpose::Poll)).sum::<usize>(),

@@ -1,12 +1,12 @@
-//! Which places are taken back when a listener is full.
+//! The order in which a full listener reclaims slots.
 //!
-//! 1. Those of strangers, as far as all strangers together exceed their share.
+//! 1. Unauthenticated slots, as far as together they exceed their share.
 //! 2. Idle connections and stalled requests of keys and tokens.
-//! 3. The remaining ones of strangers. Every client is a stranger until its first request is verified.
+//! 3. The remaining unauthenticated slots. A client is unauthenticated until its first request is verified.
 //!
-//! In each step the holder with the most candidates loses first, and it loses the place that lags most.
+//! In each step, the holder with the most candidates loses first, and it loses the slot that lags most.
 
-use super::shares::Party;
+use super::shares::Principal;
 use std::cmp::Reverse;
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;
@@ -28,10 +28,10 @@ impl Source {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Holder {
     Stranger(Source),
-    Party(Party),
+    Principal(Principal),
 }
 
-/// A place that may be taken back.
+/// A slot that may be reclaimed.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Candidate {
     pub(super) holder: Holder,
@@ -42,13 +42,13 @@ pub(super) struct Candidate {
 /// The indexes of `candidates` in the order in which they are shed. `random` returns numbers from 0 to 1.
 pub(super) fn order(
     candidates: &[Candidate],
-    strangers_share: usize,
+    unauthenticated_share: usize,
     mut random: impl FnMut() -> f64,
 ) -> Vec<usize> {
-    // By age, the handshake of the most distant client would always lose. So handshakes get random lags, all of them below
-    // those of the older half of the strangers.
+    // Ordered by age, the handshake of the most distant client would always lose. So handshakes get random lags, all
+    // below those of the older half of the unauthenticated slots.
     let mut lags: Vec<Duration> =
-        candidates.iter().filter(|one| one.is_stranger()).map(|one| one.lag).collect();
+        candidates.iter().filter(|one| one.is_unauthenticated()).map(|one| one.lag).collect();
     lags.sort_unstable();
     let median = lags.get(lags.len() / 2).copied().unwrap_or_default();
     let mut lag_of = |one: &Candidate| if one.is_in_handshake { median.mul_f64(random()) } else { one.lag };
@@ -57,17 +57,17 @@ pub(super) fn order(
     all.sort_unstable();
     let by_holder = all.chunk_by(|(one, ..), (other, ..)| one == other);
     let mut ranked: Vec<_> = by_holder
-        .flat_map(|places| places.iter().enumerate().map(|(rank, (_, lag, at))| (Reverse((rank, *lag)), *at)))
+        .flat_map(|slots| slots.iter().enumerate().map(|(rank, (_, lag, at))| (Reverse((rank, *lag)), *at)))
         .collect();
     ranked.sort_unstable();
     let (strangers, parties): (Vec<usize>, Vec<usize>) =
-        ranked.into_iter().map(|(_, at)| at).partition(|at| candidates[*at].is_stranger());
-    let (excess, within_share) = strangers.split_at(strangers.len().saturating_sub(strangers_share));
+        ranked.into_iter().map(|(_, at)| at).partition(|at| candidates[*at].is_unauthenticated());
+    let (excess, within_share) = strangers.split_at(strangers.len().saturating_sub(unauthenticated_share));
     [excess, &parties, within_share].concat()
 }
 
 impl Candidate {
-    fn is_stranger(&self) -> bool {
+    fn is_unauthenticated(&self) -> bool {
         matches!(self.holder, Holder::Stranger(_))
     }
 }
@@ -83,9 +83,10 @@ mod tests {
     }
 
     #[test]
-    fn strangers_lose_what_exceeds_their_share_and_then_the_party_with_most_places_loses() {
-        let of = |party, lag_s| Candidate { holder: Holder::Party(party), ..stranger("::", lag_s) };
-        let parties = [of(Party::Scraper, 60), of(Party::Operator, 5), of(Party::Operator, 6)];
+    fn unauthenticated_clients_lose_their_excess_and_then_the_principal_with_most_slots_loses() {
+        let of =
+            |principal, lag_s| Candidate { holder: Holder::Principal(principal), ..stranger("::", lag_s) };
+        let parties = [of(Principal::Scraper, 60), of(Principal::Operator, 5), of(Principal::Operator, 6)];
         let strangers = [1, 2, 3].map(|lag_s| stranger("::", lag_s));
         assert_eq!(order(&[parties, strangers].concat(), 1, rand::random), [5, 4, 2, 0, 1, 3]);
     }

@@ -1,10 +1,10 @@
-//! A socket whose connection is watched: it ends when its time is over, and reads no further ahead than it may.
+//! A socket wrapper that enforces the deadlines of its connection and limits read-ahead.
 //!
-//! What a client sends while its answer is being made is kept here as it came, and heads are handed over a few at a time: a request
-//! that was taken out of its bytes is much larger than they are. While a client does not take its answers, nothing more is read from it: the answers
-//! to what it sends meanwhile would pile up.
+//! Bytes that arrive while a response is in progress are buffered unparsed. Heads go to the parser a few at a time,
+//! because a parsed request is much larger than its bytes. Nothing is read from a client that does not read its
+//! responses, or the responses to its further requests would pile up.
 
-use super::connection::Cut;
+use super::connection::CloseReason;
 use super::limits::{AHEAD_BYTES_MAX, HEADS_AT_ONCE_MAX};
 use super::link::Link;
 use bytes::BytesMut;
@@ -24,17 +24,17 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 pub(super) struct Stream<Io> {
     io: Io,
     link: Arc<Link>,
-    /// Whether the last write left something for the next one.
-    is_write_open: Rc<Cell<bool>>,
-    /// Whether somebody wants to read as soon as nothing is left to be written.
+    /// Whether the last write was partial.
+    is_write_pending: Rc<Cell<bool>>,
+    /// Whether a reader waits for the pending write to finish.
     is_read_paused: bool,
-    /// What was read and not handed over.
+    /// Bytes read ahead and not yet passed to the parser.
     ahead: BytesMut,
-    /// Heads that were handed over without a pause in which requests are taken out of them.
+    /// Heads passed to the parser since the last pause in which it could process them.
     heads: usize,
 }
 
-/// The answer to a client whose head does not come.
+/// The response to a client whose head timed out.
 const SLOW_HEAD_ANSWER: &[u8] =
     b"HTTP/1.1 408 Request Timeout\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
 
@@ -43,37 +43,37 @@ const AHEAD_STEP_BYTES: usize = 4 << 10;
 
 impl<Io: AsyncRead + AsyncWrite + Unpin> Stream<Io> {
     pub(super) fn new(io: Io, link: Arc<Link>) -> Stream<Io> {
-        let (is_write_open, ahead) = (Rc::default(), BytesMut::new());
-        Stream { io, link, is_write_open, is_read_paused: false, ahead, heads: 0 }
+        let (is_write_pending, ahead) = (Rc::default(), BytesMut::new());
+        Stream { io, link, is_write_pending, is_read_paused: false, ahead, heads: 0 }
     }
 
     pub(super) fn link(&self) -> &Arc<Link> {
         &self.link
     }
 
-    /// Whether the last write left something for the next one, now and later.
-    pub(super) fn is_write_open(&self) -> Rc<Cell<bool>> {
-        Rc::clone(&self.is_write_open)
+    /// A shared flag that is set while the last write was partial.
+    pub(super) fn is_write_pending(&self) -> Rc<Cell<bool>> {
+        Rc::clone(&self.is_write_pending)
     }
 
-    /// An error if the connection is cut: its driver then drops it.
-    fn end_if(&mut self, cut: Option<Cut>, context: &mut Context<'_>) -> io::Result<()> {
+    /// Returns an error if the connection is closed, which makes its driver drop it.
+    fn end_if(&mut self, cut: Option<CloseReason>, context: &mut Context<'_>) -> io::Result<()> {
         let Some(reason) = cut else { return Ok(()) };
-        if reason == Cut::SlowHead && !self.is_write_open.get() {
-            // Whether it can be told changes nothing.
+        if reason == CloseReason::SlowHead && !self.is_write_pending.get() {
+            // Best effort: the connection closes either way.
             let _ = Pin::new(&mut self.io).poll_write(context, SLOW_HEAD_ANSWER);
         }
         Err(io::ErrorKind::TimedOut.into())
     }
 
-    /// Until the socket is ready, or the connection is cut: by another thread perhaps, and at this moment.
+    /// Waits until the socket is ready or the connection is closed. Another thread may be closing it right now.
     fn wait<T>(&mut self, context: &mut Context<'_>) -> Poll<io::Result<T>> {
         let cut = self.link.wake_later(context);
         self.end_if(cut, context)?;
         Poll::Pending
     }
 
-    /// Keeps what comes while an answer is being made. Ready only if the client has gone.
+    /// Buffers bytes that arrive while a response is in progress. Ready only if the client has disconnected.
     fn read_ahead(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.ahead.len() < AHEAD_BYTES_MAX {
             let mut step = [MaybeUninit::uninit(); AHEAD_STEP_BYTES];
@@ -90,7 +90,7 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Stream<Io> {
         self.wait(context)
     }
 
-    /// Hands over what was read ahead, or reads.
+    /// Returns the bytes read ahead, or else reads from the socket.
     fn take(&mut self, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if self.ahead.is_empty() {
             return Pin::new(&mut self.io).poll_read(context, buffer);
@@ -100,7 +100,7 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Stream<Io> {
         Poll::Ready(Ok(()))
     }
 
-    /// Takes back what lies behind the last head that may be handed over now.
+    /// Moves the bytes after the last head that may be parsed now back into the read-ahead buffer.
     fn keep_what_follows(&mut self, filled: usize, buffer: &mut ReadBuf<'_>) {
         let came = &buffer.filled()[filled..];
         let Some(end) = ends_of_heads(came).nth(HEADS_AT_ONCE_MAX - 1 - self.heads) else {
@@ -117,7 +117,7 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Stream<Io> {
     }
 }
 
-/// Where heads may end: behind empty lines. Bodies have some, too; they cost a pause and nothing else.
+/// The offsets at which a head may end: after each empty line. An empty line in a body costs only a pause.
 fn ends_of_heads(bytes: &[u8]) -> impl Iterator<Item = usize> {
     let is_empty_line = |end: &usize| {
         let line = bytes[..*end].strip_suffix(b"\r").unwrap_or(&bytes[..*end]);
@@ -133,11 +133,11 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<Io> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let stream = self.get_mut();
-        let (cut, is_ahead, is_multiplexed) = stream
-            .link
-            .with(|connection| (connection.cut_reason(), connection.is_ahead(), connection.is_multiplexed()));
+        let (cut, is_ahead, is_multiplexed) = stream.link.with(|connection| {
+            (connection.close_reason(), connection.is_ahead(), connection.is_multiplexed())
+        });
         stream.end_if(cut, context)?;
-        if stream.is_write_open.get() {
+        if stream.is_write_pending.get() {
             stream.is_read_paused = true;
             return stream.wait(context);
         }
@@ -173,15 +173,15 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<Io> {
 impl<Io: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Stream<Io> {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let stream = self.get_mut();
-        let cut = stream.link.with(|connection| connection.cut_reason());
-        // What is left to be written to an idle client is the end of its answer: it leaves if it can at once.
-        stream.end_if(cut.filter(|reason| *reason != Cut::Idle), context)?;
-        stream.is_write_open.set(true);
+        let cut = stream.link.with(|connection| connection.close_reason());
+        // Bytes still to be written to an idle client are the end of its response. Send them if that does not block.
+        stream.end_if(cut.filter(|reason| *reason != CloseReason::Idle), context)?;
+        stream.is_write_pending.set(true);
         let Poll::Ready(written) = Pin::new(&mut stream.io).poll_write(context, bytes)? else {
             return stream.wait(context);
         };
-        stream.is_write_open.set(written < bytes.len());
-        if !stream.is_write_open.get() && std::mem::take(&mut stream.is_read_paused) {
+        stream.is_write_pending.set(written < bytes.len());
+        if !stream.is_write_pending.get() && std::mem::take(&mut stream.is_read_paused) {
             context.waker().wake_by_ref();
         }
         Poll::Ready(Ok(written))
@@ -205,7 +205,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn heads_end_behind_empty_lines() {
+    fn heads_end_after_empty_lines() {
         let text = b"GET / HTTP/1.1\r\n\r\nGET /\n\n\nx\r\n\r";
         assert_eq!(ends_of_heads(text).collect::<Vec<_>>(), [18, 25, 26]);
     }

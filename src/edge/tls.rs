@@ -1,6 +1,6 @@
-//! TLS on a listener: the certificate, which is read again while connections go on, and what a handshake may choose.
+//! TLS for a listener: the certificate, which can be reloaded without closing connections, and the handshake settings.
 //!
-//! The client chooses between HTTP/2 and HTTP/1.1 with it.
+//! The client chooses between HTTP/2 and HTTP/1.1 in the handshake.
 
 use super::limits::TLS_WRITE_BYTES_MAX;
 use crate::config::{Secret, SecretFileError, TlsFiles};
@@ -22,46 +22,46 @@ use x509_parser::time::ASN1Time;
 /// A certificate cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum CertificateError {
-    /// The file of the certificate.
+    /// The certificate file cannot be read or parsed.
     #[error("{}: {source}", .path.display())]
     Certificate {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The cause.
         source: pem::Error,
     },
-    /// The file of the key cannot be read.
+    /// The key file cannot be read.
     #[error("{}: {source}", .path.display())]
     KeyFile {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         source: SecretFileError,
     },
-    /// It holds no key.
+    /// The key file contains no key.
     #[error("{}: {source}", .path.display())]
     Key {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The cause.
         source: pem::Error,
     },
-    /// No client accepts it today.
+    /// The certificate has expired or is not valid yet.
     #[error("{}: the certificate is valid from {from} to {to}, and not now", .path.display())]
     OutOfDate {
         /// The file.
         path: PathBuf,
-        /// When it begins to be.
+        /// The start of its validity.
         from: Timestamp,
-        /// When it ends.
+        /// The end of its validity.
         to: Timestamp,
     },
-    /// They do not go together, or the key is of a kind that TLS does not know.
+    /// The key does not match the certificate, or its type is not supported.
     #[error("{} and {}: {source}", .files.cert.display(), .files.key.display())]
     Pair {
         /// Both files.
         files: TlsFiles,
-        /// What is wrong with them.
+        /// The cause.
         source: rustls::Error,
     },
 }
@@ -74,8 +74,8 @@ pub(crate) struct Certificate {
 }
 
 impl Certificate {
-    /// Reads both files. What is out of date is used and named in the log: a node that does not start serves nobody, and one
-    /// that shows an old certificate those who do not look.
+    /// Reads both files. A certificate outside its validity is logged and still used: it serves the clients that do not
+    /// verify it, whereas a node that refuses to start serves none.
     pub(crate) fn read(files: &TlsFiles) -> Result<Arc<Certificate>, CertificateError> {
         let (config, dates, expires) = server_config(files)?;
         if let Err(error) = dates {
@@ -85,8 +85,8 @@ impl Certificate {
         Ok(Arc::new(Certificate { files: files.clone(), config, expires: ArcSwap::from_pointee(expires) }))
     }
 
-    /// Reads them again, for connections that begin from now on. If they cannot be used, everything stays as it is.
-    pub(crate) fn read_again(&self) -> Result<(), CertificateError> {
+    /// Reloads both files for new connections. If they cannot be used, the current certificate stays.
+    pub(crate) fn reload(&self) -> Result<(), CertificateError> {
         let (config, dates, expires) = server_config(&self.files)?;
         dates?;
         self.config.store(config);
@@ -99,7 +99,7 @@ impl Certificate {
         **self.expires.load()
     }
 
-    /// Its file.
+    /// The path of the certificate file.
     pub(crate) fn path(&self) -> &Path {
         &self.files.cert
     }
@@ -147,7 +147,7 @@ fn expiry_of(certificate: &CertificateDer<'_>) -> Option<WallMs> {
     Some(WallMs(seconds.saturating_mul(1000)))
 }
 
-/// Whether the clock says that clients accept it. One that cannot be read this way is left to them.
+/// Checks the validity period against the clock. If the dates cannot be parsed, the check is left to clients.
 fn check_dates(path: &Path, certificate: &CertificateDer<'_>) -> IsValidNow {
     let Ok((_, read)) = parse_x509_certificate(certificate) else { return Ok(()) };
     let validity = read.validity();
@@ -160,5 +160,5 @@ fn check_dates(path: &Path, certificate: &CertificateDer<'_>) -> IsValidNow {
     Err(CertificateError::OutOfDate { path: path.to_owned(), from, to })
 }
 
-/// What HTTP/2 is called in a handshake.
+/// The ALPN name of HTTP/2.
 pub(super) const HTTP2: &[u8] = b"h2";

@@ -3,7 +3,7 @@
 use super::error::ApiError;
 use super::limits::{BODY_BYTES_PER_S_MIN, BODY_GRACE_S, DRAINED_BODY_BYTES_MAX};
 use crate::budget::limits::UNCOUNTED_BYTES_MAX;
-use crate::budget::{Budget, NoRoom, Owner, Share};
+use crate::budget::{Budget, BudgetExhausted, Owner, Share};
 use actix_web::dev::Payload;
 use actix_web::http::header::{CONTENT_LENGTH, HeaderMap};
 use bytes::{Bytes, BytesMut};
@@ -86,7 +86,7 @@ impl UnreadBody {
                 return Err(too_large);
             }
             let bytes = all.len() + chunk.len();
-            if bytes > UNCOUNTED_BYTES_MAX && share.grow_to(bytes) == Err(NoRoom) {
+            if bytes > UNCOUNTED_BYTES_MAX && share.grow_to(bytes) == Err(BudgetExhausted) {
                 return Err(match owner {
                     Owner::Key(_) => ApiError::BodiesBusy,
                     Owner::Anonymous => ApiError::UnprovenBodiesBusy,

@@ -27,8 +27,8 @@ use super::sigv4::{
     self, Authenticated, Authentication, RequestHead, SigV4Error, VerifierConfig, authenticate, diagnose,
 };
 use crate::budget::limits::UNCOUNTED_BYTES_MAX;
-use crate::budget::{Budget, NoRoom, Owner, Share};
-use crate::edge::{self, Party, Purpose, ShareUsedUp};
+use crate::budget::{Budget, BudgetExhausted, Owner, Share};
+use crate::edge::{self, Principal, Purpose, ShareUsedUp};
 use crate::metrics::{CallKind, Denials, Top};
 use actix_http::{Request, Response};
 use actix_web::HttpMessage;
@@ -179,7 +179,7 @@ impl Gateway {
                 let key = unproven.prove(&body.bytes).map_err(|error| {
                     self.explain(error, &head, &body.bytes, &self.service.control.snapshot())
                 })?;
-                body.share.belongs_to(Owner::Key(key));
+                body.share.transfer_to(Owner::Key(key));
                 trail.key = Some(key);
                 let routed = routed?;
                 routed.grant(&self.service.control.snapshot(), key)?;
@@ -194,7 +194,7 @@ impl Gateway {
         (trail.is_poll, trail.grant) = (call.is_poll(), Some(grant));
         let bytes = body.bytes.len() + bytes_when_parsed(call, &body.bytes);
         if bytes > UNCOUNTED_BYTES_MAX {
-            body.share.grow_to(bytes).map_err(|NoRoom| ApiError::BodiesBusy)?;
+            body.share.grow_to(bytes).map_err(|BudgetExhausted| ApiError::BodiesBusy)?;
         }
         let admitted = Admitted {
             call,
@@ -366,7 +366,7 @@ struct Routed<'a> {
 impl<'a> Routed<'a> {
     fn claim_place(&self, request: &HttpRequest, key: KeyId) -> Result<(), ApiError> {
         let purpose = if self.call.is_poll() { Purpose::Poll } else { Purpose::Call };
-        edge::claim(request, Party::Key(key), purpose).map_err(|ShareUsedUp| ApiError::ShareUsedUp)
+        edge::claim(request, Principal::Key(key), purpose).map_err(|ShareUsedUp| ApiError::ShareUsedUp)
     }
 
     fn parse(head: &RequestHead<'a, HeaderMap>) -> Result<Routed<'a>, ApiError> {

@@ -59,7 +59,7 @@ pub(crate) const DRAIN_S: u64 = 10;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::budget::limits::{ANONYMOUS_BYTES_MAX, ANSWERS_BYTES_MAX, REQUESTS_BYTES_MAX, SHARE_PATIENCE};
+    use crate::budget::limits::{ANONYMOUS_BYTES_MAX, ANSWERS_BYTES_MAX, REQUESTS_BYTES_MAX, SHARE_TIMEOUT};
     use crate::edge::limits::{
         CLIENT_SILENCE, CONNECTIONS_MAX_DEFAULT, HEAD_TIMEOUT, KEEP_ALIVE, LEFTOVER_BYTES_MAX,
         LEFTOVER_TIMEOUT,
@@ -91,7 +91,7 @@ mod tests {
         let unproven = ANONYMOUS_BYTES_MAX as u64 >> 20;
         check(page, "of these, bodies whose hash is not stated", &[unproven]);
         check(page, "large answers that are not taken yet", &[ANSWERS_BYTES_MAX as u64 >> 20]);
-        check(page, "a large answer or a poll's that waits for room", &[SHARE_PATIENCE.as_secs()]);
+        check(page, "a large answer or a poll's that waits for room", &[SHARE_TIMEOUT.as_secs()]);
         check(page, "items of an InsertBatch", &[BATCH_ITEMS_MAX as u64]);
         check(page, "queries of a ReadBatch or DeleteBatch", &[BATCH_QUERIES_MAX as u64]);
         check(page, "concurrent values of one item", &[CONCURRENT_VALUES_MAX_DEFAULT as u64]);

@@ -6,9 +6,9 @@ use super::limits::{ACCEPT_PAUSED, DRAIN_S, HANDSHAKE, LEAVE};
 use super::request_log::{self, SlowLog};
 use super::sigv4::VerifierConfig;
 use super::stop::{StopSignal, stop_signal};
-use crate::budget::Memory;
+use crate::budget::Budgets;
 use crate::config::{Config, ListenAddr};
-use crate::edge::{self, Capacity, Certificate, Gate, Listener, Place};
+use crate::edge::{self, AcceptGate, BoundSocket, Capacity, Certificate, Listener};
 use crate::metrics::{CallMetrics, Top};
 use crate::watchdog::Beats;
 use actix_http::{ConnectionType, Request};
@@ -49,7 +49,7 @@ pub(crate) struct K2vServer {
     /// The future that runs it. Await or spawn it.
     pub(crate) server: Server,
     /// Opens the port. Connections are refused until then.
-    pub(crate) gate: Gate,
+    pub(crate) gate: AcceptGate,
     /// Stops it.
     pub(crate) stop: K2vStop,
 }
@@ -59,13 +59,13 @@ pub struct K2vStop {
     handle: ServerHandle,
     signal: StopSignal,
     capacity: Arc<Capacity>,
-    gate: Gate,
+    gate: AcceptGate,
 }
 
 impl K2vStop {
     /// Sends clients to other nodes: new connections are refused, and responses carry `Connection: close`.
     pub async fn take_leave(&self) {
-        self.gate.narrow();
+        self.gate.stop_accepting();
         tokio::time::sleep(HANDSHAKE).await;
         // Accepting from a closed socket would be an error in the log.
         self.handle.pause().await;
@@ -90,14 +90,14 @@ impl K2vStop {
 /// The address cannot be bound.
 pub(crate) fn bind(addr: &ListenAddr, config: &Config, parts: K2vParts) -> io::Result<K2vServer> {
     let (signal, stopping) = stop_signal();
-    let memory = Memory::default();
+    let budgets = Budgets::default();
     let gateway = Gateway {
         service: Service {
             replicas: parts.replicas,
             value_bytes_max: config.requests.value_bytes_max,
             control: parts.control,
             stopping,
-            answers: memory.answers,
+            answers: budgets.answers,
         },
         top: parts.top,
         denials: Arc::clone(&parts.metrics.denials),
@@ -106,7 +106,7 @@ pub(crate) fn bind(addr: &ListenAddr, config: &Config, parts: K2vParts) -> io::R
             clock_window: config.requests.clock_window,
         },
         body_bytes_max: config.requests.body_bytes_max,
-        requests: Arc::clone(&memory.requests),
+        requests: Arc::clone(&budgets.requests),
     };
     let slow = SlowLog {
         after: config.requests.slow_request,
@@ -129,16 +129,16 @@ pub(crate) fn bind(addr: &ListenAddr, config: &Config, parts: K2vParts) -> io::R
         };
         App::new().default_service(fn_service(serve))
     };
-    let place = Place::reserve(addr)?;
-    let (addrs, gate, closing) = (place.addrs(), place.gate()?, place.gate()?);
+    let bound = BoundSocket::reserve(addr)?;
+    let (addrs, gate, closing) = (bound.addrs(), bound.gate()?, bound.gate()?);
     let listener = Listener {
         name: "K2V API",
-        place,
+        bound,
         certificate: parts.certificate,
         workers: config.http_workers.map(NonZeroUsize::get),
         drain_s: DRAIN_S,
         capacity: Arc::clone(&parts.capacity),
-        requests: memory.requests,
+        requests: budgets.requests,
         beats: parts.beats,
     };
     let server = edge::serve(listener, app, judge)?;

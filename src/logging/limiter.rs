@@ -1,4 +1,4 @@
-//! The rate limit of the log. It holds for each log statement, so no statement needs a limit of its own.
+//! The rate limit of the log. It applies to each log statement separately, so no statement needs a limit of its own.
 
 use super::limits::{EQUAL_LINES_MAX, SITE_LINES_MAX};
 use log::Level;
@@ -43,7 +43,7 @@ impl Limiter {
         false
     }
 
-    /// Begins the next window, and returns what this one left out.
+    /// Begins the next window, and returns the lines that this one suppressed.
     pub(super) fn end_window(&mut self) -> BTreeMap<Site, Suppressed> {
         std::mem::take(self).suppressed
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// The time for which the bounds below hold.
+/// The period to which the limits below apply.
 pub(super) const WINDOW: Duration = Duration::from_secs(60);
 
 /// Lines of one log statement: enough for one about each node of a large cluster.

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// What a request to the K2V port was, as far as its head says.
+/// The kind of a request to the K2V port, according to its head.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum CallKind {
     /// A call, whether or not it was allowed.
     Call(Call),
-    /// A browser's question before a call.
+    /// A CORS preflight request.
     Options,
-    /// Nothing that K2V has.
+    /// Not a K2V call.
     Unknown,
 }
 
@@ -32,7 +32,7 @@ const NAMES: [&str; 11] = [
 ];
 
 impl CallKind {
-    /// As Garage names it.
+    /// The name that Garage uses.
     pub(crate) fn name(self) -> &'static str {
         NAMES[self.index()]
     }
@@ -85,7 +85,7 @@ impl Default for OfKind {
     }
 }
 
-/// A request that is being served. Dropped with it, however it ends.
+/// Counts a request as in flight until it is dropped.
 pub(crate) struct InFlight<'m>(&'m CallMetrics);
 
 impl Drop for InFlight<'_> {
@@ -95,13 +95,13 @@ impl Drop for InFlight<'_> {
 }
 
 impl CallMetrics {
-    /// A request has come.
+    /// Counts a request as in flight.
     pub(crate) fn begin(&self) -> InFlight<'_> {
         self.in_flight.fetch_add(1, Ordering::Relaxed);
         InFlight(self)
     }
 
-    /// A request was answered.
+    /// Records the status and duration of a request.
     pub(crate) fn answered(&self, kind: CallKind, status: u16, took: Duration) {
         let of_kind = &self.kinds[kind.index()];
         of_kind.requests.fetch_add(1, Ordering::Relaxed);
@@ -113,7 +113,7 @@ impl CallMetrics {
         }
     }
 
-    /// Under Garage's names.
+    /// Writes the metrics under Garage's names.
     pub(crate) fn write(&self, out: &mut Exposition) {
         let kinds = || NAMES.iter().zip(&self.kinds);
         let requests = "api_k2v_request_counter";

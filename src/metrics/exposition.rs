@@ -1,6 +1,6 @@
 use std::fmt::Write;
 
-/// What a number does.
+/// The type of a metric.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
     /// It only grows, until the process ends.

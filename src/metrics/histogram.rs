@@ -2,7 +2,7 @@ use super::Exposition;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Upper ends of the buckets, in microseconds: from a read out of memory to a request that the slow log names.
+/// Upper bounds of the buckets, in microseconds: from a read from memory to a request that is logged as slow.
 const BOUNDS_US: [u64; 14] = [
     250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 2_500_000,
     10_000_000,
@@ -11,7 +11,7 @@ const BOUNDS_US: [u64; 14] = [
 /// Durations, counted without a lock.
 #[derive(Debug, Default)]
 pub(super) struct Histogram {
-    /// The last one is for what is longer than every bound.
+    /// The last bucket counts durations above every bound.
     buckets: [AtomicU64; BOUNDS_US.len() + 1],
     sum_us: AtomicU64,
 }
@@ -24,7 +24,7 @@ impl Histogram {
         self.sum_us.fetch_add(us, Ordering::Relaxed);
     }
 
-    /// Writes its samples; `labels` tell it from others of the same metric.
+    /// Writes the samples. `labels` distinguish them from other series of the same metric.
     pub(super) fn write(&self, out: &mut Exposition, name: &str, labels: &[(&str, &str)]) {
         let (bucket, mut count) = (format!("{name}_bucket"), 0);
         let ends = BOUNDS_US.iter().map(|us| (*us as f64 / 1e6).to_string()).chain(["+Inf".to_owned()]);
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_bucket_counts_what_is_at_most_as_long_as_it_says() {
+    fn each_bucket_counts_the_durations_up_to_its_bound() {
         let histogram = Histogram::default();
         for us in [250, 251, 20_000_000] {
             histogram.record(Duration::from_micros(us));

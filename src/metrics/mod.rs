@@ -1,4 +1,4 @@
-//! What a node counts, and how Prometheus is told.
+//! The metrics of a node, and their export to Prometheus.
 
 mod calls;
 mod denials;

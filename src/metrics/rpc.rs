@@ -11,7 +11,7 @@ use troupe_actors::transport::{
     Link, LinkState, NotSent, OnOutcome, Peers, RequestError, Subsystem, Transport, UnknownOutcome,
 };
 
-/// The way to the other nodes, with every request counted.
+/// A wrapper of the transport that counts every request to other nodes.
 pub(crate) struct CountedPeers {
     peers: Peers,
     /// By [`Subsystem::ALL`].
@@ -44,7 +44,7 @@ impl CountedPeers {
         Arc::new(CountedPeers { peers, counts: Arc::new(std::array::from_fn(|_| Counts::default())) })
     }
 
-    /// Under Garage's names; `rpc_endpoint` is the part of a node that is asked.
+    /// Writes the metrics under Garage's names. `rpc_endpoint` is the subsystem that receives the request.
     pub(crate) fn write(&self, out: &mut Exposition) {
         let counts = || Subsystem::ALL.into_iter().map(name).zip(self.counts.iter());
         let counters: [(&str, &str, Count); 3] = [

@@ -85,12 +85,12 @@ impl Drop for Sampling<'_> {
 #[derive(Debug)]
 pub(crate) struct HeavyHitters<K>(HashMap<K, Operations>);
 
-/// What was counted of a key since it entered the table: never more than there was.
+/// The operations counted since the key entered the table: a lower bound of the real number.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Operations {
     pub(crate) reads: u64,
     pub(crate) writes: u64,
-    /// Both, less the decrements. The key leaves the table at zero.
+    /// Reads plus writes, minus the decrements. The key leaves the table at zero.
     weight: u64,
 }
 

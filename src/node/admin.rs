@@ -1,11 +1,11 @@
-//! The servers of the admin API: one on the Unix socket for the commands, one on a port if the configuration names one.
+//! The servers of the admin API: one on the Unix socket for the commands, and one on a port if configured.
 
 use super::operator::OperatorService;
-use super::{NodeError, first_layout, serving};
+use super::{NodeError, first_layout, servers};
 use crate::admin::{Access, Admin, NodeIdentity, NodeView, PortTokens, findings, socket};
 use crate::budget::Budget;
 use crate::config::{Config, ListenAddr};
-use crate::edge::{self, Certificate, Listener, Place, Room};
+use crate::edge::{self, BoundSocket, Certificate, ConnectionLimits, Listener};
 use crate::watchdog::Beats;
 use actix_http::Request;
 use actix_web::App;
@@ -22,7 +22,7 @@ use troupe_actors::ids::NodeId;
 /// Administration is rare: one thread per listener is plenty.
 const WORKERS: usize = 1;
 
-/// Bytes of unfinished heads that one listener holds. Beyond it: the connection is closed.
+/// Bytes of incomplete heads that one listener may hold. At the limit, the connection is closed.
 const HEADS_BYTES_MAX: usize = 8 << 20;
 
 /// How long a stop waits for calls in progress.
@@ -30,74 +30,76 @@ const DRAIN_S: u64 = 5;
 
 /// The running servers.
 pub(super) struct AdminServers {
-    /// Where the port listens; `None` without one, or for a second Unix socket.
+    /// The address of the port; `None` if there is none or if it is a second Unix socket.
     pub(super) addr: Option<SocketAddr>,
     handles: Vec<ServerHandle>,
-    /// Has the log say what an operator should know.
+    /// The task that logs findings.
     logging: JoinHandle<()>,
     socket: PathBuf,
     failures: UnboundedSender<NodeError>,
 }
 
-/// What the servers stand on.
+/// The dependencies of the servers.
 pub(super) struct AdminParts {
     pub(super) node: NodeId,
     pub(super) rpc_addr: SocketAddr,
     pub(super) control: Control,
     pub(super) view: Arc<dyn NodeView>,
-    /// Answers the calls that other nodes pass on.
+    /// Handles the calls that other nodes forward.
     pub(super) operator: OperatorService,
-    /// What the port shows to clients, which then speak TLS.
+    /// The port's certificate, if it uses TLS.
     pub(super) certificate: Option<Arc<Certificate>>,
 }
 
 impl AdminServers {
-    /// Starts both. No other process serves this `metadata_dir`: the stores are locked.
+    /// Starts both servers. No other process serves this `metadata_dir`, because the stores are locked.
     pub(super) fn start(
         config: &Config,
         parts: AdminParts,
-        room: Room,
+        connection_limits: ConnectionLimits,
         failures: &UnboundedSender<NodeError>,
     ) -> Result<AdminServers, NodeError> {
         let (certificate, operator) = (parts.certificate.clone(), parts.operator.clone());
         let admin = admin_of(config, parts)?;
-        operator.show(admin.clone());
+        operator.start(admin.clone());
         let socket = config.admin_socket();
         let failures = failures.clone();
-        let place = Place::Unix(socket::listen(&socket)?);
+        let bound = BoundSocket::Unix(socket::listen(&socket)?);
         let logging = actix_rt::spawn(findings::keep_logging(admin.clone()));
         let (handles, path) = (Vec::new(), socket.clone());
         let mut servers = AdminServers { addr: None, handles, logging, socket: path, failures };
-        servers.serve(admin.clone(), place, None, room).map_err(cannot_listen(&ListenAddr::Unix(socket)))?;
+        servers
+            .serve(admin.clone(), bound, None, connection_limits)
+            .map_err(cannot_listen(&ListenAddr::Unix(socket)))?;
         if let Some(addr) = &config.admin.bind_addr {
             let admin = Admin { access: Access::Port, ..admin };
-            let place = Place::bind(addr).map_err(cannot_listen(addr))?;
-            servers.addr = place.addrs().first().copied();
-            servers.serve(admin, place, certificate, room).map_err(cannot_listen(addr))?;
+            let bound = BoundSocket::bind(addr).map_err(cannot_listen(addr))?;
+            servers.addr = bound.addrs().first().copied();
+            servers.serve(admin, bound, certificate, connection_limits).map_err(cannot_listen(addr))?;
         }
         Ok(servers)
     }
 
-    /// Accepts nothing more and finishes what is in progress.
+    /// Stops accepting calls and finishes those in progress.
     pub(super) async fn stop(self) {
         self.logging.abort();
         for handle in &self.handles {
             handle.stop(true).await;
         }
-        // If it stays, a command finds a socket without a listener, and says that the node is not running.
+        // A leftover socket is harmless: a command finds no listener and reports that the node is not running.
         let _ = std::fs::remove_file(&self.socket);
     }
 
     fn serve(
         &mut self,
         admin: Admin,
-        place: Place,
+        bound: BoundSocket,
         certificate: Option<Arc<Certificate>>,
-        room: Room,
+        connection_limits: ConnectionLimits,
     ) -> io::Result<()> {
-        let judge = {
+        let check_expect = {
             let admin = admin.clone();
-            move |request: &Request| admin.judge(request)
+            move |request: &Request| admin.check_expect(request)
         };
         let app = move || {
             let admin = admin.clone();
@@ -105,19 +107,19 @@ impl AdminServers {
         };
         let listener = Listener {
             name: "admin API",
-            place,
+            bound,
             certificate,
             workers: Some(WORKERS),
             drain_s: DRAIN_S,
-            capacity: room.admin(),
-            // Apart from the K2V API's: administration goes on when clients have used up theirs.
+            capacity: connection_limits.admin(),
+            // Separate from the K2V API's budget, so that administration works when clients have used up theirs.
             requests: Budget::new(2 * HEADS_BYTES_MAX, HEADS_BYTES_MAX),
-            // A node that serves its clients works, whatever an operator's call does.
+            // Not watched: a slow admin call must not get a node restarted that still serves its clients.
             beats: Beats::default(),
         };
-        let server = edge::serve(listener, app, judge)?;
+        let server = edge::serve(listener, app, check_expect)?;
         self.handles.push(server.handle());
-        serving::run("admin API", server, &self.failures);
+        servers::run("admin API", server, &self.failures);
         Ok(())
     }
 }

@@ -13,7 +13,7 @@ use tokio::sync::OwnedSemaphorePermit;
 /// The length of a header. Files are padded to a multiple of it, and two empty blocks end the archive.
 const BLOCK_BYTES: u64 = 512;
 
-/// Opens everything below `folder`. The archive holds `permit` until it is dropped.
+/// Opens all files below `folder`. The archive holds `permit` until it is dropped.
 pub(super) fn open(folder: &Path, permit: OwnedSemaphorePermit) -> io::Result<SnapshotArchive> {
     let mut archive = Archive { parts: VecDeque::new(), bytes: 0, _permit: permit };
     archive.push_folder(folder, Path::new(""))?;

@@ -1,9 +1,9 @@
-//! Snapshots of what this node stores, taken while it runs.
+//! Snapshots of this node's data, taken while it runs.
 //!
 //! ```text
-//! metadata_dir/snapshots/20300131T120000Z             as an operator asked for it
+//! metadata_dir/snapshots/20300131T120000Z             requested by an operator
 //!                       /20300131T180000Z-auto        by `metadata_auto_snapshot_interval`
-//!                       /20310201T000000Z.partial     in the making, on its way out, or cut short by a crash
+//!                       /20310201T000000Z.partial     being written or removed, or left by a crash
 //! ```
 //!
 //! Each is a `metadata_dir` that a node can start with: the stores, and the node's key.
@@ -32,24 +32,24 @@ use troupe_actors::store::journalled::NodeStore;
 use troupe_actors::store::lmdb::CopyError;
 use troupe_actors::store::set::StoreSet;
 
-/// Below the node's directory, unless `metadata_snapshots_dir` says otherwise.
+/// The default folder below the node's directory. `metadata_snapshots_dir` overrides it.
 const FOLDER: &str = "snapshots";
 const NAME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 const AUTOMATIC: &str = "-auto";
 const PARTIAL: &str = ".partial";
 
-/// How many automatic ones are kept.
+/// How many automatic snapshots are kept.
 const AUTOMATIC_MAX: usize = 2;
 
-/// How often it is looked whether an automatic one is due, and how soon one that failed is tried again.
-const LOOK_INTERVAL: Duration = Duration::from_secs(60);
+/// How often the node checks whether an automatic snapshot is due, and the delay before a failed one is retried.
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Why a snapshot was not taken.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SnapshotError {
     #[error(
-        "the disk of {} has no room for a snapshot: it takes up to {}, of which {} are free. Free some, or have \
-         `metadata_snapshots_dir` name another disk",
+        "the disk of {} has no room for a snapshot: it needs up to {}, and {} are free. Free some space, or set \
+         `metadata_snapshots_dir` to another disk",
         dir.display(), Bytes(*needed), Bytes(*free)
     )]
     NoRoom { dir: PathBuf, needed: u64, free: u64 },
@@ -71,14 +71,14 @@ pub(super) enum SnapshotError {
 
 /// Takes snapshots, one at a time.
 #[derive(Clone)]
-pub(super) struct Backups(Arc<Parts>);
+pub(super) struct Backups(Arc<BackupsInner>);
 
-struct Parts {
+struct BackupsInner {
     stores: StoreSet<NodeStore>,
     metadata_dir: PathBuf,
     dir: PathBuf,
     is_leaving: Arc<AtomicBool>,
-    /// Held while one is taken.
+    /// Held while a snapshot is taken.
     taking: Mutex<()>,
     progress: Mutex<SnapshotProgress>,
     downloads: Arc<Semaphore>,
@@ -86,7 +86,7 @@ struct Parts {
     requested: Semaphore,
 }
 
-/// How far a snapshot is, and what became of those before.
+/// The progress of the current snapshot and the results of earlier ones.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SnapshotProgress {
     pub(super) is_busy: bool,
@@ -106,7 +106,7 @@ impl Backups {
         is_leaving: Arc<AtomicBool>,
     ) -> Backups {
         let dir = config.dir.clone().unwrap_or_else(|| metadata_dir.join(FOLDER));
-        Backups(Arc::new(Parts {
+        Backups(Arc::new(BackupsInner {
             stores,
             metadata_dir: metadata_dir.to_owned(),
             dir,
@@ -122,7 +122,7 @@ impl Backups {
         self.0.progress().clone()
     }
 
-    /// Takes one, and says where it is. Blocks until it is durable.
+    /// Takes a snapshot and returns its path. Blocks until it is durable.
     pub(super) fn take(&self) -> Result<PathBuf, SnapshotError> {
         let _permit = self.0.requested.try_acquire().map_err(|_| SnapshotError::Busy)?;
         if of_kind(&self.0.dir, "").len() >= SNAPSHOTS_REQUESTED_MAX {
@@ -131,13 +131,14 @@ impl Backups {
         self.0.take("")
     }
 
-    /// Takes one for a download. Its files are open and unlinked, so nothing stays on the disk however the download ends.
+    /// Takes a snapshot for a download. Its files are open and unlinked, so nothing stays on the disk however the
+    /// download ends.
     pub(super) fn archive(&self) -> Result<SnapshotArchive, SnapshotError> {
         let permit =
             Arc::clone(&self.0.downloads).try_acquire_owned().map_err(|_| SnapshotError::Downloading)?;
         let _taking = self.0.taking.lock().unwrap_or_else(PoisonError::into_inner);
         self.0.progress().is_busy = true;
-        // Under this name the next snapshot removes what a crash or a failure leaves.
+        // With this name, the next snapshot removes any leftovers of a crash or a failure.
         let taken = self.0.take_alone(PARTIAL);
         self.0.progress().is_busy = false;
         let path = taken?;
@@ -146,28 +147,28 @@ impl Backups {
         archive.map_err(|source| SnapshotError::Io { path, source })
     }
 
-    /// Takes one whenever the newest automatic one is as old as `interval`, and keeps the latest of these.
+    /// Takes a snapshot whenever the newest automatic one is older than `interval`, and keeps the latest few.
     pub(super) fn keep_taking(&self, interval: Duration) {
         let parts = Arc::clone(&self.0);
         actix_rt::spawn(async move {
             loop {
                 let wait = parts.until_due(interval);
-                tokio::time::sleep(wait.min(LOOK_INTERVAL)).await;
+                tokio::time::sleep(wait.min(CHECK_INTERVAL)).await;
                 if !parts.until_due(interval).is_zero() {
                     continue;
                 }
-                let taker = Arc::clone(&parts);
-                let taken = blocking::run(move || taker.take_automatic()).await;
+                let inner = Arc::clone(&parts);
+                let taken = blocking::run(move || inner.take_automatic()).await;
                 match taken {
                     Ok(Ok(path)) => log::info!("took the snapshot {}", path.display()),
                     Ok(Err(SnapshotError::Stopping)) => return,
                     Ok(Err(error)) => {
-                        log::warn!("no automatic snapshot was taken, another attempt follows: {error}");
-                        tokio::time::sleep(LOOK_INTERVAL.min(interval)).await;
+                        log::warn!("the automatic snapshot failed and will be retried: {error}");
+                        tokio::time::sleep(CHECK_INTERVAL.min(interval)).await;
                     }
                     Err(error) => {
-                        log::warn!("no automatic snapshot was taken, another attempt follows: {error}");
-                        tokio::time::sleep(LOOK_INTERVAL.min(interval)).await;
+                        log::warn!("the automatic snapshot failed and will be retried: {error}");
+                        tokio::time::sleep(CHECK_INTERVAL.min(interval)).await;
                     }
                 }
             }
@@ -175,7 +176,7 @@ impl Backups {
     }
 }
 
-impl Parts {
+impl BackupsInner {
     fn progress(&self) -> MutexGuard<'_, SnapshotProgress> {
         self.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -190,7 +191,8 @@ impl Parts {
         Ok(path)
     }
 
-    /// How long the newest automatic one stays young enough. One of the future says nothing: the clock was wrong.
+    /// The time until the next automatic snapshot is due. Snapshots dated in the future are ignored, because the clock
+    /// was wrong.
     fn until_due(&self, interval: Duration) -> Duration {
         let newest = of_kind(&self.dir, AUTOMATIC).pop();
         let age = newest.and_then(|(taken, _)| SystemTime::now().duration_since(taken).ok());
@@ -198,7 +200,7 @@ impl Parts {
     }
 
     fn take(&self, kind: &str) -> Result<PathBuf, SnapshotError> {
-        // After the one that is being taken.
+        // Wait for the snapshot in progress.
         let _taking = self.taking.lock().unwrap_or_else(PoisonError::into_inner);
         self.progress().is_busy = true;
         let taken = self.take_alone(kind);
@@ -241,18 +243,18 @@ impl Parts {
         let path = unused_name(&self.dir, kind);
         let partial = with_suffix(&path, PARTIAL);
         let written = self.write(&partial).and_then(|()| {
-            // From here on it is whole.
+            // The rename marks the snapshot as complete.
             fs::rename(&partial, &path).and_then(|()| sync_dir(&self.dir)).map_err(failed(&path))
         });
         if let Err(error) = written {
-            // Else the next one removes it.
+            // If this fails, the next snapshot removes it.
             let _ = fs::remove_dir_all(&partial);
             return Err(error);
         }
         Ok(path)
     }
 
-    /// About how many bytes a copy takes.
+    /// The approximate size of a snapshot.
     fn bytes(&self) -> Result<u64, StoreError> {
         self.stores.iter().try_fold(0, |sum, store| {
             let stats = store.stats()?;
@@ -261,27 +263,27 @@ impl Parts {
     }
 
     fn write(&self, partial: &Path) -> Result<(), SnapshotError> {
-        let mut why_not = None;
+        let mut abort_reason = None;
         let mut began = Instant::now();
         let copied = self.stores.copy_to(partial, &mut |bytes| {
             let took = began.elapsed();
             self.progress().copied_bytes += bytes as u64;
             if self.is_leaving.load(Ordering::Relaxed) {
-                why_not = Some(SnapshotError::Stopping);
+                abort_reason = Some(SnapshotError::Stopping);
                 return ControlFlow::Break(());
             }
             let free = free_bytes(&self.dir).unwrap_or(u64::MAX);
             if free < FREE_BYTES_MIN {
                 let dir = self.dir.clone();
-                why_not = Some(SnapshotError::NoRoom { dir, needed: FREE_BYTES_MIN, free });
+                abort_reason = Some(SnapshotError::NoRoom { dir, needed: FREE_BYTES_MIN, free });
                 return ControlFlow::Break(());
             }
-            // Half of the disk's time is left to those who write.
+            // Leave half of the disk's time to writers.
             std::thread::sleep(took);
             began = Instant::now();
             ControlFlow::Continue(())
         });
-        match (copied, why_not) {
+        match (copied, abort_reason) {
             (Err(CopyError::Cancelled), Some(reason)) => return Err(reason),
             (copied, _) => copied?,
         }
@@ -307,7 +309,7 @@ fn of_kind(dir: &Path, kind: &str) -> Vec<(SystemTime, PathBuf)> {
     found
 }
 
-/// The first name from this second on that no snapshot has.
+/// The first unused name, starting from the current second.
 fn unused_name(dir: &Path, kind: &str) -> PathBuf {
     let now = Timestamp::now();
     let names = (0..).map(|later| now.saturating_add(Duration::from_secs(later)));
@@ -324,14 +326,14 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     name.into()
 }
 
-/// Removes a snapshot. After a crash it is whole, or nothing that could be taken for one.
+/// Removes a snapshot. A crash leaves it either complete or not recognisable as a snapshot.
 fn discard(path: &Path) -> io::Result<()> {
     let partial = with_suffix(path, PARTIAL);
     fs::rename(path, &partial)?;
     fs::remove_dir_all(partial)
 }
 
-/// Removes what a crash left.
+/// Removes the partial snapshots that a crash left.
 fn remove_partial(dir: &Path) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
@@ -356,7 +358,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_names_of_automatic_snapshots_tell_their_time_and_others_are_left_alone() {
+    fn automatic_snapshots_are_named_by_time_and_other_files_are_ignored() {
         let dir = tempfile::tempdir().unwrap();
         let taken = [
             "20300131T120000Z",

@@ -1,4 +1,4 @@
-//! The certificates of the node's ports, and the signal to read them again.
+//! The certificates of the node's ports, reloaded on SIGHUP.
 
 use super::NodeError;
 use crate::config::{Config, TlsFiles};
@@ -6,7 +6,7 @@ use crate::edge::Certificate;
 use std::sync::Arc;
 use tokio::signal::unix::Signal;
 
-/// The certificates of the ports that speak TLS.
+/// The certificates of the ports that use TLS.
 #[derive(Clone)]
 pub(crate) struct Certificates {
     pub(super) k2v: Option<Arc<Certificate>>,
@@ -25,17 +25,17 @@ impl Certificates {
         })
     }
 
-    /// Reads them again at each signal. Connections that are open go on with what they have.
+    /// Reloads the certificates on each signal. Open connections are not affected.
     pub(crate) async fn follow(self, mut signal: Signal) {
         while signal.recv().await.is_some() {
             let certificates = || self.k2v.iter().chain(&self.admin);
             if certificates().next().is_none() {
-                log::info!("SIGHUP: no port speaks TLS, so there is nothing to read again");
+                log::info!("SIGHUP: no port uses TLS, so there is no certificate to reload");
             }
             for certificate in certificates() {
-                match certificate.read_again() {
+                match certificate.reload() {
                     Ok(()) => log::info!("SIGHUP: {} is in use from now on", certificate.path().display()),
-                    Err(error) => log::error!("SIGHUP: the certificate before stays in use: {error}"),
+                    Err(error) => log::error!("SIGHUP: the previous certificate stays in use: {error}"),
                 }
             }
         }

@@ -1,4 +1,4 @@
-//! The start of the control plane, on what the first store holds of it.
+//! Starts the control plane from its rows in the first store.
 
 use super::identity::Identity;
 use super::lanes::Lanes;
@@ -25,12 +25,12 @@ pub(super) async fn start(config: &Config, identity: &Identity, lanes: &Lanes) -
     Ok(Control::start(&rows, lanes.control(), options).await?)
 }
 
-/// What is stored of the control plane.
+/// The stored rows of the control plane.
 pub(super) fn rows(lanes: &Lanes) -> Result<Vec<Row>, NodeError> {
     Ok(lanes.stores.control().snapshot()?.control()?)
 }
 
-/// Names the node's stores: one that was made anew makes another incarnation of the node.
+/// Identifies the node's stores. A recreated store gives the node a new incarnation.
 fn incarnation(lanes: &Lanes) -> Incarnation {
     let mut hasher = Sha256::new();
     lanes.stores.iter().for_each(|store| hasher.update(store.environment_number().to_be_bytes()));

@@ -32,7 +32,7 @@ pub(super) fn keep_replacing(stores: StoreSet<NodeStore>, repairs: Repairs) {
                 }
                 let repairs = repairs.clone();
                 // The outcome for each item is logged there.
-                if let Ok(Err(error)) = blocking::run(move || repairs.mend(partition)).await {
+                if let Ok(Err(error)) = blocking::run(move || repairs.repair_partition(partition)).await {
                     log::error!("a partition with damaged items cannot be read: {error}");
                 }
                 tried.insert(partition, monotonic_now());

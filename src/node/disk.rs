@@ -1,4 +1,4 @@
-//! Whether this node's disk takes what is written to it: peers are told, and operators.
+//! Monitors whether this node's disk accepts writes, for peers and operators.
 
 use super::lanes::Lanes;
 use actix::Addr;
@@ -18,19 +18,19 @@ use troupe_actors::store::CommitError;
 use troupe_actors::store::lane::actor::{CheckFreeSpace, LaneActor};
 use troupe_actors::transport::DiskState;
 
-/// How often the lanes are asked for room.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the lanes are checked for free space.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often a byte is written: a disk that hangs is noticed although nobody writes.
+/// How often a byte is written, so that a hanging disk is noticed even without client writes.
 const TOUCH_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A disk that takes longer is stuck: clients have waited for most of the time that they wait.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// A disk that takes longer counts as stuck. By then, clients have used up most of their timeout.
+const STUCK_AFTER: Duration = Duration::from_secs(5);
 
-/// The file that is written to.
+/// The file that receives the test writes.
 const FILE: &str = "heartbeat";
 
-/// What the watch found out last. Cheap to clone.
+/// The last observed state of the disk. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Disk(Arc<Mutex<DiskState>>);
 
@@ -43,10 +43,11 @@ impl Disk {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = state;
     }
 
-    /// Waits for the disk, which is stuck if that takes long. Nothing else is asked of it meanwhile: it would wait as well.
+    /// Awaits `work`, and marks the disk as stuck while it takes too long. No other check runs meanwhile, because it
+    /// would block too.
     async fn waits_for<T>(&self, work: impl Future<Output = T>) -> T {
         tokio::pin!(work);
-        if let Ok(outcome) = timeout(PATIENCE, &mut work).await {
+        if let Ok(outcome) = timeout(STUCK_AFTER, &mut work).await {
             return outcome;
         }
         self.is(DiskState::Stuck);
@@ -56,43 +57,43 @@ impl Disk {
     /// Watches the disk under `dir` until the task is aborted.
     pub(super) fn watch(&self, dir: &Path, lanes: &Lanes) -> JoinHandle<()> {
         let (lanes, dir) = (lanes.actors(), dir.to_owned());
-        let look = move || {
-            let looks: Vec<_> = lanes.iter().cloned().map(look).collect();
-            join_all(looks).map(|states| states.into_iter().max().unwrap_or_default())
+        let check_lane = move || {
+            let checks: Vec<_> = lanes.iter().cloned().map(check_lane).collect();
+            join_all(checks).map(|states| states.into_iter().max().unwrap_or_default())
         };
-        actix_rt::spawn(keep_watching(self.clone(), look, move || _ = touch(&dir)))
+        actix_rt::spawn(keep_watching(self.clone(), check_lane, move || _ = touch(&dir)))
     }
 }
 
-/// Asks the lanes again and again, which answer as late as they commit, and writes now and then.
-async fn keep_watching<Looking: Future<Output = DiskState>>(
+/// Polls the lanes, which respond only as fast as they commit, and makes a periodic test write.
+async fn keep_watching<Check: Future<Output = DiskState>>(
     disk: Disk,
-    look: impl Fn() -> Looking,
+    check_lane: impl Fn() -> Check,
     touch: impl Fn() + Clone + Send + 'static,
 ) {
-    let mut interval = tokio::time::interval(LOOK_INTERVAL);
+    let mut interval = tokio::time::interval(CHECK_INTERVAL);
     let mut touched: Option<Instant> = None;
     loop {
         interval.tick().await;
         if touched.is_none_or(|at| at.elapsed() >= TOUCH_INTERVAL) {
             touched = Some(monotonic_now());
-            // Without a thread there is no news of the disk.
+            // If no thread can be started, this check is skipped.
             let _ = disk.waits_for(blocking::run(touch.clone())).await;
         }
-        let state = disk.waits_for(look()).await;
+        let state = disk.waits_for(check_lane()).await;
         disk.is(state);
     }
 }
 
-async fn look(lane: Addr<LaneActor>) -> DiskState {
+async fn check_lane(lane: Addr<LaneActor>) -> DiskState {
     match lane.send(CheckFreeSpace).await {
         Ok(Err(CommitError::MapFull | CommitError::DiskFull)) => DiskState::Full,
-        // A store that failed ends the process, and a lane that ended stops with it.
+        // A failed store ends the process, and a lane ends only when the node stops.
         Ok(Ok(()) | Err(CommitError::Broken(_))) | Err(_) => DiskState::Writable,
     }
 }
 
-/// Has the disk store a byte. One without room keeps the block that it gave before.
+/// Writes one byte to the disk. This works on a full disk too, because the file's block is already allocated.
 fn touch(dir: &Path) -> io::Result<()> {
     let file = File::options().write(true).create(true).truncate(false).open(dir.join(FILE))?;
     file.write_all_at(b"1", 0)?;
@@ -105,16 +106,16 @@ mod tests {
     use std::sync::mpsc;
 
     async fn becomes(disk: &Disk, state: DiskState) {
-        let looking = async {
+        let polling = async {
             while disk.state() != state {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        timeout(10 * PATIENCE, looking).await.unwrap_or_else(|_| panic!("it is {:?}", disk.state()));
+        timeout(10 * STUCK_AFTER, polling).await.unwrap_or_else(|_| panic!("it is {:?}", disk.state()));
     }
 
     #[actix_web::test]
-    async fn a_disk_that_takes_no_write_is_stuck_until_it_does() {
+    async fn a_disk_is_stuck_until_its_write_completes() {
         let (go_on, is_over) = mpsc::channel::<()>();
         let is_over = Arc::new(Mutex::new(is_over));
         let touch = move || _ = is_over.lock().unwrap().recv();
@@ -127,7 +128,7 @@ mod tests {
     }
 
     #[actix_web::test]
-    async fn lanes_that_do_not_answer_wait_for_the_disk() {
+    async fn unresponsive_lanes_mark_the_disk_as_stuck() {
         let disk = Disk::default();
         let watching = actix_rt::spawn(keep_watching(disk.clone(), std::future::pending, || ()));
         becomes(&disk, DiskState::Stuck).await;

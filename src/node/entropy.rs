@@ -17,7 +17,7 @@ use troupe_actors::transport::Peers;
 /// The running actors. They block on store reads, so they have a thread of their own.
 pub(super) struct AntiEntropy {
     pub(super) handle: Entropy,
-    pub(super) forgetting: TombstoneCollector,
+    pub(super) tombstone_collector: TombstoneCollector,
     arbiter: Arbiter,
 }
 
@@ -39,7 +39,7 @@ impl AntiEntropy {
             actix_rt::spawn(async move { control.synced(version, synced).await });
         };
         let layout: CurrentLayout = Arc::new(move || layout_source.snapshot().layout.clone());
-        let forgetting =
+        let tombstone_collector =
             CollectorParts { node, shards: shards.clone(), layout: layout.clone(), delay: tombstone_delay };
         let parts = EntropyParts {
             node,
@@ -51,8 +51,8 @@ impl AntiEntropy {
             on_synced: Arc::new(on_synced),
         };
         let handle = Entropy::start(inbox, parts, &arbiter.handle())?;
-        let forgetting = TombstoneCollector::start(forgetting, &arbiter.handle());
-        Ok(AntiEntropy { handle, forgetting, arbiter })
+        let tombstone_collector = TombstoneCollector::start(tombstone_collector, &arbiter.handle());
+        Ok(AntiEntropy { handle, tombstone_collector, arbiter })
     }
 
     /// Stops the actors. An interrupted round restarts after the next boot, and skips what it had repaired.
@@ -62,7 +62,11 @@ impl AntiEntropy {
 }
 
 /// Adds the gauges of both actors.
-pub(super) fn add_gauges(entropy: &Entropy, forgetting: &TombstoneCollector, gauges: &mut Vec<Gauge>) {
+pub(super) fn add_gauges(
+    entropy: &Entropy,
+    tombstone_collector: &TombstoneCollector,
+    gauges: &mut Vec<Gauge>,
+) {
     let progress = entropy.progress();
     let mut add = |name, help, value: u64| gauges.push(Gauge { name, help, value: value as f64 });
     add("entropy_comparisons", "Comparisons that ended with equal replicas.", progress.comparisons);
@@ -79,7 +83,7 @@ pub(super) fn add_gauges(entropy: &Entropy, forgetting: &TombstoneCollector, gau
     );
     add("shards_amnesiac", "Shards that are recovering from data loss.", progress.recovering as u64);
     add("shards_dropping", "Shards that this node is removing.", progress.dropping as u64);
-    let collection = forgetting.progress();
+    let collection = tombstone_collector.progress();
     add("tombstones_kept", "Tombstones that the last pass kept.", collection.kept);
     add("tombstones_forgotten", "Tombstones collected since the start.", collection.forgotten);
     add(

@@ -1,4 +1,4 @@
-//! Why a node does not start or stop.
+//! Errors in starting, running and stopping a node.
 
 use super::identity::IdentityError;
 use crate::admin::socket::SocketError;
@@ -13,21 +13,21 @@ use troupe_actors::store::{CommitError, StoreError};
 use troupe_actors::transport::Duplicate;
 use troupe_actors::transport::tcp::TcpError;
 
-/// A node does not start, or does not stop as it should.
+/// A node fails to start, or stops abnormally.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
     /// The system allows too few open files.
     #[error(transparent)]
     Descriptors(#[from] TooFewDescriptors),
-    /// The node's directory cannot be made.
+    /// The node's directory cannot be created.
     #[error("metadata_dir {}: {source}", path.display())]
     MetadataDir {
         /// The directory.
         path: PathBuf,
-        /// What the system said.
+        /// The cause.
         source: io::Error,
     },
-    /// The node has no key.
+    /// The node's key cannot be read or created.
     #[error(transparent)]
     Identity(#[from] IdentityError),
     /// A store cannot be opened or closed.
@@ -36,7 +36,7 @@ pub enum NodeError {
     /// A store cannot be read.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// What is known of this node's memory cannot be read or written.
+    /// The record of this node's incarnation cannot be read or written.
     #[error(transparent)]
     Incarnation(#[from] IncarnationError),
     /// The control plane does not start.
@@ -45,16 +45,16 @@ pub enum NodeError {
     /// There is no node in the folder.
     #[error("{}: no node has ever run here", .0.display())]
     NothingStored(PathBuf),
-    /// No cluster can be made of what the node holds.
+    /// The node's data cannot be turned into a new cluster.
     #[error(transparent)]
     NewCluster(#[from] NewClusterError),
     /// `meta new-cluster` was interrupted.
     #[error("{}: `troupe meta new-cluster` was interrupted: run it again", .0.display())]
     NewClusterUnfinished(PathBuf),
-    /// More lanes than can be told apart.
+    /// There are more lanes than lane ids.
     #[error("`lanes` = {lanes} is more than 65535")]
     TooManyLanes {
-        /// As configured.
+        /// The configured number.
         lanes: NonZeroUsize,
     },
     /// More replicas than a layout can name.
@@ -63,60 +63,60 @@ pub enum NodeError {
     /// An address cannot be bound.
     #[error("cannot listen on {addr} ({what}): {source}")]
     Bind {
-        /// What was to listen there.
+        /// The name of the listener.
         what: &'static str,
         /// The address.
         addr: String,
-        /// What the system said.
+        /// The cause.
         source: io::Error,
     },
     /// A listener's certificate or its key cannot be used.
     #[error("TLS of the {what}: {source}")]
     Certificate {
-        /// Whose certificate.
+        /// The name of the listener.
         what: &'static str,
-        /// What is wrong.
+        /// The cause.
         source: Box<CertificateError>,
     },
-    /// The commands' socket cannot be made.
+    /// The commands' socket cannot be created.
     #[error(transparent)]
     Socket(#[from] SocketError),
     /// The configuration names no address for the K2V API.
     #[error("no address for the K2V API is configured: set `api_bind_addr` in `[k2v_api]`")]
     NoK2vAddr,
-    /// The node cannot speak with others.
+    /// The transport to other nodes cannot start.
     #[error(transparent)]
     Transport(#[from] TcpError),
-    /// The RPC port is TCP.
+    /// The RPC address is not a TCP address.
     #[error("`rpc_bind_addr` must be a host and a port")]
     RpcAddr,
-    /// The signals that stop a node cannot be heard.
+    /// The signal handlers cannot be installed.
     #[error("cannot wait for signals: {0}")]
     Signals(io::Error),
-    /// The system gives no more threads.
+    /// A thread cannot be started.
     #[error("cannot start a thread: {0}")]
     Thread(io::Error),
     /// An older process with this node's key runs.
     #[error(
-        "{duplicate}. Two processes must never run as one node, so this one, the later, stops. If {} is a copy: empty it and start \
-         again, and the node gets an identity of its own and its data from the others; or make it a cluster by itself with `troupe meta \
-         new-cluster`. If this one is the original: stop the copy at {} first", path.display(), duplicate.older
+        "{duplicate}. Two processes must never run as one node, so this one, the later, stops. If {} is a copy: empty \
+         it and start again, so that the node gets a new identity and its data from the others; or turn it into a \
+         separate cluster with `troupe meta new-cluster`. If this one is the original: stop the copy at {} first", path.display(), duplicate.older
     )]
     Duplicate {
-        /// Both.
+        /// The two processes.
         duplicate: Duplicate,
         /// `metadata_dir`.
         path: PathBuf,
     },
-    /// A server ended that nobody had stopped.
+    /// A server ended unexpectedly.
     #[error("the {what} is not served: {reason}")]
     Server {
-        /// Which one.
+        /// The name of the server.
         what: &'static str,
-        /// Why.
+        /// The cause.
         reason: String,
     },
-    /// A store failed while the node ran. What was acknowledged is safe on disk.
-    #[error("the node stopped, and what it acknowledged is on disk: {0}")]
+    /// A store failed while the node ran. All acknowledged writes are safe on disk.
+    #[error("the node stopped, and all acknowledged writes are on disk: {0}")]
     StoreBroken(#[source] CommitError),
 }

@@ -1,10 +1,11 @@
-//! What the configuration file says of all shards. It counts for the first layout version; from then on the layout itself says it.
+//! The layout parameters from the configuration file. They apply to the first layout version only. Later, the layout
+//! itself holds them.
 
 use super::NodeError;
 use crate::config::{Config, ConsistencyMode};
 use troupe_actors::layout::{Consistency, LayoutParameters};
 
-/// The parameters of a first layout version that is made at this node.
+/// The parameters of a first layout version that this node creates.
 pub(super) fn parameters(config: &Config) -> Result<LayoutParameters, NodeError> {
     let copies = u8::try_from(config.replication_factor.get()).map_err(|_| NodeError::ReplicationFactor)?;
     let consistency = match config.consistency_mode {

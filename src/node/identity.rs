@@ -1,8 +1,8 @@
-//! The node's identity: an Ed25519 key in its own directory, made at the first start, or by `troupe node id` before.
+//! The node's identity: an Ed25519 key in its directory, created at the first start or earlier by `troupe node id`.
 //!
 //! ```text
-//! node_key    secret[32]                made here
-//!             secret[32] ‖ public[32]   left by Garage: a node that moves over keeps its id
+//! node_key    secret[32]                created by Troupe
+//!             secret[32] ‖ public[32]   left by Garage: a migrated node keeps its id
 //! ```
 
 use ed25519_dalek::{KEYPAIR_LENGTH, SECRET_KEY_LENGTH, SigningKey};
@@ -16,19 +16,19 @@ use troupe_actors::ids::NodeId;
 /// The file's name in `metadata_dir`.
 pub(super) const KEY_FILE: &str = "node_key";
 
-/// The node's key cannot be had.
+/// The node's key cannot be read or created.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// The file system refused.
+    /// An I/O error.
     #[error("the node's key {}: {source}", path.display())]
     Io {
         /// The key's file.
         path: PathBuf,
-        /// What the system said.
+        /// The cause.
         source: io::Error,
     },
-    /// The file holds something else.
-    #[error("{} does not hold a node's key: restore it, or remove it and be another node", path.display())]
+    /// The file does not contain a key.
+    #[error("{} does not hold a node's key: restore it, or remove it to give the node a new identity", path.display())]
     Malformed {
         /// The key's file.
         path: PathBuf,
@@ -43,7 +43,7 @@ pub enum IdentityError {
     },
 }
 
-/// What a node is: its id, and the key that proves it.
+/// A node's id and the key that proves it.
 pub struct Identity {
     /// The public key.
     pub node: NodeId,
@@ -68,7 +68,7 @@ fn read_as(metadata_dir: &Path, file: &str) -> Result<Option<Identity>, Identity
         Err(source) => return Err(failed(source)),
     };
     let mode = file.metadata().map_err(failed)?.permissions().mode() & 0o7777;
-    // A group may have it: orchestrators hand volumes to groups.
+    // Group access is allowed, because orchestrators assign volumes to groups.
     if mode & 0o007 != 0 {
         return Err(IdentityError::Open { path, mode });
     }
@@ -85,7 +85,7 @@ fn signing_key(bytes: &[u8]) -> Option<SigningKey> {
     SigningKey::from_keypair_bytes(bytes.try_into().ok()?).ok()
 }
 
-/// Reads the node's identity, or makes a key for a new node.
+/// Reads the node's identity, or creates a key for a new node.
 ///
 /// # Errors
 /// [`IdentityError`].
@@ -93,7 +93,7 @@ pub fn read_or_create(metadata_dir: &Path) -> Result<Identity, IdentityError> {
     read_or_create_as(metadata_dir, KEY_FILE)
 }
 
-/// The same for a key in a file of another name.
+/// Like [`read_or_create`], with another file name.
 pub(super) fn read_or_create_as(metadata_dir: &Path, file: &str) -> Result<Identity, IdentityError> {
     if let Some(identity) = read_as(metadata_dir, file)? {
         return Ok(identity);
@@ -103,20 +103,20 @@ pub(super) fn read_or_create_as(metadata_dir: &Path, file: &str) -> Result<Ident
     let path = metadata_dir.join(file);
     create(metadata_dir, &path, &secret)
         .map_err(|source| IdentityError::Io { path: path.clone(), source })?;
-    // What is read is what counts: another process may have been first.
+    // Read the file back, because another process may have created it first.
     read_as(metadata_dir, file)?.ok_or(IdentityError::Malformed { path })
 }
 
-/// Written aside and linked into place, so that a crash leaves a whole key or none, and of two processes that make one
-/// at the same time the first wins.
+/// Writes a temporary file and links it into place. A crash leaves a complete key or none, and if two processes race,
+/// the first wins.
 fn create(metadata_dir: &Path, path: &Path, secret: &[u8]) -> io::Result<()> {
     fs::create_dir_all(metadata_dir)?;
-    let newborn = path.with_extension(format!("{:016x}.new", rand::random::<u64>()));
-    let mut file = File::options().write(true).create_new(true).mode(0o600).open(&newborn)?;
+    let temporary = path.with_extension(format!("{:016x}.new", rand::random::<u64>()));
+    let mut file = File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
     file.write_all(secret)?;
     file.sync_all()?;
-    let linked = fs::hard_link(&newborn, path);
-    fs::remove_file(&newborn)?;
+    let linked = fs::hard_link(&temporary, path);
+    fs::remove_file(&temporary)?;
     match linked {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
         Ok(()) | Err(_) => {}
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn of_many_that_make_a_key_at_once_all_see_the_same_one() {
+    fn concurrent_creators_all_get_the_same_key() {
         let dir = tempfile::tempdir().unwrap();
         let nodes: Vec<_> = std::thread::scope(|scope| {
             let makers: Vec<_> =

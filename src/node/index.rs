@@ -1,4 +1,4 @@
-//! A bucket's partitions, as a quorum of the replicas of each shard knows them.
+//! Reads a bucket's partitions from a quorum of the replicas of each shard.
 
 use crate::admin::UsageError;
 use crate::admin::model::PartitionConflicts;
@@ -10,16 +10,16 @@ use troupe_actors::replication::index::shell::IndexEntry;
 use troupe_actors::replication::{ReadError, Replicas};
 use troupe_actors::store::range::KeyRange;
 
-/// Between two tries.
+/// The delay between attempts.
 const RETRY: Duration = Duration::from_millis(200);
 
-/// Tries before a caller is told that too few replicas answer: five seconds of them.
+/// Attempts before the call fails because too few replicas respond: five seconds in total.
 const TRIES: u32 = 25;
 
-/// Partitions that one answer names.
+/// The most partitions in one response.
 const CONFLICTS_MAX: usize = 1000;
 
-/// Where they are looked up.
+/// Reads the partition index of buckets.
 #[derive(Clone)]
 pub(super) struct Index {
     pub(super) replicas: Replicas,
@@ -27,9 +27,9 @@ pub(super) struct Index {
 }
 
 impl Index {
-    /// Whether nobody knows of an item in it.
+    /// Whether the bucket has no items.
     pub(super) async fn holds_nothing(self, bucket: BucketId) -> Result<bool, UsageError> {
-        // Right after the first layout nodes may take a moment until they vote.
+        // Right after the first layout, replicas may need a moment before they can be read.
         let (mut tries, mut tries_left) = (interval(RETRY), TRIES);
         loop {
             tries.tick().await;
@@ -42,7 +42,7 @@ impl Index {
     }
 
     async fn has_items(&self, bucket: BucketId) -> Result<bool, ReadError> {
-        // Nobody could write without a layout.
+        // Without a layout, nothing can have been written.
         if !self.control.snapshot().layout.is_assigned() {
             return Ok(false);
         }
@@ -55,7 +55,7 @@ impl Index {
         Ok(false)
     }
 
-    /// Those with concurrent values, behind one of them.
+    /// The partitions with concurrent values, starting after the given one.
     pub(super) async fn conflicts(
         self,
         bucket: BucketId,

@@ -17,8 +17,8 @@ use troupe_actors::store::lane::actor::{Drain, LaneActor, OnBroken};
 use troupe_actors::store::set::StoreSet;
 use troupe_actors::store::{CommitError, Epoch};
 
-/// How many environments a new node spreads its shards over. One commit at a time keeps groups large, and one disk
-/// syncs one of them at a time anyway.
+/// The number of environments over which a new node spreads its shards. One commit at a time keeps groups large, and a
+/// disk syncs only one at a time anyway.
 const LANES_DEFAULT: u16 = 1;
 
 /// Every environment, and the writer of each.
@@ -26,14 +26,14 @@ pub(super) struct Lanes {
     pub(super) stores: StoreSet<NodeStore>,
     actors: Vec<Addr<LaneActor>>,
     handles: Vec<LaneHandle>,
-    /// Each lane has a thread of its own: commits block it.
+    /// Each lane has its own thread, because commits block it.
     arbiters: Vec<Arbiter>,
-    /// Each store has threads that bring its journal into its tree.
+    /// The threads that checkpoint each store's journal into its tree.
     background: Vec<JoinHandle<()>>,
 }
 
 impl Lanes {
-    /// Opens every environment of the node in `home`, or makes new ones, and starts their lanes.
+    /// Opens or creates every environment of the node in `home`, and starts their lanes.
     pub(super) fn open(
         home: &Path,
         config: &StoreConfig,
@@ -57,7 +57,7 @@ impl Lanes {
         let stores = StoreSet::open_all(home, &options)?;
         if config.lanes.is_some_and(|lanes| lanes.get() != stores.lanes()) {
             log::warn!(
-                "the store was made with {} lanes, and keeps them: `lanes` has no effect",
+                "the store was created with {} lanes, and keeps them: `lanes` has no effect",
                 stores.lanes()
             );
         }
@@ -80,7 +80,7 @@ impl Lanes {
         Ok(lanes)
     }
 
-    /// Each lane's store and the way into the lane.
+    /// Each lane's store and handle.
     pub(super) fn iter(&self) -> impl Iterator<Item = (&Arc<NodeStore>, &LaneHandle)> {
         self.stores.iter().zip(&self.handles)
     }
@@ -90,12 +90,12 @@ impl Lanes {
         self.handles[0].clone()
     }
 
-    /// The writers themselves.
+    /// The lane actors.
     pub(super) fn actors(&self) -> Vec<Addr<LaneActor>> {
         self.actors.clone()
     }
 
-    /// Commits what is queued.
+    /// Commits all queued batches.
     pub(super) async fn drain(&self) {
         for lane in &self.actors {
             // A lane that has ended has nothing queued.
@@ -103,7 +103,7 @@ impl Lanes {
         }
     }
 
-    /// Commits what is queued, and ends the lanes. There must be no writer any more.
+    /// Commits all queued batches and stops the lanes. All writers must have stopped.
     pub(super) async fn stop(self) -> StoreSet<NodeStore> {
         self.drain().await;
         stop_and_join(self.arbiters).await;
@@ -117,7 +117,7 @@ impl Lanes {
     }
 }
 
-/// The configured size of the map, or a part of the address space where that cannot hold it.
+/// The configured map size, reduced if the address space cannot hold it.
 fn fitting_map_bytes(configured: u64) -> u64 {
     // No system call returns the width of addresses (39 bits on many ARM kernels), but the stack lies at their upper end.
     let stack = std::ptr::from_ref(&configured).addr() as u64;

@@ -1,4 +1,4 @@
-//! What the node counts beside its gauges: commits, and what replicas had to do.
+//! The node's metrics other than its gauges: commits, queues, replication and stored data.
 
 use super::view::StoreView;
 use crate::metrics::{Exposition, Kind};
@@ -13,7 +13,7 @@ use troupe_actors::store::totals::BucketTotal;
 
 type OfBucket = fn(&BucketTotal) -> u64;
 
-/// Buckets that have numbers of their own: those that hold most. Each is a series in Prometheus.
+/// How many of the largest buckets get metrics of their own. Each is a series in Prometheus.
 const BUCKETS_MAX: usize = 100;
 
 pub(super) fn write(view: &StoreView, out: &mut Exposition) {
@@ -30,7 +30,11 @@ pub(super) fn write(view: &StoreView, out: &mut Exposition) {
         sum(|commits| commits.took.as_secs_f64()),
     );
     let ReplicaCounts { hedges, repairs, quorum_failures } = view.replicas.counts();
-    counter("troupe_hedges_total", "Reads that asked one more replica, as others took long.", hedges as f64);
+    counter(
+        "troupe_hedges_total",
+        "Reads that asked one more replica because others were slow.",
+        hedges as f64,
+    );
     counter("troupe_read_repairs_total", "Replicas that a read found behind.", repairs as f64);
     counter(
         "troupe_quorum_failures_total",
@@ -39,20 +43,20 @@ pub(super) fn write(view: &StoreView, out: &mut Exposition) {
     );
 }
 
-/// What waits for shards and for the disk.
+/// Writes the queue lengths of the shards and lanes.
 fn queues(view: &StoreView, out: &mut Exposition) {
     let (waiting, most) = view.shards.waiting();
     let mut gauge = |name, help, value: usize| out.single(name, help, Kind::Gauge, value as f64);
-    gauge("troupe_shard_queue", "Requests that wait for their turn in a shard.", waiting);
-    gauge("troupe_shard_queue_longest", "Those of the shard with the most.", most);
+    gauge("troupe_shard_queue", "Requests that are queued in a shard.", waiting);
+    gauge("troupe_shard_queue_longest", "Requests in the longest shard queue.", most);
     gauge(
         "troupe_lane_queue_bytes",
-        "Bytes of batches on their way to the disk.",
+        "Bytes of batches that are queued for the disk.",
         view.upkeep.lanes_waiting_bytes(),
     );
 }
 
-/// What this node stores, tombstones and concurrent values apart, and of which buckets.
+/// Writes the counts of stored items, tombstones and concurrent values, and the totals by bucket.
 fn held(view: &StoreView, out: &mut Exposition) {
     let mut buckets: BTreeMap<BucketId, BucketTotal> = BTreeMap::new();
     for (bucket, total) in view.stores.iter().flat_map(|store| store.digests().buckets().all()) {

@@ -1,7 +1,7 @@
-//! Makes a cluster of its own of what a stopped node, or a snapshot of one, holds.
+//! Turns the data of a stopped node, or of a snapshot, into a new single-node cluster.
 //!
-//! The node gets a new key, as the old cluster knows the old one. The steps can be repeated: a crash between them leaves the new key aside, and the
-//! node does not start before the command has run again.
+//! The node gets a new key, because the old cluster knows the old one. The steps are idempotent: a crash between them
+//! leaves the new key in a separate file, and the node does not start until the command has run again.
 //!
 //! ```text
 //! node_key.new-cluster written ─▶ control plane written ─▶ node_key replaced ─▶ peers, incarnation removed
@@ -20,25 +20,25 @@ use troupe_actors::clock::wall_now;
 use troupe_actors::control::NewCluster;
 use troupe_actors::ids::NodeId;
 
-/// The new key, as long as the control plane may not name it yet.
+/// Holds the new key until the control plane names it.
 const NEW_KEY_FILE: &str = "node_key.new-cluster";
 
-/// What a stopped node holds, and what would become of it.
-pub struct Revival {
+/// The opened data of a stopped node, with the plan for its new cluster.
+pub struct NewClusterPlan {
     dir: PathBuf,
     lanes: Lanes,
     /// The id that the node will have.
     pub node: NodeId,
-    /// What the cluster will be made of.
+    /// The contents of the new cluster.
     pub cluster: NewCluster,
 }
 
-impl Revival {
-    /// Opens the stores of a stopped node and looks at them.
+impl NewClusterPlan {
+    /// Opens the stores of a stopped node and plans the new cluster.
     ///
     /// # Errors
     /// [`NodeError`], for example if the node runs.
-    pub async fn look(config: &Config) -> Result<Revival, NodeError> {
+    pub async fn prepare(config: &Config) -> Result<NewClusterPlan, NodeError> {
         let dir = config.metadata_dir.clone();
         let old = identity::read(&dir)?.ok_or_else(|| NodeError::NothingStored(dir.clone()))?;
         let lanes = Lanes::open(&dir, &config.store, &Beats::default(), || Box::new(|_| {}))?;
@@ -46,7 +46,7 @@ impl Revival {
         match control::rows(&lanes)
             .and_then(|rows| Ok(NewCluster::of(&rows, old.node, new_key.node, wall_now())?))
         {
-            Ok(cluster) => Ok(Revival { dir, lanes, node: new_key.node, cluster }),
+            Ok(cluster) => Ok(NewClusterPlan { dir, lanes, node: new_key.node, cluster }),
             Err(error) => {
                 lanes.stop().await.close_clean()?;
                 remove(&dir, NEW_KEY_FILE)?;
@@ -55,16 +55,16 @@ impl Revival {
         }
     }
 
-    /// Leaves everything as it is.
+    /// Closes the stores without changing them.
     ///
     /// # Errors
     /// [`NodeError`] if the stores cannot be closed.
-    pub async fn give_up(self) -> Result<(), NodeError> {
+    pub async fn cancel(self) -> Result<(), NodeError> {
         self.lanes.stop().await.close_clean()?;
         remove(&self.dir, NEW_KEY_FILE)
     }
 
-    /// Makes the cluster.
+    /// Creates the cluster.
     ///
     /// # Errors
     /// [`NodeError`]: run it again.
@@ -82,7 +82,7 @@ impl Revival {
     }
 }
 
-/// Refuses a node whose new cluster was made by half.
+/// Refuses to start a node whose `meta new-cluster` was interrupted.
 pub(super) fn check_finished(dir: &Path) -> Result<(), NodeError> {
     let is_left = dir.join(NEW_KEY_FILE).exists();
     if is_left { Err(NodeError::NewClusterUnfinished(dir.to_owned())) } else { Ok(()) }

@@ -1,4 +1,4 @@
-//! How other nodes are: what the links show, and what membership says.
+//! The state of other nodes, combined from the links and from membership.
 
 use crate::admin::{Peer, PeerState};
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,11 +12,11 @@ pub(super) fn seen(links: &BTreeMap<NodeId, LinkState>, membership: &Membership)
     let peer = |node: NodeId| {
         let (link, member) = (links.get(&node), members.get(node));
         let about = member.and_then(|member| member.about.as_ref());
-        let told_addr = member.and_then(|member| member.addr.as_ref()).map(ToString::to_string);
+        let gossiped_addr = member.and_then(|member| member.addr.as_ref()).map(ToString::to_string);
         Peer {
             state: state(link, member),
             since_s: member.map(|member| membership.ago(member.since).as_secs()),
-            addr: told_addr.or_else(|| link.and_then(|link| link.addr.clone())),
+            addr: gossiped_addr.or_else(|| link.and_then(|link| link.addr.clone())),
             version: about.map(|about| about.version.clone()),
             hostname: about.map(|about| about.hostname.clone()),
             clock_ahead_ms: member.and_then(|member| member.clock_ahead_ms),
@@ -26,7 +26,8 @@ pub(super) fn seen(links: &BTreeMap<NodeId, LinkState>, membership: &Membership)
     nodes.into_iter().map(|node| (node, peer(node))).collect()
 }
 
-/// A node that hangs keeps its links for a while, and one that is cut off from this node alone runs all the same.
+/// Both sources are needed: a hanging node keeps its links for a while, and a node that is cut off only from this one
+/// still runs.
 fn state(link: Option<&LinkState>, member: Option<&Member>) -> PeerState {
     match (link.is_some_and(|link| link.is_up), member.map(|member| member.state)) {
         (true, None | Some(MemberState::Up)) => PeerState::Up,

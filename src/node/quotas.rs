@@ -1,9 +1,9 @@
-//! What buckets with a quota hold in the whole cluster, as far as this node knows.
+//! Estimates the cluster-wide usage of buckets that have a quota.
 //!
-//! Every second one replica of each shard is asked for its sums. In between a bucket grows by as much as this node's copies of it do.
-//! Where no replica of a shard answers, the shards that do stand for it.
+//! Every second, one replica of each shard is asked for its totals. In between, a bucket is assumed to grow as this
+//! node's replicas of it do. If no replica of a shard responds, its usage is extrapolated from the other shards.
 
-use super::totals::{Found, Totals, usage};
+use super::totals::{CollectedTotals, Totals, usage};
 use crate::admin::BucketUsage;
 use arc_swap::ArcSwap;
 use std::collections::BTreeMap;
@@ -16,50 +16,50 @@ use troupe_actors::limits::SHARD_COUNT;
 use troupe_actors::shard::BucketRoom;
 use troupe_actors::store::totals::BucketTotal;
 
-/// Between two rounds of questions: for so long a node may not know of what others let in.
+/// The interval between refreshes. For this long, a node may not know of writes that other nodes accepted.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// The same for each node of a large cluster.
+/// The interval per node, which applies in a large cluster.
 const INTERVAL_PER_NODE: Duration = Duration::from_millis(50);
 
-/// The sums of this node and of the others.
+/// The totals of this node and of the others.
 #[derive(Clone)]
 struct Quotas {
     totals: Totals,
-    heard: Arc<ArcSwap<Heard>>,
+    last_refresh: Arc<ArcSwap<LastRefresh>>,
 }
 
-/// What a quota is about.
+/// The quantities that quotas limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-struct Held {
+struct QuotaUsage {
     items: u64,
     bytes: u64,
 }
 
-/// What the last round of questions brought.
+/// The result of the last refresh.
 #[derive(Debug, Default)]
-struct Heard {
-    /// What buckets held in the whole cluster.
-    held: BTreeMap<BucketId, Held>,
-    /// What this node stored of them then.
-    own: BTreeMap<BucketId, Held>,
-    /// Of how many shards this node has a copy.
+struct LastRefresh {
+    /// The cluster-wide usage of each bucket.
+    held: BTreeMap<BucketId, QuotaUsage>,
+    /// This node's part of that usage at the time.
+    own: BTreeMap<BucketId, QuotaUsage>,
+    /// The number of shards that this node holds.
     own_copies: usize,
 }
 
-/// From now on this node's shards refuse what goes beyond a quota.
+/// Makes this node's shards refuse writes that exceed a quota.
 pub(super) fn hold_to(totals: Totals) {
-    let heard = Heard { own_copies: copies(&totals), ..Heard::default() };
+    let last_refresh = LastRefresh { own_copies: copies(&totals), ..LastRefresh::default() };
     let shards = totals.shards.clone();
-    let quotas = Quotas { totals, heard: Arc::new(ArcSwap::from_pointee(heard)) };
+    let quotas = Quotas { totals, last_refresh: Arc::new(ArcSwap::from_pointee(last_refresh)) };
     let held_to = quotas.clone();
     shards.hold_to_quotas(Arc::new(move |bucket| held_to.room(bucket)));
-    // It ends with the runtime.
-    actix_rt::spawn(quotas.keep_asking());
+    // The task ends with the runtime.
+    actix_rt::spawn(quotas.keep_refreshing());
 }
 
 impl Quotas {
-    fn own(&self, bucket: BucketId) -> Held {
+    fn own(&self, bucket: BucketId) -> QuotaUsage {
         let stores = self.totals.shards.stores().iter();
         let sum = stores.map(|store| store.digests().buckets().of(bucket));
         usage(sum.fold(BucketTotal::default(), BucketTotal::and)).into()
@@ -70,11 +70,11 @@ impl Quotas {
         if bytes_max.is_none() && items_max.is_none() {
             return None;
         }
-        let Held { items, bytes } = self.heard.load().and_since(bucket, self.own(bucket));
+        let QuotaUsage { items, bytes } = self.last_refresh.load().estimate(bucket, self.own(bucket));
         Some(BucketRoom { items_max, bytes_max, items, bytes })
     }
 
-    async fn keep_asking(self) {
+    async fn keep_refreshing(self) {
         loop {
             let snapshot = self.totals.control.snapshot();
             let nodes = snapshot.layout.nodes().len();
@@ -82,43 +82,54 @@ impl Quotas {
             drop(snapshot);
             if !buckets.is_empty() {
                 let own = buckets.iter().map(|bucket| (*bucket, self.own(*bucket))).collect();
-                let Found { held, shards } = self.totals.find(&buckets).await;
-                let whole = |usage: BucketUsage| Held::from(usage).of_one_copy(shards.len());
+                let CollectedTotals { held, shards } = self.totals.find(&buckets).await;
+                let whole = |usage: BucketUsage| QuotaUsage::from(usage).extrapolate(shards.len());
                 let held = held.into_iter().map(|(bucket, usage)| (bucket, whole(usage))).collect();
-                self.heard.store(Arc::new(Heard { held, own, own_copies: copies(&self.totals) }));
+                self.last_refresh.store(Arc::new(LastRefresh {
+                    held,
+                    own,
+                    own_copies: copies(&self.totals),
+                }));
             }
             sleep(INTERVAL.max(INTERVAL_PER_NODE * u32::try_from(nodes).unwrap_or(u32::MAX))).await;
         }
     }
 }
 
-impl Heard {
-    /// What a bucket holds now that this node stores `own` of it.
-    fn and_since(&self, bucket: BucketId, own: Held) -> Held {
+impl LastRefresh {
+    /// Estimates a bucket's usage, given that this node now stores `own` of it.
+    fn estimate(&self, bucket: BucketId, own: QuotaUsage) -> QuotaUsage {
         let held = self.held.get(&bucket).copied().unwrap_or_default();
-        let then = self.own.get(&bucket).copied().unwrap_or_default();
-        let less = then.without(own).of_one_copy(self.own_copies);
-        held.and(own.without(then).of_one_copy(self.own_copies)).without(less)
+        let before = self.own.get(&bucket).copied().unwrap_or_default();
+        let less = before.minus(own).extrapolate(self.own_copies);
+        held.and(own.minus(before).extrapolate(self.own_copies)).minus(less)
     }
 }
 
-impl From<BucketUsage> for Held {
-    fn from(usage: BucketUsage) -> Held {
-        Held { items: usage.stored_items, bytes: usage.stored_bytes }
+impl From<BucketUsage> for QuotaUsage {
+    fn from(usage: BucketUsage) -> QuotaUsage {
+        QuotaUsage { items: usage.stored_items, bytes: usage.stored_bytes }
     }
 }
 
-impl Held {
-    fn and(self, other: Held) -> Held {
-        Held { items: self.items.saturating_add(other.items), bytes: self.bytes.saturating_add(other.bytes) }
+impl QuotaUsage {
+    fn and(self, other: QuotaUsage) -> QuotaUsage {
+        QuotaUsage {
+            items: self.items.saturating_add(other.items),
+            bytes: self.bytes.saturating_add(other.bytes),
+        }
     }
 
-    fn without(self, other: Held) -> Held {
-        Held { items: self.items.saturating_sub(other.items), bytes: self.bytes.saturating_sub(other.bytes) }
+    fn minus(self, other: QuotaUsage) -> QuotaUsage {
+        QuotaUsage {
+            items: self.items.saturating_sub(other.items),
+            bytes: self.bytes.saturating_sub(other.bytes),
+        }
     }
 
-    /// What a bucket holds, out of what is in so many shards; before there is any, all of it.
-    fn of_one_copy(self, copies: usize) -> Held {
+    /// Extrapolates a bucket's usage from its usage in `copies` shards. With no shards, the value is taken as the
+    /// total.
+    fn extrapolate(self, copies: usize) -> QuotaUsage {
         if copies == 0 {
             return self;
         }
@@ -126,7 +137,7 @@ impl Held {
             let sum = u128::from(sum) * SHARD_COUNT as u128 / copies as u128;
             u64::try_from(sum).unwrap_or(u64::MAX)
         };
-        Held { items: one(self.items), bytes: one(self.bytes) }
+        QuotaUsage { items: one(self.items), bytes: one(self.bytes) }
     }
 }
 
@@ -146,28 +157,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shards_that_answer_stand_for_those_that_do_not() {
-        let held = Held { items: 7, bytes: 1000 };
-        assert_eq!(held.of_one_copy(SHARD_COUNT), held);
-        // Of half of the shards no replica answers.
+    fn missing_shards_are_extrapolated_from_those_that_respond() {
+        let held = QuotaUsage { items: 7, bytes: 1000 };
+        assert_eq!(held.extrapolate(SHARD_COUNT), held);
+        // No replica responds for half of the shards.
         let twice = held.and(held);
-        assert_eq!(held.of_one_copy(SHARD_COUNT / 2), twice);
-        assert_eq!(Held { items: u64::MAX, bytes: 0 }.of_one_copy(1).items, u64::MAX);
-        assert_eq!(held.of_one_copy(0), held);
+        assert_eq!(held.extrapolate(SHARD_COUNT / 2), twice);
+        assert_eq!(QuotaUsage { items: u64::MAX, bytes: 0 }.extrapolate(1).items, u64::MAX);
+        assert_eq!(held.extrapolate(0), held);
     }
 
     #[test]
-    fn between_two_questions_a_bucket_changes_as_the_copies_here_do() {
-        let (bucket, total) = (BucketId([1; 32]), |items, bytes| Held { items, bytes });
-        let heard = Heard {
+    fn between_refreshes_the_estimate_follows_the_local_replicas() {
+        let (bucket, total) = (BucketId([1; 32]), |items, bytes| QuotaUsage { items, bytes });
+        let last_refresh = LastRefresh {
             held: BTreeMap::from([(bucket, total(100, 1000))]),
             own: BTreeMap::from([(bucket, total(50, 500))]),
             own_copies: SHARD_COUNT / 2,
         };
-        assert_eq!(heard.and_since(bucket, total(50, 500)), total(100, 1000));
-        assert_eq!(heard.and_since(bucket, total(51, 400)), total(102, 800));
+        assert_eq!(last_refresh.estimate(bucket, total(50, 500)), total(100, 1000));
+        assert_eq!(last_refresh.estimate(bucket, total(51, 400)), total(102, 800));
         assert_eq!(
-            heard.and_since(BucketId([2; 32]), total(3, 4)),
+            last_refresh.estimate(BucketId([2; 32]), total(3, 4)),
             total(6, 8),
             "nobody was asked about it yet"
         );

@@ -1,4 +1,4 @@
-//! Nodes that an operator took out of the layout are not spoken to any more, once nothing is handed over from them.
+//! Disconnects nodes that an operator removed from the layout, once their hand-over is finished.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,26 +8,26 @@ use troupe_actors::ids::NodeId;
 use troupe_actors::layout::{LayoutVersion, StagedRole};
 use troupe_actors::transport::tcp::Tcp;
 
-/// How often it is looked at the layout.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the layout is checked.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Cuts nodes off that lose their role, and takes those in again that are to get one. Runs for ever.
-pub(super) async fn keep_apart(own: NodeId, control: Control, tcp: Arc<Tcp>) {
-    let mut interval = tokio::time::interval(LOOK_INTERVAL);
+/// Disconnects nodes that lose their role, and readmits those that are to get one. Runs forever.
+pub(super) async fn keep_excluding(own: NodeId, control: Control, tcp: Arc<Tcp>) {
+    let mut interval = tokio::time::interval(CHECK_INTERVAL);
     // The file of known peers may still exclude a node that was given a role again just before this process ended.
-    let mut apart = tcp.known().removed;
+    let mut excluded = tcp.known().removed;
     loop {
         interval.tick().await;
         let mut removed = removed_by(&control.snapshot());
         removed.remove(&own);
-        // Whoever was connected to by hand since stays.
-        removed.difference(&apart).for_each(|node| tcp.forget(*node));
-        apart.difference(&removed).for_each(|node| tcp.take_in(*node));
-        apart = removed;
+        // A node that an operator has reconnected since then stays connected.
+        removed.difference(&excluded).for_each(|node| tcp.forget(*node));
+        excluded.difference(&removed).for_each(|node| tcp.take_in(*node));
+        excluded = removed;
     }
 }
 
-/// Nodes that an operator took out of the layout, and that have handed over what they had.
+/// Nodes that an operator removed from the layout and that have handed over their shards.
 pub(super) fn removed_by(snapshot: &ControlSnapshot) -> BTreeSet<NodeId> {
     let layout = &snapshot.layout;
     // Nodes that still vote are still needed.
@@ -35,7 +35,7 @@ pub(super) fn removed_by(snapshot: &ControlSnapshot) -> BTreeSet<NodeId> {
     removed(&snapshot.layout_history, layout.oldest_live(), &needed, &snapshot.staged_roles)
 }
 
-/// Nodes with a role in a version that has retired, none in a live one, and none to come.
+/// Nodes that have a role in a retired version, but none in a live version or a staged change.
 fn removed(
     history: &[Arc<LayoutVersion>],
     oldest_live: u64,

@@ -1,16 +1,16 @@
-//! Scrubs and recounts: every row of an item is read, and each partition is held against its rows.
+//! Scrubs and recounts: both read every item row and verify each partition against its rows.
 //!
 //! ```text
-//! metadata_dir/repair      KIND STANDING SHARD DAMAGED HEALED CORRECTED, or nothing
+//! metadata_dir/repair      KIND STATE SHARD DAMAGED REPLACED CORRECTED, or nothing
 //! ```
 //!
-//! Both correct what partitions are kept with. A scrub also replaces rows that the disk damaged by what the other replicas hold.
+//! Both correct the counters and digests of partitions. A scrub also replaces damaged rows with those of the other
+//! replicas.
 
 mod pace;
-mod partition;
 mod progress;
 
-pub(super) use progress::{Kind, Progress, Standing};
+pub(super) use progress::{RepairKind, RepairProgress, RepairState};
 
 use crate::admin::model::{RepairType, ScrubCommand};
 use pace::Pace;
@@ -20,34 +20,36 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
+use tokio::sync::mpsc;
 use troupe_actors::control::Control;
-use troupe_actors::ids::{PartitionHash, ShardIndex};
-use troupe_actors::limits::{REPAIR_BYTES_PER_S, SHARD_COUNT};
+use troupe_actors::ids::{Partition, PartitionHash, ShardIndex, SortKey};
+use troupe_actors::limits::{AUDIT_STEP_BYTES, REPAIR_BYTES_PER_S, SHARD_COUNT};
 use troupe_actors::replication::Replicas;
 use troupe_actors::shard::Shards;
+use troupe_actors::store::integrity::audit::{AuditReport, AuditStep, PartitionAudit};
 use troupe_actors::store::journalled::NodeStore;
-use troupe_actors::store::lane::LaneHandle;
+use troupe_actors::store::lane::{BatchId, LaneHandle, Owner, Persist, PersistError};
 use troupe_actors::store::lmdb::CompactionStep;
 use troupe_actors::store::segments::Segment;
 use troupe_actors::store::set::StoreSet;
-use troupe_actors::store::{Snapshot, StoreError};
+use troupe_actors::store::{Snapshot, StoreError, Write};
 use troupe_actors::whole_file;
 
 const FILE: &str = "repair";
 
-/// How often it is written down how far a repair is: what a restart has it do again.
+/// How often the progress of a repair is saved. A restart repeats at most this much work.
 const SAVE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Damaged items that are named. The log names all.
+/// How many damaged items the progress report names. The log names all.
 const NAMED_MAX: usize = 10;
 
-/// Repairs of this node's stores, one at a time.
+/// Runs the repairs of this node's stores, one at a time.
 #[derive(Clone)]
-pub(super) struct Repairs(Arc<Shared>);
+pub(super) struct Repairs(Arc<RepairsInner>);
 
-/// What they work with.
+/// The dependencies of a repair.
 #[derive(Clone)]
-pub(super) struct Parts {
+pub(super) struct RepairParts {
     pub(super) metadata_dir: PathBuf,
     pub(super) stores: StoreSet<NodeStore>,
     /// By lane.
@@ -59,26 +61,26 @@ pub(super) struct Parts {
     pub(super) is_leaving: Arc<AtomicBool>,
 }
 
-struct Shared {
-    parts: Parts,
-    /// Held for one partition: two that correct the same one would each take off what it has too much.
-    alone: Arc<Mutex<()>>,
+struct RepairsInner {
+    parts: RepairParts,
+    /// Held while one partition is repaired. Two concurrent corrections would each subtract the same excess.
+    partition_lock: Arc<Mutex<()>>,
     bytes_per_s: AtomicU64,
-    progress: Mutex<Progress>,
+    progress: Mutex<RepairProgress>,
 }
 
 impl Repairs {
-    /// Goes on with a repair that the last run of the node did not end.
-    pub(super) fn start(parts: Parts) -> Repairs {
-        let repairs = Repairs(Arc::new(Shared {
+    /// Resumes a repair that the node's last run did not finish.
+    pub(super) fn start(parts: RepairParts) -> Repairs {
+        let repairs = Repairs(Arc::new(RepairsInner {
             parts,
-            alone: Arc::default(),
+            partition_lock: Arc::default(),
             bytes_per_s: AtomicU64::new(REPAIR_BYTES_PER_S),
-            progress: Mutex::new(Progress::new(Kind::Scrub, Standing::Idle, 0)),
+            progress: Mutex::new(RepairProgress::new(RepairKind::Scrub, RepairState::Idle, 0)),
         }));
         let kept = std::fs::read_to_string(repairs.0.parts.metadata_dir.join(FILE)).unwrap_or_default();
-        if let Some(kept) = Progress::of_text(&kept) {
-            let is_running = kept.standing == Standing::Running;
+        if let Some(kept) = RepairProgress::of_text(&kept) {
+            let is_running = kept.state == RepairState::Running;
             *repairs.0.progress() = kept;
             if is_running {
                 repairs.spawn();
@@ -87,7 +89,7 @@ impl Repairs {
         repairs
     }
 
-    pub(super) fn progress(&self) -> Progress {
+    pub(super) fn progress(&self) -> RepairProgress {
         self.0.progress().clone()
     }
 
@@ -99,31 +101,31 @@ impl Repairs {
         self.0.bytes_per_s.store(rate, Ordering::Relaxed);
     }
 
-    /// Does what an operator says, or says why not.
+    /// Starts, pauses, resumes or cancels a repair. The error is human-readable.
     pub(super) fn order(&self, repair: RepairType) -> Result<(), String> {
         let (kind, command) = match repair {
-            RepairType::Scrub(command) => (Kind::Scrub, command),
-            RepairType::Recount(command) => (Kind::Recount, command),
-            RepairType::Compact(command) => (Kind::Compact, command),
-            _ => return Err("Troupe has nothing to repair in that way".to_owned()),
+            RepairType::Scrub(command) => (RepairKind::Scrub, command),
+            RepairType::Recount(command) => (RepairKind::Recount, command),
+            RepairType::Compact(command) => (RepairKind::Compact, command),
+            _ => return Err("Troupe does not offer this repair".to_owned()),
         };
         let mut progress = self.0.progress();
-        let is_other = progress.kind != kind || progress.standing == Standing::Idle;
+        let is_other = progress.kind != kind || progress.state == RepairState::Idle;
         match command {
-            ScrubCommand::Start if progress.standing != Standing::Idle => {
-                let Progress { kind, shards, .. } = &*progress;
+            ScrubCommand::Start if progress.state != RepairState::Idle => {
+                let RepairProgress { kind, shards, .. } = &*progress;
                 return Err(format!("a {kind} has done {shards} of {SHARD_COUNT} shards: cancel it first"));
             }
-            ScrubCommand::Start => *progress = Progress::new(kind, Standing::Running, progress.run),
+            ScrubCommand::Start => *progress = RepairProgress::new(kind, RepairState::Running, progress.run),
             _ if is_other => return Err(format!("no {kind} is under way")),
-            ScrubCommand::Pause => progress.standing = Standing::Paused,
-            ScrubCommand::Resume => progress.standing = Standing::Running,
-            ScrubCommand::Cancel => progress.standing = Standing::Idle,
+            ScrubCommand::Pause => progress.state = RepairState::Paused,
+            ScrubCommand::Resume => progress.state = RepairState::Running,
+            ScrubCommand::Cancel => progress.state = RepairState::Idle,
         }
-        if (kind, command) == (Kind::Compact, ScrubCommand::Cancel) {
+        if (kind, command) == (RepairKind::Compact, ScrubCommand::Cancel) {
             self.0.parts.stores.iter().for_each(|store| store.tree().stop_compaction());
         }
-        let (text, is_running) = (progress.to_text(), progress.standing == Standing::Running);
+        let (text, is_running) = (progress.to_text(), progress.state == RepairState::Running);
         drop(progress);
         self.0.save(&text);
         if is_running {
@@ -132,18 +134,18 @@ impl Repairs {
         Ok(())
     }
 
-    /// Heals the damaged items of one partition, and counts it anew, between the partitions of whatever else is repaired. Blocks as long
-    /// as that takes.
-    pub(super) fn mend(&self, partition: PartitionHash) -> Result<(), String> {
-        let found = Shared {
+    /// Replaces the damaged items of one partition and recounts it, interleaved with any repair in progress. Blocks
+    /// until it is done.
+    pub(super) fn repair_partition(&self, partition: PartitionHash) -> Result<(), String> {
+        let found = RepairsInner {
             parts: self.0.parts.clone(),
-            alone: Arc::clone(&self.0.alone),
+            partition_lock: Arc::clone(&self.0.partition_lock),
             bytes_per_s: AtomicU64::new(self.bytes_per_s()),
-            progress: Mutex::new(Progress::new(Kind::Scrub, Standing::Running, 0)),
+            progress: Mutex::new(RepairProgress::new(RepairKind::Scrub, RepairState::Running, 0)),
         };
         let store = Arc::clone(found.parts.stores.store_of(partition.shard()));
-        let mut run = Run::new(&found, 0);
-        run.partition(Kind::Scrub, &store, partition).map(|_| ())
+        let mut run = RepairRun::new(&found, 0);
+        run.partition(RepairKind::Scrub, &store, partition).map(|_| ())
     }
 
     fn spawn(&self) {
@@ -153,44 +155,46 @@ impl Repairs {
             progress.run += 1;
             progress.run
         };
-        // It reads all of the store, and pauses: it has a thread of its own, whose loss ends nothing else.
+        // A repair reads the whole store and sleeps, so it has its own thread. A panic there does not end the node.
         let thread = std::thread::Builder::new().name("repair".to_owned());
-        if let Err(error) = thread.spawn(move || Run::new(&shared, run).go_on()) {
+        if let Err(error) = thread.spawn(move || RepairRun::new(&shared, run).go_on()) {
             let mut progress = self.0.progress();
-            (progress.standing, progress.failure) = (Standing::Paused, Some(error.to_string()));
+            (progress.state, progress.failure) = (RepairState::Paused, Some(error.to_string()));
         }
     }
 }
 
-impl Shared {
-    fn progress(&self) -> MutexGuard<'_, Progress> {
+impl RepairsInner {
+    fn progress(&self) -> MutexGuard<'_, RepairProgress> {
         self.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn save(&self, text: &str) {
         if let Err(error) = whole_file::replace(&self.parts.metadata_dir, FILE, text.as_bytes()) {
-            log::warn!("after a restart the repair begins where it last could be written down: {error}");
+            log::warn!(
+                "the progress of the repair cannot be saved, so a restart repeats some of it: {error}"
+            );
         }
     }
 }
 
-/// What a step came to: how many shards are done, that the repair is not wanted any more, or why it cannot go on.
+/// The result of a step: the number of finished shards, `Break` if the repair was stopped, or an error message.
 type Outcome = Result<ControlFlow<(), usize>, String>;
 
 /// One thread's work on a repair.
-struct Run<'p> {
-    shared: &'p Shared,
+struct RepairRun<'p> {
+    shared: &'p RepairsInner,
     run: u64,
-    /// Bytes that the compaction of the present store has written.
+    /// Bytes that the compaction of the current store has written.
     copied: u64,
     pace: Pace,
-    /// The last shard whose other replicas are asked for what it lacks: once for all of its partitions.
-    distrusted: Option<ShardIndex>,
+    /// The last shard that was marked as incomplete. This is needed only once for all of its partitions.
+    marked_incomplete: Option<ShardIndex>,
 }
 
-impl Run<'_> {
-    fn new(shared: &Shared, run: u64) -> Run<'_> {
-        Run { shared, run, copied: 0, pace: Pace::default(), distrusted: None }
+impl RepairRun<'_> {
+    fn new(shared: &RepairsInner, run: u64) -> RepairRun<'_> {
+        RepairRun { shared, run, copied: 0, pace: Pace::default(), marked_incomplete: None }
     }
 
     fn go_on(mut self) {
@@ -201,36 +205,36 @@ impl Run<'_> {
                 (progress.shards, progress.kind)
             };
             let outcome = match kind {
-                Kind::Compact => self.compact(),
+                RepairKind::Compact => self.compact(),
                 _ => ShardIndex::new(done).map(|shard| self.shard(kind, shard)),
             };
             let mut progress = self.shared.progress();
-            if progress.run != self.run || progress.standing != Standing::Running {
+            if progress.run != self.run || progress.state != RepairState::Running {
                 return;
             }
             match outcome {
                 Some(Ok(ControlFlow::Continue(done))) => progress.shards = done,
-                // The node stops; the next start goes on.
+                // The node is stopping. The next start resumes the repair.
                 Some(Ok(ControlFlow::Break(()))) => return,
                 Some(Err(error)) => {
                     log::error!("the {kind} ended early: {error}");
-                    (progress.standing, progress.failure) = (Standing::Idle, Some(error));
+                    (progress.state, progress.failure) = (RepairState::Idle, Some(error));
                 }
-                None if kind == Kind::Compact => {
+                None if kind == RepairKind::Compact => {
                     log::info!(
                         "the stores are compacted: the node uses the shorter files after its next stop"
                     );
-                    progress.standing = Standing::Idle;
+                    progress.state = RepairState::Idle;
                 }
                 None => {
-                    let Progress { damaged, healed, corrected, .. } = *progress;
+                    let RepairProgress { damaged, replaced, corrected, .. } = *progress;
                     log::info!(
-                        "{kind} done: {damaged} damaged items, {healed} healed, {corrected} partitions corrected"
+                        "{kind} done: {damaged} damaged items, {replaced} replaced, {corrected} partitions corrected"
                     );
-                    progress.standing = Standing::Idle;
+                    progress.state = RepairState::Idle;
                 }
             }
-            let is_over = progress.standing == Standing::Idle;
+            let is_over = progress.state == RepairState::Idle;
             let text = progress.to_text();
             drop(progress);
             if is_over || saved.elapsed() >= SAVE_INTERVAL {
@@ -242,11 +246,11 @@ impl Run<'_> {
 
     fn is_wanted(&self) -> bool {
         let progress = self.shared.progress();
-        let is_mine = progress.run == self.run && progress.standing == Standing::Running;
-        is_mine && !self.shared.parts.is_leaving.load(Ordering::Relaxed)
+        let is_current_run = progress.run == self.run && progress.state == RepairState::Running;
+        is_current_run && !self.shared.parts.is_leaving.load(Ordering::Relaxed)
     }
 
-    /// One step of the first store that is not done; `None` if all are.
+    /// Runs one step on the first unfinished store; `None` if all are finished.
     fn compact(&mut self) -> Option<Outcome> {
         let stores: Vec<_> = self.shared.parts.stores.iter().cloned().collect();
         for (number, store) in stores.iter().enumerate() {
@@ -272,7 +276,7 @@ impl Run<'_> {
         None
     }
 
-    fn shard(&mut self, kind: Kind, shard: ShardIndex) -> Outcome {
+    fn shard(&mut self, kind: RepairKind, shard: ShardIndex) -> Outcome {
         let store = Arc::clone(self.shared.parts.stores.store_of(shard));
         for partition in partitions(&store, shard).map_err(|error| error.to_string())? {
             if self.partition(kind, &store, partition)?.is_break() {
@@ -282,13 +286,135 @@ impl Run<'_> {
         Ok(ControlFlow::Continue(shard.index() + 1))
     }
 
-    /// Waits until what was read is paid for.
+    /// Sleeps as long as the rate limit requires after reading `bytes`.
     fn spend(&mut self, bytes: usize) -> ControlFlow<()> {
         let mut pace = std::mem::take(&mut self.pace);
         let rate = || self.shared.bytes_per_s.load(Ordering::Relaxed);
         let next = pace.spend(bytes, rate, || self.is_wanted());
         self.pace = pace;
         next
+    }
+
+    /// Corrects a partition's counters and digest, and replaces its damaged items.
+    fn partition(
+        &mut self,
+        kind: RepairKind,
+        store: &NodeStore,
+        partition: PartitionHash,
+    ) -> Result<ControlFlow<()>, String> {
+        let RepairsInner { partition_lock, parts: RepairParts { runtime, shards, .. }, .. } = self.shared;
+        let _guard = partition_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        runtime.block_on(shards.look_through(partition.shard()));
+        let mut is_replaced = false;
+        loop {
+            let audit = match self.audit(store, partition)? {
+                ControlFlow::Continue(Some(audit)) => audit,
+                ControlFlow::Continue(None) => return Ok(ControlFlow::Continue(())),
+                ControlFlow::Break(()) => return Ok(ControlFlow::Break(())),
+            };
+            if !audit.damaged.is_empty() && !is_replaced {
+                is_replaced = true;
+                let names = &audit.stored.partition;
+                let replaced = audit
+                    .damaged
+                    .iter()
+                    .filter(|sort_key| self.replace_damaged_item(kind, names, sort_key))
+                    .count();
+                if replaced > 0 {
+                    // The partition's counters still include the damaged rows.
+                    continue;
+                }
+            }
+            if let Some(write) = audit.correction() {
+                if audit.lacks_rows() {
+                    self.mark_incomplete(partition.shard())?;
+                }
+                self.correct(partition.shard(), write).map_err(|error| error.to_string())?;
+                self.shared.progress().corrected += 1;
+            }
+            return Ok(ControlFlow::Continue(()));
+        }
+    }
+
+    /// Computes a partition's totals from its rows; `None` if it has no rows.
+    fn audit(
+        &mut self,
+        store: &NodeStore,
+        partition: PartitionHash,
+    ) -> Result<ControlFlow<(), Option<AuditReport>>, String> {
+        // If writes keep interfering, the last attempt reads the partition at once and sleeps afterwards.
+        for step_bytes in [AUDIT_STEP_BYTES, AUDIT_STEP_BYTES, usize::MAX] {
+            let mut audit = PartitionAudit::new(partition);
+            loop {
+                let step = store.snapshot().and_then(|snapshot| audit.step(&snapshot, step_bytes));
+                let AuditStep { bytes, is_done } = step.map_err(|error| error.to_string())?;
+                if self.spend(bytes).is_break() {
+                    return Ok(ControlFlow::Break(()));
+                }
+                if is_done {
+                    break;
+                }
+            }
+            if audit.is_consistent() {
+                return Ok(ControlFlow::Continue(audit.finish()));
+            }
+        }
+        Ok(ControlFlow::Continue(None))
+    }
+
+    /// Replaces a damaged item. Returns whether it is intact now.
+    fn replace_damaged_item(&self, kind: RepairKind, partition: &Partition, sort_key: &SortKey) -> bool {
+        let outcome = match kind {
+            RepairKind::Scrub => {
+                let replaced = self.shared.parts.replicas.replace_damaged_row(partition, sort_key);
+                self.shared.parts.runtime.block_on(replaced).map_err(|error| error.to_string())
+            }
+            RepairKind::Recount | RepairKind::Compact => Err("a scrub replaces it".to_owned()),
+        };
+        let Partition { bucket, key, .. } = partition;
+        let name = format!("item {:?} of partition {:?} in bucket {bucket}", sort_key.as_str(), key.as_str());
+        let mut progress = self.shared.progress();
+        progress.damaged += 1;
+        match &outcome {
+            Ok(()) => {
+                log::warn!(
+                    "{name} was damaged on the disk, and is replaced with the copy of the other replicas"
+                );
+                progress.replaced += 1;
+            }
+            Err(reason) => {
+                log::error!("{name} is damaged on the disk: {reason}");
+                if progress.left.len() < NAMED_MAX {
+                    progress.left.push(format!("{name}: {reason}"));
+                }
+            }
+        }
+        outcome.is_ok()
+    }
+
+    /// Marks a shard as incomplete. Rows that its clock covers may be missing, and other replicas would treat them as
+    /// deleted.
+    fn mark_incomplete(&mut self, shard: ShardIndex) -> Result<(), String> {
+        let RepairParts { control, shards, runtime, .. } = &self.shared.parts;
+        if self.marked_incomplete == Some(shard) || control.snapshot().layout.holders(shard).len() <= 1 {
+            return Ok(());
+        }
+        self.marked_incomplete = Some(shard);
+        log::warn!("shard {} lacks rows: it is compared with its other replicas", shard.index());
+        runtime.block_on(shards.distrust(shard)).map_err(|error| error.to_string())
+    }
+
+    fn correct(&self, shard: ShardIndex, write: Write) -> Result<(), PersistError> {
+        let lane = &self.shared.parts.lanes[self.shared.parts.stores.lane_of(shard)];
+        let (done, mut answered) = mpsc::unbounded_channel();
+        self.shared.parts.runtime.block_on(async {
+            let permit = lane.reserve_next(write.bytes()).await.map_err(|_| PersistError::Stopping)?;
+            // The correction depends on no other batch, so it gets a fence of its own.
+            let (owner, fence, batch) = (Owner::Repair, lane.fresh_fence(), BatchId(0));
+            let persist = Persist { owner, fence, batch, writes: vec![write], permit, done: Arc::new(done) };
+            lane.send(persist).map_err(|_| PersistError::Stopping)?;
+            answered.recv().await.map_or(Err(PersistError::Stopping), |persisted| persisted.outcome)
+        })
     }
 }
 

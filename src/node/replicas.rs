@@ -1,4 +1,4 @@
-//! The replicas of all shards, as this node reaches them and serves them.
+//! Starts this node's access to the replicas of all shards.
 
 use std::sync::Arc;
 use troupe_actors::control::Control;
@@ -8,7 +8,7 @@ use troupe_actors::replication::Replicas;
 use troupe_actors::shard::Shards;
 use troupe_actors::transport::Peers;
 
-/// For the gateway, and for other nodes.
+/// Starts replication for the gateway and for requests of other nodes.
 pub(super) fn start(
     node: NodeId,
     shards: &Shards,

@@ -1,10 +1,10 @@
-//! The node's links with others: the port, the secret, what it remembers of them, and who answers them.
+//! The node's links to other nodes: the port, the secret, the known peers and the services that handle their requests.
 
 use super::NodeError;
 use super::disk::Disk;
 use super::identity::Identity;
-use super::known_peers::{self, Remembered};
-use super::removed::keep_apart;
+use super::known_peers::{self, SavedPeers};
+use super::removed::keep_excluding;
 use crate::admin::Gauge;
 use crate::config::{Config, ListenAddr, RpcConfig, Secret};
 use crate::metrics::CountedPeers;
@@ -28,10 +28,10 @@ use troupe_actors::store::set::StoreSet;
 use troupe_actors::transport::tcp::{KnownPeers, Tcp, TcpOptions};
 use troupe_actors::transport::{Duplicate, Environment, PeerAddr, Peers, RpcSecret, Services, Transport};
 
-/// How often it is looked at what the stores have committed, and whether there is something new to remember.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the stores' latest commits are read and changes to the known peers are saved.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The links, and the tasks around them.
+/// The links and their background tasks.
 pub(super) struct Rpc {
     /// Where the port is bound.
     pub(super) addr: SocketAddr,
@@ -41,12 +41,12 @@ pub(super) struct Rpc {
     counted: Arc<CountedPeers>,
     has_secret: bool,
     environments: Arc<ArcSwap<Vec<Environment>>>,
-    memory: Memory,
+    peers_file: PeersFile,
     tasks: Vec<JoinHandle<()>>,
 }
 
 impl Rpc {
-    /// Binds the port. Who connects waits until [`Rpc::start`].
+    /// Binds the port. Connections wait until [`Rpc::start`].
     pub(super) fn bind(
         config: &Config,
         identity: &Identity,
@@ -56,10 +56,10 @@ impl Rpc {
     ) -> Result<Rpc, NodeError> {
         let (listener, addr) = listen(&config.rpc.bind_addr)?;
         let public_addr = public_addr(&config.rpc, addr);
-        let (memory, remembered) = Memory::open(&config.metadata_dir)?;
-        let boot = memory.boot;
-        let environments = Arc::new(ArcSwap::from_pointee(look_at(stores)));
-        let shown = Arc::clone(&environments);
+        let (peers_file, saved_peers) = PeersFile::open(&config.metadata_dir)?;
+        let boot = peers_file.boot;
+        let environments = Arc::new(ArcSwap::from_pointee(commit_positions(stores)));
+        let published = Arc::clone(&environments);
         let options = TcpOptions {
             node: identity.node,
             key: identity.key,
@@ -68,55 +68,55 @@ impl Rpc {
             boot,
             run: rand::rng().next_u64(),
             public_addr: public_addr.clone(),
-            environments: Arc::new(move || shown.load().to_vec()),
+            environments: Arc::new(move || published.load().to_vec()),
             disk: Arc::new(move || disk.state()),
             peers: config.rpc.bootstrap_peers.clone(),
-            remembered: remembered.addrs.into_iter().map(at).collect(),
-            removed: remembered.removed,
+            remembered: saved_peers.addrs.into_iter().map(at).collect(),
+            removed: saved_peers.removed,
         };
         let tcp = Tcp::new(options, listener)?;
-        let tasks = vec![actix_rt::spawn(keep_looking(stores.clone(), Arc::clone(&environments)))];
+        let tasks = vec![actix_rt::spawn(keep_reading_positions(stores.clone(), Arc::clone(&environments)))];
         let has_secret = config.rpc.secret.is_some();
         let counted = CountedPeers::new(tcp.clone());
-        Ok(Rpc { addr, public_addr, tcp, counted, has_secret, environments, memory, tasks })
+        Ok(Rpc { addr, public_addr, tcp, counted, has_secret, environments, peers_file, tasks })
     }
 
     /// The number of this start.
     pub(super) fn boot(&self) -> u64 {
-        self.memory.boot
+        self.peers_file.boot
     }
 
-    /// What the stores had committed a moment ago.
+    /// The recent commit positions of the stores.
     pub(super) fn stores(&self) -> Vec<Environment> {
         self.environments.load().to_vec()
     }
 
-    /// The same, whenever it is asked.
+    /// A function that returns the current value of [`Rpc::stores`].
     pub(super) fn watched_stores(&self) -> Arc<dyn Fn() -> Vec<Environment> + Send + Sync> {
         let environments = Arc::clone(&self.environments);
         Arc::new(move || environments.load().to_vec())
     }
 
-    /// The way to the other nodes.
+    /// The transport to the other nodes.
     pub(super) fn peers(&self) -> Peers {
         self.counted()
     }
 
-    /// The same, for those who want to know what was asked.
+    /// The same transport, with access to its request counters.
     pub(super) fn counted(&self) -> Arc<CountedPeers> {
         Arc::clone(&self.counted)
     }
 
-    /// Has nodes of other clusters turned away once this one has a name.
+    /// A callback that makes the transport refuse nodes of other clusters once this cluster has an id.
     pub(super) fn on_cluster(&self) -> OnCluster {
         let tcp = Arc::clone(&self.tcp);
         Box::new(move |cluster| tcp.set_cluster(cluster))
     }
 
-    /// Watches which nodes are up, and connects to those that others tell of.
+    /// Starts membership, and connects to the nodes that it discovers.
     pub(super) fn start_membership(&mut self, node: NodeId, inbox: MembershipInbox) -> Membership {
         let addr = self.public_addr.as_deref().and_then(|addr| membership::AdvertisedAddr::new(addr).ok());
-        let own = MemberId::new(node, self.memory.boot, addr);
+        let own = MemberId::new(node, self.peers_file.boot, addr);
         let hostname = rustix::system::uname().nodename().to_string_lossy().into_owned();
         let about = About { version: concat!("troupe ", env!("CARGO_PKG_VERSION")).to_owned(), hostname };
         let membership = Membership::start(inbox, self.peers(), own, about, rand::rng().next_u64());
@@ -124,25 +124,25 @@ impl Rpc {
         membership
     }
 
-    /// Cuts nodes off that are removed from the layout.
+    /// Disconnects nodes that are removed from the layout.
     pub(super) fn follow_layout(&mut self, own: NodeId, control: Control) {
-        self.tasks.push(actix_rt::spawn(keep_apart(own, control, Arc::clone(&self.tcp))));
+        self.tasks.push(actix_rt::spawn(keep_excluding(own, control, Arc::clone(&self.tcp))));
     }
 
-    /// Has `services` answer other nodes, and connects to them.
+    /// Serves other nodes with `services`, and connects to them.
     pub(super) fn start(&mut self, services: Services) -> Result<(), NodeError> {
         self.tcp.start(services).map_err(NodeError::Thread)?;
-        let (tcp, memory) = (Arc::clone(&self.tcp), self.memory.clone());
-        self.tasks.push(actix_rt::spawn(keep_remembering(tcp, memory)));
+        let (tcp, peers_file) = (Arc::clone(&self.tcp), self.peers_file.clone());
+        self.tasks.push(actix_rt::spawn(keep_saving_peers(tcp, peers_file)));
         Ok(())
     }
 
-    /// Ends the node if peers say that an older process with its key runs.
+    /// Stops the node if peers report that an older process runs with its key.
     pub(super) fn end_if_outlived(&self, dir: &Path, failures: UnboundedSender<NodeError>) -> JoinHandle<()> {
         let (tcp, path) = (Arc::clone(&self.tcp), dir.to_owned());
         actix_rt::spawn(async move {
             let duplicate = tcp.outlived().await;
-            // Without a receiver the node is stopping already.
+            // If the receiver is gone, the node is already stopping.
             let _ = failures.send(NodeError::Duplicate { duplicate, path });
         })
     }
@@ -152,15 +152,15 @@ impl Rpc {
         Peering { tcp: Arc::clone(&self.tcp), has_secret: self.has_secret }
     }
 
-    /// Sends the answers that are under way, and ends all links.
+    /// Sends the pending responses and closes all links.
     pub(super) async fn stop(self) {
         self.tcp.stop().await;
         self.tasks.iter().for_each(JoinHandle::abort);
-        self.memory.keep(&self.tcp).await;
+        self.peers_file.keep(&self.tcp).await;
     }
 }
 
-/// What an operator may ask of the links.
+/// The admin API's access to the links.
 #[derive(Clone)]
 pub(super) struct Peering {
     pub(super) tcp: Arc<Tcp>,
@@ -168,30 +168,38 @@ pub(super) struct Peering {
 }
 
 impl Peering {
-    /// What goes on between this node and others.
+    /// Appends the gauges of links and traffic.
     pub(super) fn gauges(&self, gauges: &mut Vec<Gauge>) {
         let links = self.tcp.links();
         let up = links.values().filter(|link| link.is_up).count();
         let traffic = self.tcp.traffic();
         let mut gauge = |name, help, value: u64| gauges.push(Gauge { name, help, value: value as f64 });
-        gauge("peers_known", "Other nodes that this one has heard of.", links.len() as u64);
+        gauge("peers_known", "Other nodes known to this one.", links.len() as u64);
         gauge("peers_connected", "Other nodes that it is connected to.", up as u64);
-        gauge("rpc_frames_sent", "Messages to other nodes, in pieces if long.", traffic.frames_sent);
+        gauge(
+            "rpc_frames_sent",
+            "Frames sent to other nodes. A long message takes several.",
+            traffic.frames_sent,
+        );
         gauge("rpc_bytes_sent", "Bytes of messages to other nodes.", traffic.bytes_sent);
-        gauge("rpc_writes", "Writes that messages to other nodes went out in.", traffic.writes);
-        gauge("rpc_frames_received", "Messages of other nodes, in pieces if long.", traffic.frames_received);
+        gauge("rpc_writes", "Socket writes that carried messages to other nodes.", traffic.writes);
+        gauge(
+            "rpc_frames_received",
+            "Frames received from other nodes. A long message takes several.",
+            traffic.frames_received,
+        );
         gauge("rpc_bytes_received", "Bytes of messages of other nodes.", traffic.bytes_received);
     }
 
     /// Nodes that were seen running twice in the last minutes, here or at a peer.
     pub(super) fn duplicates(&self) -> Vec<Duplicate> {
         let links = self.tcp.links();
-        let told = links.values().filter(|link| link.is_up).flat_map(|link| &link.condition.duplicates);
-        let seen: BTreeSet<Duplicate> = told.cloned().chain(self.tcp.duplicates()).collect();
+        let reported = links.values().filter(|link| link.is_up).flat_map(|link| &link.condition.duplicates);
+        let seen: BTreeSet<Duplicate> = reported.cloned().chain(self.tcp.duplicates()).collect();
         seen.into_iter().collect()
     }
 
-    /// Connects to a peer. Its id, or why there is no link.
+    /// Connects to a peer. Returns its id, or the reason why there is no link.
     pub(super) async fn connect(self, peer: PeerAddr) -> Result<NodeId, String> {
         if !self.has_secret {
             return Err("this node has no `rpc_secret`: give all nodes the same one in their configurations"
@@ -213,13 +221,13 @@ fn listen(addr: &ListenAddr) -> Result<(TcpListener, SocketAddr), NodeError> {
     Ok((listener, bound))
 }
 
-/// As configured, or the address that is bound, unless that stands for all of the machine's.
+/// The configured public address, or else the bound address unless that is a wildcard.
 fn public_addr(config: &RpcConfig, bound: SocketAddr) -> Option<String> {
     let is_one_address = !bound.ip().is_unspecified();
     config.public_addr.clone().or_else(|| is_one_address.then(|| bound.to_string()))
 }
 
-/// Without an `rpc_secret` the node draws one that no other node knows.
+/// Without an `rpc_secret`, the node generates a random one that no other node knows.
 fn cluster_secret(config: &RpcConfig) -> RpcSecret {
     let current = config.secret.as_ref().map_or_else(rand::random, secret_bytes);
     RpcSecret::new(current).with_previous(config.previous_secret.as_ref().map(secret_bytes))
@@ -231,30 +239,32 @@ fn secret_bytes(secret: &Secret) -> [u8; 32] {
         .unwrap_or_else(|_| Sha256::digest(secret.reveal().as_bytes()).into())
 }
 
-fn look_at(stores: &StoreSet<NodeStore>) -> Vec<Environment> {
-    let look = |store: &Arc<NodeStore>| Environment {
+fn commit_positions(stores: &StoreSet<NodeStore>) -> Vec<Environment> {
+    let position = |store: &Arc<NodeStore>| Environment {
         id: store.environment_number(),
         sequence: store.last_commit().sequence,
     };
-    stores.iter().map(look).collect()
+    stores.iter().map(position).collect()
 }
 
-/// A store is asked for its latest commit away from the links: it may have to finish one first.
-async fn keep_looking(stores: StoreSet<NodeStore>, environments: Arc<ArcSwap<Vec<Environment>>>) {
-    let mut interval = tokio::time::interval(LOOK_INTERVAL);
+/// Reads the stores' latest commits outside the links' tasks, because a store may have to finish a commit first.
+async fn keep_reading_positions(stores: StoreSet<NodeStore>, environments: Arc<ArcSwap<Vec<Environment>>>) {
+    let mut interval = tokio::time::interval(CHECK_INTERVAL);
     loop {
         interval.tick().await;
         let stores = stores.clone();
-        match blocking::run(move || look_at(&stores)).await {
+        match blocking::run(move || commit_positions(&stores)).await {
             Ok(seen) => environments.store(Arc::new(seen)),
-            Err(error) => log::warn!("peers are not told of this node's latest commits: {error}"),
+            Err(error) => {
+                log::warn!("cannot read this node's latest commits to report them to peers: {error}")
+            }
         }
     }
 }
 
-/// Whom one node is connected to, all others hear of.
+/// Passes the addresses that membership discovers to the transport, so that it connects to every member.
 async fn keep_following(membership: Membership, tcp: Arc<Tcp>) {
-    let mut interval = tokio::time::interval(LOOK_INTERVAL);
+    let mut interval = tokio::time::interval(CHECK_INTERVAL);
     loop {
         interval.tick().await;
         for (node, member) in membership.members().iter() {
@@ -265,46 +275,46 @@ async fn keep_following(membership: Membership, tcp: Arc<Tcp>) {
     }
 }
 
-/// Writes down what is new, at most once in an interval.
-async fn keep_remembering(tcp: Arc<Tcp>, memory: Memory) {
+/// Saves changes to the known peers, at most once per interval.
+async fn keep_saving_peers(tcp: Arc<Tcp>, peers_file: PeersFile) {
     let mut changes = tcp.changes();
     while changes.changed().await.is_ok() {
-        memory.keep(&tcp).await;
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        peers_file.keep(&tcp).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
     }
 }
 
 /// The file of known peers.
 #[derive(Clone)]
-struct Memory {
+struct PeersFile {
     metadata_dir: PathBuf,
     boot: u64,
 }
 
-impl Memory {
-    /// Begins a run. What is remembered of earlier ones.
-    fn open(metadata_dir: &Path) -> Result<(Memory, KnownPeers), NodeError> {
+impl PeersFile {
+    /// Starts a new run, and returns the peers saved by earlier ones.
+    fn open(metadata_dir: &Path) -> Result<(PeersFile, KnownPeers), NodeError> {
         let failed = |source| NodeError::MetadataDir { path: metadata_dir.to_owned(), source };
-        let mut remembered = known_peers::read(metadata_dir).map_err(failed)?;
-        // By the clock, so that a node whose file was lost comes back with a higher number, too.
-        remembered.boot = wall_now().0.max(remembered.boot + 1);
-        known_peers::write(metadata_dir, &remembered).map_err(failed)?;
-        let memory = Memory { metadata_dir: metadata_dir.to_owned(), boot: remembered.boot };
-        Ok((memory, remembered.peers))
+        let mut saved_peers = known_peers::read(metadata_dir).map_err(failed)?;
+        // Derived from the clock, so that the number also increases if the file was lost.
+        saved_peers.boot = wall_now().0.max(saved_peers.boot + 1);
+        known_peers::write(metadata_dir, &saved_peers).map_err(failed)?;
+        let peers_file = PeersFile { metadata_dir: metadata_dir.to_owned(), boot: saved_peers.boot };
+        Ok((peers_file, saved_peers.peers))
     }
 
     async fn keep(&self, tcp: &Tcp) {
         let (this, peers) = (self.clone(), tcp.known());
-        let kept = blocking::run(move || this.write(&Remembered { boot: this.boot, peers })).await;
+        let kept = blocking::run(move || this.write(&SavedPeers { boot: this.boot, peers })).await;
         if let Err(error) = kept.unwrap_or_else(|error| Err(std::io::Error::other(error))) {
-            log::warn!("the addresses of other nodes cannot be written down, for the next start: {error}");
+            log::warn!("the addresses of other nodes cannot be saved for the next start: {error}");
         }
     }
 
-    fn write(&self, remembered: &Remembered) -> std::io::Result<()> {
-        if known_peers::read(&self.metadata_dir)? == *remembered {
+    fn write(&self, saved_peers: &SavedPeers) -> std::io::Result<()> {
+        if known_peers::read(&self.metadata_dir)? == *saved_peers {
             return Ok(());
         }
-        known_peers::write(&self.metadata_dir, remembered)
+        known_peers::write(&self.metadata_dir, saved_peers)
     }
 }

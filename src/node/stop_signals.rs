@@ -3,7 +3,7 @@
 use super::NodeError;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// Heard from the start on, so that no signal finds a node that would die of it without closing its stores.
+/// The handlers are installed at startup, so that no signal kills the node before it has closed its stores.
 pub(super) struct StopSignals {
     terminate: Signal,
     interrupt: Signal,

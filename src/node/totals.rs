@@ -1,8 +1,8 @@
-//! What buckets hold in the whole cluster, without a look at their partitions.
+//! The cluster-wide totals of buckets, computed without reading their partitions.
 //!
-//! Each node keeps the sums of its partitions' counters in memory, by shard. Of each shard one replica is asked, this node's own if it
-//! has one, and another one if that is away or may lack something: so what is told is what the cluster holds, as soon as the replicas
-//! are equal.
+//! Each node keeps the sums of its partitions' counters in memory, by shard. One replica of each shard is asked: this
+//! node's own if it has one, and another if that one is unreachable or incomplete. The result is exact once the
+//! replicas are equal.
 
 use super::operator;
 use crate::admin::{BucketUsage, LocalAnswer, LocalBucketTotals, LocalBucketTotalsAnswer, LocalCall};
@@ -20,9 +20,9 @@ use troupe_actors::store::totals::BucketTotal;
 use troupe_actors::transport::Peers;
 
 /// How long another node may take before the next replica is asked.
-const PATIENCE: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Asks for the sums.
+/// Collects the totals from the replicas.
 #[derive(Clone)]
 pub(super) struct Totals {
     pub(super) node: NodeId,
@@ -31,18 +31,18 @@ pub(super) struct Totals {
     pub(super) peers: Peers,
 }
 
-/// What was found.
+/// The totals collected so far.
 #[derive(Debug, Default)]
-pub(super) struct Found {
-    /// By bucket.
+pub(super) struct CollectedTotals {
+    /// The usage by bucket.
     pub(super) held: BTreeMap<BucketId, BucketUsage>,
-    /// The shards that were counted; the others have no replica that answers.
+    /// The shards that were counted. No replica of the others responded.
     pub(super) shards: ShardSet,
 }
 
 impl Totals {
-    /// What this node holds of buckets in those of the shards in which it lacks nothing.
-    pub(super) fn own(&self, buckets: &[BucketId], asked: &ShardSet) -> Found {
+    /// This node's totals in those of the requested shards for which its replica is complete.
+    pub(super) fn own(&self, buckets: &[BucketId], asked: &ShardSet) -> CollectedTotals {
         let layout = &self.control.snapshot().layout;
         let counts = |shard: &ShardIndex| {
             asked.contains(*shard) && layout.is_holder(self.node, *shard) && self.shards.may_vote(*shard)
@@ -50,7 +50,7 @@ impl Totals {
         self.of_shards(buckets, ShardIndex::all().filter(counts).collect())
     }
 
-    fn of_shards(&self, buckets: &[BucketId], shards: ShardSet) -> Found {
+    fn of_shards(&self, buckets: &[BucketId], shards: ShardSet) -> CollectedTotals {
         let total = |bucket: BucketId| {
             let of_store = |store: &Arc<dyn Store>| {
                 store.digests().buckets().of_shards(bucket, |shard| shards.contains(shard))
@@ -59,14 +59,14 @@ impl Totals {
                 self.shards.stores().iter().map(of_store).fold(BucketTotal::default(), BucketTotal::and);
             (bucket, usage(sum))
         };
-        Found { held: buckets.iter().copied().map(total).collect(), shards }
+        CollectedTotals { held: buckets.iter().copied().map(total).collect(), shards }
     }
 
-    /// What the cluster holds.
-    pub(super) async fn find(&self, buckets: &[BucketId]) -> Found {
+    /// The totals of the whole cluster.
+    pub(super) async fn find(&self, buckets: &[BucketId]) -> CollectedTotals {
         let layout = self.control.snapshot().layout.clone();
         if !layout.is_assigned() {
-            // This node has everything that there is.
+            // This node holds all data.
             return self.of_shards(buckets, ShardIndex::all().collect());
         }
         let mut found = self.own(buckets, &ShardIndex::all().collect());
@@ -84,7 +84,7 @@ impl Totals {
         }
     }
 
-    /// For each shard that was not counted a replica that is up and was not asked.
+    /// For each uncounted shard, picks a replica that is up and was not asked yet.
     fn next_replicas(
         &self,
         layout: &Layout,
@@ -103,22 +103,22 @@ impl Totals {
         asked
     }
 
-    async fn ask(&self, node: NodeId, buckets: &[BucketId], shards: ShardSet) -> Option<Found> {
+    async fn ask(&self, node: NodeId, buckets: &[BucketId], shards: ShardSet) -> Option<CollectedTotals> {
         let buckets = buckets.iter().map(BucketId::to_string).collect();
         let call = LocalCall::GetBucketTotals(LocalBucketTotals { buckets, shards });
         let LocalAnswer::Success(answer) =
-            timeout(PATIENCE, operator::ask(&*self.peers, node, &call)).await.ok()?
+            timeout(RESPONSE_TIMEOUT, operator::ask(&*self.peers, node, &call)).await.ok()?
         else {
             return None;
         };
         let LocalBucketTotalsAnswer { held, shards } = serde_json::from_value(answer).ok()?;
         let held = held.into_iter().filter_map(|(bucket, usage)| Some((bucket.parse().ok()?, usage)));
-        Some(Found { held: held.collect(), shards })
+        Some(CollectedTotals { held: held.collect(), shards })
     }
 }
 
-impl Found {
-    fn add(&mut self, other: &Found) {
+impl CollectedTotals {
+    fn add(&mut self, other: &CollectedTotals) {
         for (bucket, usage) in &other.held {
             let sum = self.held.entry(*bucket).or_default();
             *sum = sum.and(*usage);
@@ -127,7 +127,7 @@ impl Found {
     }
 }
 
-/// A sum as the admin API tells it.
+/// Converts a total to the admin API's type.
 pub(super) fn usage(total: BucketTotal) -> BucketUsage {
     let BucketTotal { partitions, counters, stored_items, stored_bytes } = total;
     BucketUsage {

@@ -1,9 +1,9 @@
-//! What looks after the stores of a running node: snapshots, quotas, repairs.
+//! Maintenance of a running node's stores: snapshots, quotas and repairs.
 
 use super::backups::Backups;
 use super::data_loss::ShardsOfNode;
 use super::lanes::Lanes;
-use super::repair::{Parts, Repairs};
+use super::repair::{RepairParts, Repairs};
 use super::totals::Totals;
 use super::{damaged_rows, quotas, row_check};
 use crate::config::Config;
@@ -14,7 +14,7 @@ use troupe_actors::replication::Replicas;
 use troupe_actors::store::lane::LaneHandle;
 use troupe_actors::transport::Peers;
 
-/// All of it, as the admin API sees it.
+/// The maintenance tasks, as the admin API uses them.
 pub(super) struct Upkeep {
     pub(super) backups: Backups,
     pub(super) totals: Totals,
@@ -23,7 +23,7 @@ pub(super) struct Upkeep {
 }
 
 impl Upkeep {
-    /// Begins with it. Whatever is under way ends soon after `is_leaving` is set.
+    /// Starts the tasks. Work in progress ends soon after `is_leaving` is set.
     pub(super) fn start(
         config: &Config,
         of_node: ShardsOfNode,
@@ -42,7 +42,7 @@ impl Upkeep {
         let totals = Totals { node, control: control.clone(), shards: shards.clone(), peers };
         quotas::hold_to(totals.clone());
         let lanes: Vec<LaneHandle> = lanes.iter().map(|(_, lane)| lane.clone()).collect();
-        let repairs = Repairs::start(Parts {
+        let repairs = Repairs::start(RepairParts {
             metadata_dir: dir.clone(),
             stores: stores.clone(),
             lanes: lanes.clone(),
@@ -56,7 +56,7 @@ impl Upkeep {
         Upkeep { backups, totals, repairs, lanes }
     }
 
-    /// Bytes of batches that are on their way to the disk.
+    /// Bytes of batches that are queued for the disk.
     pub(super) fn lanes_waiting_bytes(&self) -> usize {
         self.lanes.iter().map(LaneHandle::waiting_bytes).sum()
     }

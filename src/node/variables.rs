@@ -1,4 +1,4 @@
-//! What an operator changes while the node runs, kept for later starts.
+//! Worker variables: settings that an operator changes at run time and that persist across restarts.
 //!
 //! ```text
 //! metadata_dir/variables      one line each: NAME VALUE
@@ -19,8 +19,8 @@ const BYTES_PER_S: &str = "anti-entropy-bytes-per-second";
 const ITEMS_PER_S: &str = "anti-entropy-items-per-second";
 const REPAIR_PER_S: &str = "repair-bytes-per-second";
 
-const A_RATE_OF_BYTES: &str = "a number of bytes from 1 on, such as 32MiB";
-const A_RATE_OF_ITEMS: &str = "a whole number from 1 on";
+const A_RATE_OF_BYTES: &str = "a positive number of bytes, such as 32MiB";
+const A_RATE_OF_ITEMS: &str = "a positive whole number";
 
 /// The variables of a running node.
 #[derive(Clone)]
@@ -30,7 +30,7 @@ pub(super) struct Variables {
     repairs: Repairs,
 }
 
-/// What they say.
+/// The values of the variables.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Rates {
     entropy: Rate,
@@ -38,7 +38,7 @@ struct Rates {
 }
 
 impl Variables {
-    /// Puts in force what was kept. A line that this version does not understand is named in the log and has no effect.
+    /// Applies the saved values. A line that this version does not understand is logged and ignored.
     pub(super) fn start(metadata_dir: &Path, entropy: Entropy, repairs: Repairs) -> Variables {
         let variables = Variables { metadata_dir: metadata_dir.to_owned(), entropy, repairs };
         let kept = match std::fs::read_to_string(metadata_dir.join(FILE)) {
@@ -55,40 +55,40 @@ impl Variables {
         for line in kept.lines() {
             let (name, value) = line.split_once(' ').unwrap_or((line, ""));
             match changed(variables.rates(), name, value) {
-                Ok(rates) => variables.obey(rates),
-                Err(error) => log::warn!("a variable that was kept has no effect: {error}"),
+                Ok(rates) => variables.apply(rates),
+                Err(error) => log::warn!("a saved variable is ignored: {error}"),
             }
         }
         variables
     }
 
-    /// All of them, by name.
+    /// All variables, by name.
     pub(super) fn all(&self) -> BTreeMap<&'static str, String> {
-        shown(self.rates())
+        formatted(self.rates())
     }
 
     fn rates(&self) -> Rates {
         Rates { entropy: self.entropy.rate(), repair_bytes_per_s: self.repairs.bytes_per_s() }
     }
 
-    fn obey(&self, rates: Rates) {
+    fn apply(&self, rates: Rates) {
         self.entropy.set_rate(rates.entropy);
         self.repairs.set_bytes_per_s(rates.repair_bytes_per_s);
     }
 
-    /// Changes one. Its value as it is shown.
+    /// Sets a variable. Returns its value in display format.
     pub(super) fn set(&self, name: &str, value: &str) -> Result<String, VariableError> {
         let rates = changed(self.rates(), name, value)?;
-        let shown = shown(rates);
-        let lines: String = shown.iter().map(|(name, value)| format!("{name} {value}\n")).collect();
+        let formatted = formatted(rates);
+        let lines: String = formatted.iter().map(|(name, value)| format!("{name} {value}\n")).collect();
         whole_file::replace(&self.metadata_dir, FILE, lines.as_bytes())?;
-        self.obey(rates);
+        self.apply(rates);
         log::info!("{name} is {value} from now on");
-        Ok(shown.get(name).cloned().unwrap_or_default())
+        Ok(formatted.get(name).cloned().unwrap_or_default())
     }
 }
 
-fn shown(rates: Rates) -> BTreeMap<&'static str, String> {
+fn formatted(rates: Rates) -> BTreeMap<&'static str, String> {
     let Rates { entropy: Rate { bytes_per_s, items_per_s }, repair_bytes_per_s } = rates;
     let numbers =
         [(BYTES_PER_S, bytes_per_s), (ITEMS_PER_S, items_per_s), (REPAIR_PER_S, repair_bytes_per_s)];
@@ -137,20 +137,20 @@ mod tests {
     }
 
     #[test]
-    fn what_is_shown_can_be_set() {
-        let all = shown(RATES);
+    fn every_displayed_value_can_be_set() {
+        let all = formatted(RATES);
         let other = Rates { entropy: Rate::default(), repair_bytes_per_s: 1 };
         let set = all.iter().try_fold(other, |rates, (name, value)| changed(rates, name, value));
         assert_eq!(set.unwrap(), RATES);
     }
 
     #[test]
-    fn a_rate_of_nothing_and_a_name_of_nothing_are_refused() {
+    fn a_zero_rate_and_an_unknown_name_are_refused() {
         for (name, value) in
             [(BYTES_PER_S, "0"), (BYTES_PER_S, "fast"), (ITEMS_PER_S, "-1"), (REPAIR_PER_S, "0")]
         {
             let error = changed(RATES, name, value).unwrap_err().to_string();
-            assert!(error.contains(name) && error.contains("from 1 on"), "{error}");
+            assert!(error.contains(name) && error.contains("a positive"), "{error}");
         }
         let error = changed(RATES, "tranquility", "1").unwrap_err().to_string();
         assert!(error.contains("troupe worker get"), "{error}");

@@ -1,10 +1,10 @@
-//! A running node, as its operators look at it.
+//! The parts of a running node that the admin API reads.
 
+use super::availability::Prober;
 use super::certificates::Certificates;
 use super::data_loss::DataLossStatus;
 use super::index::Index;
 use super::rpc::Peering;
-use super::served::Prober;
 use super::upkeep::Upkeep;
 use super::variables::Variables;
 use crate::metrics::{CallMetrics, CountedPeers, Top};
@@ -32,7 +32,7 @@ pub(super) struct StoreView {
     pub(super) data_loss: DataLossStatus,
     pub(super) prober: Prober,
     pub(super) entropy: Entropy,
-    pub(super) forgetting: TombstoneCollector,
+    pub(super) tombstone_collector: TombstoneCollector,
     pub(super) variables: Variables,
     pub(super) upkeep: Upkeep,
     /// Set when clients can connect.

@@ -1,8 +1,8 @@
-//! Threads whose loss ends the node.
+//! Vital threads: a panic on one of them ends the node.
 //!
-//! An actor that panics is lost, and its shard or lane with it, while the rest of the node would go on as if
-//! nothing had happened. So a panic on such a thread ends the process: what was acknowledged is on disk, and the next
-//! start begins a new epoch, as after any crash. A panic on any other thread ends nothing.
+//! When an actor panics, its shard or lane is lost, but the rest of the node would keep running. So a panic on such a
+//! thread ends the process. All acknowledged writes are on disk, and the next start begins a new epoch, as after any
+//! crash. A panic on any other thread does not end the process.
 
 use super::NodeError;
 use crate::watchdog::Beats;
@@ -16,7 +16,7 @@ thread_local! {
     static IS_VITAL: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Has the process end, once the panic is reported, when a vital thread panics.
+/// Installs a hook that ends the process after reporting a panic on a vital thread.
 pub(crate) fn end_with_vital_threads() {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
@@ -31,7 +31,7 @@ pub(crate) fn end_with_vital_threads() {
     });
 }
 
-/// A new arbiter with a vital thread, which shows under this name that it makes progress.
+/// Starts an arbiter on a vital thread, which sends heartbeats under `name`.
 ///
 /// # Errors
 /// [`NodeError::Thread`].
@@ -45,10 +45,10 @@ pub(super) fn arbiter(beats: &Beats, name: &'static str) -> Result<Arbiter, Node
     Ok(arbiter)
 }
 
-/// A vital thread with this name.
+/// Spawns a vital thread with this name.
 ///
 /// # Errors
-/// What the system says.
+/// The thread cannot be started.
 pub(super) fn thread(name: &str, run: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
     let run = || {
         IS_VITAL.set(true);
@@ -64,7 +64,7 @@ mod tests {
 
     const ROLE: &str = "PANICKING_THREAD";
 
-    /// Runs the test below once more, in a process of its own, as the one that panics.
+    /// Reruns the test below in a child process, where it panics on `thread`.
     fn panic_on(thread: &str) -> ExitStatus {
         let test = "node::vital::tests::a_panic_ends_the_process_if_the_thread_is_vital_and_only_then";
         let mut process = Command::new(std::env::current_exe().unwrap());

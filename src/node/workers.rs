@@ -1,7 +1,7 @@
-//! What runs in the background of a node, for people.
+//! Describes a node's background workers for operators.
 
 use super::backups::SnapshotProgress;
-use super::repair::{self, Kind, Standing};
+use super::repair::{RepairKind, RepairProgress, RepairState};
 use super::view::StoreView;
 use crate::admin::model::{WorkerInfoResp, WorkerLastError, WorkerStateResp};
 use crate::config::Bytes;
@@ -12,14 +12,14 @@ use troupe_actors::limits::SHARD_COUNT;
 use troupe_actors::membership::{MemberState, Membership};
 use troupe_actors::store::journalled::JournalStats;
 
-/// Every worker. The numbers of the first ones and of the checkpoints never change while the node runs, as the comparisons with
-/// other nodes come last.
+/// Lists all workers. The comparisons with other nodes come last, so the ids of all other workers are stable while the
+/// node runs.
 pub(super) fn list(view: &StoreView) -> Vec<WorkerInfoResp> {
     let progress = view.entropy.progress();
     let mut workers =
         vec![anti_entropy(&progress), hand_over(&progress), control(view), membership(&view.membership)];
     workers.extend([snapshots(&view.upkeep.backups.progress()), repair(view.upkeep.repairs.progress())]);
-    workers.push(forgetting(view.forgetting.progress()));
+    workers.push(tombstone_collector(view.tombstone_collector.progress()));
     let lanes = view.stores.iter().enumerate();
     workers.extend(lanes.map(|(lane, store)| checkpoint(lane, &store.journal_stats())));
     workers.extend(comparisons(&progress));
@@ -63,14 +63,14 @@ fn anti_entropy(progress: &EntropyProgress) -> WorkerInfoResp {
     worker.consecutive_errors = progress.consecutive_failures;
     worker.last_error = progress.last_failure.map(|failure| WorkerLastError {
         message: format!(
-            "the round of shard {} with node {} was given up, and is tried again",
+            "the round of shard {} with node {} was aborted and will be retried",
             failure.shard,
             short(failure.peer)
         ),
         secs_ago: progress.now_ms.saturating_sub(failure.at_ms) / 1000,
     });
     worker.freeform = vec![
-        format!("{} rounds at work, {} shards wait for theirs", progress.running, progress.waiting),
+        format!("{} rounds running, {} shards waiting", progress.running, progress.waiting),
         format!("since the start: {} comparisons, {} rounds", progress.comparisons, progress.rounds),
         format!("since the start: {} items repaired, {} transferred", progress.items, Bytes(progress.bytes)),
         format!("the oldest comparison is {} s old", progress.oldest_ms / 1000),
@@ -78,7 +78,7 @@ fn anti_entropy(progress: &EntropyProgress) -> WorkerInfoResp {
     worker
 }
 
-/// Shards on their way here and off, and those that lost their memory.
+/// The worker for shards that are being received, removed, or recovered after a data loss.
 fn hand_over(progress: &EntropyProgress) -> WorkerInfoResp {
     let EntropyProgress { held, receiving, recovering, dropping, .. } = *progress;
     let mut worker = worker(WorkerInfoResp::HAND_OVER, progress.is_handing_over());
@@ -86,19 +86,24 @@ fn hand_over(progress: &EntropyProgress) -> WorkerInfoResp {
         Some(format!("{}/{held} shards complete", held - (receiving + recovering + dropping).min(held)));
     worker.queue_length = Some((receiving + recovering + dropping) as u64);
     worker.freeform = vec![
-        format!("{receiving} shards come from their older replicas"),
-        format!("{recovering} shards lost their memory and are compared with all other replicas"),
-        format!("{dropping} shards are removed"),
+        format!("{receiving} shards are being received from their previous replicas"),
+        format!(
+            "{recovering} shards are recovering from a data loss and are compared with all other replicas"
+        ),
+        format!("{dropping} shards are being removed"),
     ];
     worker
 }
 
-/// Deletions whose place is given back.
-fn forgetting(progress: CollectionProgress) -> WorkerInfoResp {
+/// The worker for tombstone collection.
+fn tombstone_collector(progress: CollectionProgress) -> WorkerInfoResp {
     let mut worker = worker("Forgetting of deletions", progress.shards.is_some());
     worker.progress = progress.shards.map(|shards| format!("{shards}/{SHARD_COUNT} shards"));
     worker.freeform = vec![
-        format!("since the start: {} deletions forgotten, in {} passes", progress.forgotten, progress.passes),
+        format!(
+            "since the start: {} tombstones collected, in {} passes",
+            progress.forgotten, progress.passes
+        ),
         format!("{} are too young, or not known to all replicas yet", progress.kept),
     ];
     worker
@@ -109,12 +114,12 @@ fn control(view: &StoreView) -> WorkerInfoResp {
     let serves = view.control.serves();
     let mut worker = worker("Control exchange", !serves);
     worker.freeform = vec![match status.readiness {
-        control::Readiness::Joining => "waits to hear from a cluster".to_owned(),
+        control::Readiness::Joining => "waiting for contact with a cluster".to_owned(),
         control::Readiness::AgreedAt(_) if serves => {
             "agreed with a majority of the nodes with a role".to_owned()
         }
         control::Readiness::AgreedAt(_) => {
-            "heard of no majority of the nodes with a role for too long".to_owned()
+            "no contact with a majority of the nodes with a role for too long".to_owned()
         }
         control::Readiness::Alone => "nothing can be decided without this node".to_owned(),
     }];
@@ -142,34 +147,34 @@ fn checkpoint(lane: usize, journal: &JournalStats) -> WorkerInfoResp {
     ));
     worker.queue_length = Some(journal.lag_groups);
     worker.freeform = vec![
-        format!("{} of memory hold what the tree lacks", Bytes(journal.memtable_bytes)),
+        format!("{} of memory hold rows that are not checkpointed yet", Bytes(journal.memtable_bytes)),
         format!("the last checkpoint took {:.3} s", journal.last_checkpoint.as_secs_f64()),
         format!("the tree is {:.0} s behind", journal.lag.as_secs_f64()),
     ];
     worker
 }
 
-/// A scrub or a recount, or the last one.
-fn repair(progress: repair::Progress) -> WorkerInfoResp {
-    let repair::Progress { kind, standing, shards, damaged, healed, corrected, left, failure, .. } = progress;
-    let mut worker = worker("Scrub", standing == Standing::Running);
-    worker.persistent_errors = Some(damaged - healed.min(damaged));
-    if standing != Standing::Idle {
+/// The worker for the current or last repair.
+fn repair(progress: RepairProgress) -> WorkerInfoResp {
+    let RepairProgress { kind, state, shards, damaged, replaced, corrected, left, failure, .. } = progress;
+    let mut worker = worker("Scrub", state == RepairState::Running);
+    worker.persistent_errors = Some(damaged - replaced.min(damaged));
+    if state != RepairState::Idle {
         worker.progress = Some(match kind {
-            Kind::Compact => format!("{kind}: {} %", shards * 100 / SHARD_COUNT),
-            Kind::Scrub | Kind::Recount => format!("{kind}: {shards}/{SHARD_COUNT} shards"),
+            RepairKind::Compact => format!("{kind}: {} %", shards * 100 / SHARD_COUNT),
+            RepairKind::Scrub | RepairKind::Recount => format!("{kind}: {shards}/{SHARD_COUNT} shards"),
         });
     }
-    if standing == Standing::Paused {
-        worker.freeform.push(format!("paused: `troupe repair {kind} resume` goes on"));
+    if state == RepairState::Paused {
+        worker.freeform.push(format!("paused: `troupe repair {kind} resume` continues it"));
     }
-    if kind == Kind::Compact {
+    if kind == RepairKind::Compact {
         worker.freeform.push("a compacted store is used after the node's next stop".to_owned());
         worker.freeform.extend(failure.map(|reason| format!("it ended early: {reason}")));
         return worker;
     }
     worker.freeform.push(format!(
-        "last {kind}: {damaged} damaged items, {healed} of them healed, {corrected} partitions corrected"
+        "last {kind}: {damaged} damaged items, {replaced} of them replaced, {corrected} partitions corrected"
     ));
     worker.freeform.extend(left);
     worker.freeform.extend(failure.map(|reason| format!("it ended early: {reason}")));
@@ -192,7 +197,7 @@ fn snapshots(progress: &SnapshotProgress) -> WorkerInfoResp {
     worker
 }
 
-/// One for each node with replicas of the same shards.
+/// One worker for each node that shares shards with this one.
 fn comparisons(progress: &EntropyProgress) -> impl Iterator<Item = WorkerInfoResp> {
     progress.peers.iter().map(|(node, peer)| {
         let mut worker =

@@ -1,9 +1,9 @@
-//! The same doors as the fuzz targets, with random bytes, and with what is almost right.
+//! Calls the entry points of the fuzz targets with random bytes and with nearly valid input.
 
 use super::*;
 use proptest::prelude::*;
 
-/// Inputs that are right, or nearly: mutations of them go deeper than random bytes do. The fuzz targets begin with them.
+/// Valid or nearly valid inputs, whose mutations reach deeper than random bytes. They also seed the fuzz targets.
 macro_rules! seed {
     ($path:literal) => {
         include_bytes!(concat!("../../fuzz/seeds/", $path))
@@ -39,12 +39,12 @@ fn near(seeds: &'static [&'static [u8]]) -> impl Strategy<Value = Vec<u8>> {
 
 proptest! {
     #[test]
-    fn nobody_signs_without_the_secret(input in near(&[seed!("signature/header"), seed!("signature/presigned")])) {
+    fn no_signature_is_accepted_without_the_secret(input in near(&[seed!("signature/header"), seed!("signature/presigned")])) {
         signature(&input);
     }
 
     #[test]
-    fn bytes_are_an_item_or_none(input in near(&[seed!("item/siblings")])) {
+    fn an_item_is_read_or_refused(input in near(&[seed!("item/siblings")])) {
         item(&input);
     }
 
@@ -66,7 +66,7 @@ proptest! {
     }
 
     #[test]
-    fn nobody_seals_without_the_key(
+    fn no_token_is_accepted_without_the_key(
         input in prop_oneof![near(&[seed!("sealed/token")]), "[A-Za-z0-9_-]{0,120}".prop_map(String::into_bytes)],
     ) {
         sealed(&input);
@@ -85,7 +85,7 @@ proptest! {
     }
 
     #[test]
-    fn a_client_of_http2_leaves_no_place_taken(input in near(&[seed!("http2/calls"), seed!("http2/stalls")])) {
+    fn an_http2_client_leaks_no_slot(input in near(&[seed!("http2/calls"), seed!("http2/stalls")])) {
         http2(&input);
     }
 
@@ -101,7 +101,7 @@ proptest! {
 }
 
 #[test]
-fn the_seeds_are_what_they_stand_for() {
+fn the_seeds_are_valid_inputs() {
     assert!(Item::decode(seed!("item/siblings")).is_some_and(|item| item.sibling_count() == 3));
     assert_eq!(seed!("frames/each")[..4], [0, 0, 0, 8], "frames begin with their length");
     assert!(MergeRequest::decode(&seed!("peer_message/merge").to_vec().into()).is_ok());

@@ -1,18 +1,18 @@
-//! Whether the threads of the node make progress, and the service manager that is told.
+//! Checks that the threads of the node make progress, and notifies the service manager.
 //!
 //! ```text
-//! each thread: an interval of its own ─▶ count ─▶ WatchdogCore ─ every part came by ─▶ WATCHDOG=1
+//! each thread: heartbeat timer ─▶ count ─▶ WatchdogCore ─ all counts advanced ─▶ WATCHDOG=1
 //! ```
 //!
-//! The thread that tells the manager knows nothing by itself: a lane that hangs in a write, or a worker that turns in
-//! circles, does not come by, and from then on nothing is sent.
+//! The notifying thread relies only on heartbeats. A lane that hangs in a write, or a worker in an endless loop, sends
+//! none, and the notifications stop.
 
 mod core;
 mod notify;
 
 pub(crate) use notify::Notify;
 
-use self::core::{Effect, Part, WatchdogCore};
+use self::core::{Effect, WatchdogCore, WatchedThread};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -20,33 +20,33 @@ use std::time::Duration;
 use tokio::time::{MissedTickBehavior, interval};
 use troupe_actors::clock::monotonic_now;
 
-/// How often each thread comes by.
+/// The interval between the heartbeats of a thread.
 const BEAT: Duration = Duration::from_millis(250);
 
-/// Of the time that the manager waits, how much a part may be silent: half, so that the manager hears nothing for the other half
-/// before it acts.
-const PATIENCE: u32 = 2;
+/// A thread may be silent for the manager's timeout divided by this. The manager then receives nothing for the other
+/// half before it acts.
+const STALL_DIVISOR: u32 = 2;
 
-/// How often in that time it is looked.
-const LOOKS: u32 = 4;
+/// Checks per timeout of the manager.
+const CHECKS_PER_TIMEOUT: u32 = 4;
 
-/// The name of the parts without which nothing is served.
+/// The name of the threads that must run before the node is ready.
 pub(crate) const HTTP_WORKER: &str = "HTTP worker";
 
-/// Every thread that comes by. Cheap to clone.
+/// The heartbeat counters of all watched threads. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Beats(Arc<Mutex<Registered>>);
 
 #[derive(Debug, Default)]
 struct Registered {
     next: u64,
-    parts: BTreeMap<Part, Arc<AtomicU64>>,
+    parts: BTreeMap<WatchedThread, Arc<AtomicU64>>,
 }
 
-/// Takes its part off the list when the thread ends.
+/// Unregisters its thread when the thread ends.
 struct Registration {
     beats: Beats,
-    part: Part,
+    part: WatchedThread,
 }
 
 impl Drop for Registration {
@@ -56,13 +56,13 @@ impl Drop for Registration {
 }
 
 impl Beats {
-    /// Has the current thread's event loop come by from now on, until it ends.
+    /// Makes the current thread's event loop send heartbeats until it ends.
     pub(crate) fn watch_this_thread(&self, name: &'static str) {
         let count = Arc::new(AtomicU64::new(0));
         let part = {
             let mut registered = self.lock();
             registered.next += 1;
-            let part = Part { number: registered.next, name };
+            let part = WatchedThread { number: registered.next, name };
             registered.parts.insert(part.clone(), Arc::clone(&count));
             part
         };
@@ -82,41 +82,43 @@ impl Beats {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn counts(&self) -> BTreeMap<Part, u64> {
+    fn counts(&self) -> BTreeMap<WatchedThread, u64> {
         let parts = &self.lock().parts;
         parts.iter().map(|(part, count)| (part.clone(), count.load(Ordering::Relaxed))).collect()
     }
 
-    /// Whether the HTTP workers, and everything else, have come by.
+    /// Whether the HTTP workers and all other threads have sent a heartbeat.
     fn are_all_up(&self) -> bool {
         let counts = self.counts();
         counts.keys().any(|part| part.name == HTTP_WORKER) && counts.values().all(|count| *count > 0)
     }
 }
 
-/// Tells the manager when everything is up, and from then on, as often as it wants, that every part makes progress. Runs for
-/// ever.
+/// Notifies the manager when all threads are up, and then pings it at its interval while every thread makes progress.
+/// Runs forever.
 pub(crate) async fn run(beats: Beats, notify: Arc<Notify>) {
-    let mut looking = interval(BEAT / 10);
+    let mut startup_checks = interval(BEAT / 10);
     while !beats.are_all_up() {
-        looking.tick().await;
+        startup_checks.tick().await;
     }
     notify.ready();
     let Some(watchdog) = notify.watchdog else { return };
     let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-    let mut core = WatchdogCore::new(millis(watchdog / PATIENCE));
+    let mut core = WatchdogCore::new(millis(watchdog / STALL_DIVISOR));
     let started = monotonic_now();
-    let mut looks = interval(watchdog / LOOKS);
-    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut checks = interval(watchdog / CHECKS_PER_TIMEOUT);
+    checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        looks.tick().await;
+        checks.tick().await;
         for effect in core.step(millis(started.elapsed()), &beats.counts()) {
             match effect {
                 Effect::Ping => notify.ping(),
-                Effect::ReportStuck(Part { number, name }, ms) => log::error!(
+                Effect::ReportStuck(WatchedThread { number, name }, ms) => log::error!(
                     "{name} (thread {number}) has made no progress for {ms} ms: the service manager is not told that the node works"
                 ),
-                Effect::ReportBack(Part { number, name }) => log::warn!("{name} (thread {number}) goes on"),
+                Effect::ReportRecovered(WatchedThread { number, name }) => {
+                    log::warn!("{name} (thread {number}) goes on")
+                }
             }
         }
     }
@@ -130,12 +132,12 @@ mod tests {
     use std::os::unix::net::{SocketAddr, UnixDatagram};
     use std::sync::mpsc;
 
-    /// What comes next, but for the pings before it.
+    /// The next message that is not a ping.
     fn next_but_pings(manager: &UnixDatagram) -> String {
         loop {
-            let said = receive(manager).expect("nothing comes");
-            if said != "WATCHDOG=1" {
-                return said;
+            let message = receive(manager).expect("nothing comes");
+            if message != "WATCHDOG=1" {
+                return message;
             }
         }
     }
@@ -147,13 +149,13 @@ mod tests {
     }
 
     #[test]
-    fn the_manager_hears_nothing_while_one_thread_of_several_hangs() {
+    fn the_manager_receives_no_ping_while_one_thread_of_several_hangs() {
         let folder = tempfile::tempdir().unwrap();
-        let place = folder.path().join("manager");
-        let manager = UnixDatagram::bind(&place).unwrap();
+        let path = folder.path().join("manager");
+        let manager = UnixDatagram::bind(&path).unwrap();
         manager.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
         let beats = Beats::default();
-        let notify = Notify::at(&place.into_os_string(), Some(4 * BEAT)).unwrap();
+        let notify = Notify::at(&path.into_os_string(), Some(4 * BEAT)).unwrap();
         let notify = Arc::new(notify);
         let watching = std::thread::spawn({
             let (beats, notify) = (beats.clone(), Arc::clone(&notify));
@@ -179,7 +181,7 @@ mod tests {
         assert_eq!(receive(&manager).as_deref(), Some("WATCHDOG=1"));
         let (lane, released, release, stopped) = HANG.lock().unwrap().take().unwrap();
         lane.spawn_fn(move || released.recv().unwrap_or_default());
-        // Until it has been silent for too long it is not known to hang; then nothing comes for as long as it lasts.
+        // Pings continue until the thread has been silent for too long. Then they stop for as long as it hangs.
         let quiet = Duration::from_secs(5);
         manager.set_read_timeout(Some(quiet)).unwrap();
         let until = monotonic_now() + Duration::from_secs(60);
@@ -199,11 +201,12 @@ mod tests {
     type Hang =
         (actix::ArbiterHandle, mpsc::Receiver<()>, mpsc::Sender<()>, tokio::sync::oneshot::Sender<()>);
 
-    /// The lane's thread, and how it is held and let go: the node's own thread makes it, the test's uses it.
+    /// Controls to block and release the lane's thread. The node's thread creates them, and the test's thread uses
+    /// them.
     static HANG: Mutex<Option<Hang>> = Mutex::new(None);
 
     #[test]
-    fn an_abstract_socket_is_a_place_too() {
+    fn an_abstract_socket_is_supported() {
         let name = format!("troupe-test-{}", std::process::id());
         let address = <SocketAddr as SocketAddrExt>::from_abstract_name(&name);
         let manager = UnixDatagram::bind_addr(&address.unwrap()).unwrap();

@@ -58,7 +58,7 @@ fn a_damaged_item_is_named_and_a_wrong_count_is_corrected() {
     assert_eq!(entries("hidden"), 2, "nobody has counted the items");
     let said = repair(&node, "recount", "start");
     assert!(
-        said.contains("last recount: 1 damaged items, 0 of them healed, 1 partitions corrected"),
+        said.contains("last recount: 1 damaged items, 0 of them replaced, 1 partitions corrected"),
         "{said}"
     );
     assert_eq!(entries("hidden"), 1);

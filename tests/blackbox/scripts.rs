@@ -86,5 +86,5 @@ fn completions_and_man_pages_know_every_command() {
     let folder = node.home.path().join("man1");
     succeed(&file, &["man", folder.to_str().unwrap()]);
     let page = std::fs::read_to_string(folder.join("troupe-bucket-create.1")).unwrap();
-    assert!(page.contains("Make a bucket"), "{page}");
+    assert!(page.contains("Create a bucket"), "{page}");
 }

@@ -134,12 +134,12 @@ fn a_new_certificate_is_taken_while_connections_go_on_and_a_bad_one_is_not() {
     // The key of another certificate, and no certificate at all.
     for certificate in [old.certificate.as_str(), "garbage"] {
         secure.home.write("cert.pem", certificate);
-        secure.reload("the certificate before stays in use");
+        secure.reload("the previous certificate stays in use");
         get(&mut connect(secure.admin, &new).unwrap(), "/livez").expect(200);
     }
     // One that has expired, with its key.
     Signed::valid_until(2020).install(secure.home.path());
-    secure.reload("the certificate before stays in use");
+    secure.reload("the previous certificate stays in use");
     assert!(secure.process.log().contains("2020-12-31T00:00:00Z"), "{}", secure.process.log());
     get(&mut connect(secure.admin, &new).unwrap(), "/livez").expect(200);
     get(&mut open, "/livez").expect(200);

@@ -109,6 +109,6 @@ fn clocks_that_are_an_hour_off_either_way_change_no_outcome() {
 
     wait_until("the status names both clocks", || {
         let status = cluster.command(0, &["status"]);
-        if status.matches("have both follow a time server").count() == 2 { Ok(()) } else { Err(status) }
+        if status.matches("synchronise both with a time server").count() == 2 { Ok(()) } else { Err(status) }
     });
 }

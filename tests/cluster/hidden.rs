@@ -62,7 +62,7 @@ fn nothing_is_lost(mut cluster: Cluster) {
     }
     cluster.command(1, &["repair", "scrub"]);
     wait_until("a scrub finds nothing", || match cluster.node(1).log() {
-        log if log.contains("scrub done: 0 damaged items, 0 healed, 0 partitions corrected") => Ok(()),
+        log if log.contains("scrub done: 0 damaged items, 0 replaced, 0 partitions corrected") => Ok(()),
         log => Err(log),
     });
 }

@@ -56,8 +56,8 @@ fn a_damaged_item_is_healed_from_the_other_replicas() {
             if said.contains("Idle") && said.contains(expected) { Ok(()) } else { Err(said) }
         });
     };
-    scrub("last scrub: 1 damaged items, 1 of them healed");
-    scrub("last scrub: 0 damaged items, 0 of them healed, 0 partitions corrected");
+    scrub("last scrub: 1 damaged items, 1 of them replaced");
+    scrub("last scrub: 0 damaged items, 0 of them replaced, 0 partitions corrected");
     for at in 0..3 {
         assert!(cluster.client(at).read("pk", "victim").holds(&[Some(VALUE)]));
     }
@@ -69,10 +69,11 @@ fn a_damaged_item_is_healed_once_somebody_reads_it() {
     assert!(cluster.client(1).read("pk", "victim").holds(&[Some(VALUE)]));
     wait_until("the row is replaced", || {
         let log = cluster.node(1).log();
-        if log.contains("is replaced by what the other replicas hold") { Ok(()) } else { Err(log) }
+        if log.contains("is replaced with the copy of the other replicas") { Ok(()) } else { Err(log) }
     });
     cluster.command(1, &["repair", "scrub"]);
-    let is_intact = |log: &str| log.contains("scrub done: 0 damaged items, 0 healed, 0 partitions corrected");
+    let is_intact =
+        |log: &str| log.contains("scrub done: 0 damaged items, 0 replaced, 0 partitions corrected");
     wait_until("a scrub finds nothing", || match cluster.node(1).log() {
         log if is_intact(&log) => Ok(()),
         log => Err(log),

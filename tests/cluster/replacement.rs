@@ -85,7 +85,7 @@ fn a_node_that_lost_its_disk_and_its_key_is_replaced_by_one_command_whatever_int
     let rounds = replace_with_interruptions(&cluster, &replace);
     println!("the command came to its end when it was run {rounds} times");
     let again = cluster.command(0, &replace);
-    assert!(again.contains("holds everything"), "{again}");
+    assert!(again.contains("holds all of its shards"), "{again}");
     let layout = cluster.admin(0).get("/v2/GetClusterLayout", &[]).expect(200).json();
     assert_eq!(layout["version"], 2, "it was applied once");
     let roles = layout["roles"].as_array().unwrap();

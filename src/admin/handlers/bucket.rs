@@ -1,6 +1,6 @@
 use crate::admin::call::{Call, json};
 use crate::admin::dates::rfc3339;
-use crate::admin::deletion::end_deletion;
+use crate::admin::deletion::finish_deletion;
 use crate::admin::error::{AdminError, AdminResult};
 use crate::admin::model::{
     BucketLocalAlias, CreateBucketRequest, GetBucketInfoKey, GetBucketInfoResponse, ListBucketsResponseItem,
@@ -65,11 +65,11 @@ pub(super) async fn create(admin: &Admin, call: &Call) -> AdminResult {
         .transpose()?;
     call.change(admin, Command::CreateBucket { id, global_alias, local_alias }).await?;
     log::info!("bucket {id} created");
-    // Nobody is asked what it holds: it exists, whoever can be reached.
+    // The new bucket is empty, so no replica is queried, and the call succeeds even if some are down.
     info_with(admin, id, BucketUsage::default())
 }
 
-/// Websites may be asked for only in the way that leaves them off.
+/// Website settings are accepted only if they leave websites disabled.
 pub(super) async fn update(admin: &Admin, call: &Call) -> AdminResult {
     let id = existing(&admin.control.snapshot(), call.needed("id")?)?.id;
     let asked: UpdateBucketRequestBody = call.body()?;
@@ -97,9 +97,10 @@ pub(super) async fn set_cors(admin: &Admin, call: &Call) -> AdminResult {
 /// A write that commits after the bucket was closed is not acknowledged.
 pub(super) async fn delete(admin: &Admin, call: &Call) -> AdminResult {
     let id = existing(&admin.control.snapshot(), call.needed("id")?)?.id;
-    // Closed first: nobody puts something in between the look and the deletion. Should this call end here, another node ends what it began.
+    // Close the bucket first, so that no write lands between the emptiness check and the deletion. If this call stops
+    // here, another node finishes the deletion.
     call.change(admin, Command::CloseBucket { id }).await?;
-    if !end_deletion(&admin.control, admin.view.as_ref(), id).await? {
+    if !finish_deletion(&admin.control, admin.view.as_ref(), id).await? {
         return Err(AdminError::BucketNotEmpty(id));
     }
     log::info!("bucket {id} deleted");
@@ -112,7 +113,7 @@ pub(super) fn existing<'s>(snapshot: &'s ControlSnapshot, id: &str) -> Result<&'
     bucket.ok_or_else(|| AdminError::NoBucketFound(id.to_owned()))
 }
 
-/// Everything about a bucket, as the answer to whatever changed it.
+/// The description of a bucket, which is also the response to every change of it.
 pub(super) async fn info(admin: &Admin, id: BucketId) -> AdminResult {
     info_with(admin, id, admin.view.bucket_usage(id).await?)
 }

@@ -16,10 +16,10 @@ use troupe_actors::layout::NodeRole;
 use troupe_actors::limits::SHARD_COUNT;
 use troupe_actors::transport::PeerAddr;
 
-/// Nodes that one call connects to: each waits for its answer. Beyond it: 400.
+/// Nodes that one call may connect to, because the call waits for each. At the limit: 400.
 const CONNECTS_MAX: usize = 100;
 
-/// How long other nodes have to tell how much room they have: the rest of the status does not need them.
+/// How long other nodes have to report their free space. The rest of the status does not depend on them.
 const FREE_SPACE_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) async fn status(admin: &Admin) -> AdminResult {
@@ -77,7 +77,7 @@ fn node_resp(admin: &Admin, node: NodeId, role: Option<&NodeRole>, peer: Option<
     }
 }
 
-/// Connects to nodes, each named as `troupe node id` does.
+/// Connects to nodes, each given in the format that `troupe node id` prints.
 pub(super) async fn connect(admin: &Admin, call: &Call) -> AdminResult {
     let peers: Vec<String> = call.body()?;
     if peers.len() > CONNECTS_MAX {
@@ -93,7 +93,7 @@ pub(super) async fn connect(admin: &Admin, call: &Call) -> AdminResult {
     json(&join_all(outcomes).await)
 }
 
-/// The room on the disks of this node and of those that answer.
+/// The free disk space of this node and of the nodes that respond.
 async fn free_space(admin: &Admin) -> BTreeMap<NodeId, FreeSpaceResp> {
     let peers = admin.view.peers().into_iter().filter(|(_, peer)| peer.state == PeerState::Up);
     let asked = peers.map(|(node, _)| async move {
@@ -107,12 +107,12 @@ async fn free_space(admin: &Admin) -> BTreeMap<NodeId, FreeSpaceResp> {
     join_all(asked).await.into_iter().flatten().chain(own).collect()
 }
 
-/// Numbers of the cluster as a whole, a line each.
+/// Statistics of the whole cluster, a line each.
 pub(super) async fn statistics(admin: &Admin) -> AdminResult {
     let (health, space) = (health::of(admin).await, free_space(admin).await);
     let snapshot = admin.control.snapshot();
     let version = snapshot.layout.version();
-    // Items spread evenly over shards: the disk with the least room for each of its shards is full first.
+    // Items spread evenly over shards, so the disk with the least free space per shard fills first.
     let room = version.roles.keys().filter_map(|node| {
         let shards = version.assignment.shards_on(*node) as u64;
         space.get(node)?.available.checked_div(shards)

@@ -1,4 +1,4 @@
-//! Nodes that are down, as far as the layout is concerned.
+//! The effect of nodes that are down on a layout change.
 
 use crate::admin::model::DownNode;
 use crate::admin::{Admin, Peer, PeerState};
@@ -9,14 +9,14 @@ use tokio::time::{Instant, sleep};
 use troupe_actors::ids::{NodeId, ShardIndex};
 use troupe_actors::layout::{Layout, LayoutVersion, ReplicaSet};
 
-/// How long it may take the nodes to agree that one of them is down: a probe, and the time that a suspect has to object.
-const VERDICT_PATIENCE: Duration = Duration::from_secs(15);
+/// How long the nodes may need to agree that one is down: a probe, plus the time that a suspect has to refute it.
+const VERDICT_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Between two looks at what the nodes say of each other.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+/// The interval between checks of the membership state.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The storage nodes of a layout version that this node is not connected to, and how many shards would take no writes in that
-/// version until some of them are back.
+/// The storage nodes of a layout version that this node is not connected to, and the number of shards that would accept
+/// no writes in that version until some of them return.
 pub(super) fn of_version(admin: &Admin, version: &LayoutVersion) -> (Vec<DownNode>, u64) {
     let peers = admin.view.peers();
     let is_up = |node: &NodeId| is_up(admin, &peers, *node);
@@ -38,7 +38,8 @@ pub(super) fn of_version(admin: &Admin, version: &LayoutVersion) -> (Vec<DownNod
     (down.collect(), unserved.count() as u64)
 }
 
-/// Nodes that lose their role between two versions, and cannot say that their requests have ended.
+/// Nodes that lose their role between two versions and are not connected, so they cannot confirm that their requests
+/// have ended.
 pub(super) fn leaving(admin: &Admin, before: &LayoutVersion, after: &LayoutVersion) -> Vec<NodeId> {
     let peers = admin.view.peers();
     let leaving = before.roles.keys().filter(|node| !after.roles.contains_key(node));
@@ -49,8 +50,8 @@ fn is_up(admin: &Admin, peers: &BTreeMap<NodeId, Peer>, node: NodeId) -> bool {
     node == admin.identity.node || peers.get(&node).is_some_and(|peer| peer.state.is_up())
 }
 
-/// Those of `nodes` that are down. A node that others reach is not, although this one may have no connection to it. It takes the
-/// nodes some seconds to agree about one that has just ended: that is waited for.
+/// Those of `nodes` that are down. A node that others can reach is not down, even if this node has no connection to it.
+/// Waits the few seconds that membership needs to agree on a node that has just stopped.
 pub(super) async fn among(admin: &Admin, nodes: &[NodeId]) -> Vec<NodeId> {
     let began = Instant::now();
     loop {
@@ -60,9 +61,9 @@ pub(super) async fn among(admin: &Admin, nodes: &[NodeId]) -> Vec<NodeId> {
             false => peers.get(node).map_or(PeerState::Down, |peer| peer.state),
         };
         let is_open = nodes.iter().any(|node| state(node) == PeerState::NotConnected);
-        if !is_open || began.elapsed() >= VERDICT_PATIENCE {
+        if !is_open || began.elapsed() >= VERDICT_TIMEOUT {
             return nodes.iter().filter(|node| state(node) == PeerState::Down).copied().collect();
         }
-        sleep(LOOK_INTERVAL).await;
+        sleep(CHECK_INTERVAL).await;
     }
 }

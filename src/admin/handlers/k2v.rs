@@ -1,4 +1,4 @@
-//! Calls that only a K2V store has a use for.
+//! Calls that are specific to K2V.
 
 use crate::admin::Admin;
 use crate::admin::call::{Call, json};
@@ -16,7 +16,7 @@ pub(super) async fn conflicts(admin: &Admin, call: &Call) -> AdminResult {
     let bucket = super::bucket::existing(&admin.control.snapshot(), call.needed("id")?)?.id;
     let after = call.parameter("after").map(str::to_owned);
     let partitions = admin.view.conflicts(bucket, after).await?;
-    // The end is told by a list without one: who continues a full one may find nothing more.
+    // Only a list without `next` marks the end. The list after a full one may be empty.
     let next = partitions.last().map(|partition| partition.partition_key.clone());
     json(&ListConflictsResponse { partitions, next })
 }

@@ -15,7 +15,7 @@ use troupe_actors::control::{
 const NAME_DEFAULT: &str = "Unnamed key";
 const NAME_IMPORTED: &str = "Imported key";
 
-/// Whether a new key's secret is part of the answer.
+/// Whether the response includes the key's secret.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Secret {
     Shown,

@@ -25,7 +25,7 @@ pub(super) fn get(admin: &Admin) -> AdminResult {
 pub(super) fn history(admin: &Admin) -> AdminResult {
     let snapshot = admin.control.snapshot();
     let layout = &snapshot.layout;
-    // The storage nodes of an older version vote until the newer one has taken over: they are needed until then.
+    // The storage nodes of an older version are needed, and vote, until the newer version has taken over.
     let oldest_needed = layout.oldest_live().min(snapshot.electorate);
     let current_version = layout.version().number;
     let roles_before = |version: &LayoutVersion| {
@@ -56,7 +56,7 @@ pub(super) fn history(admin: &Admin) -> AdminResult {
     })
 }
 
-/// How far each node is, as long as several versions are live.
+/// The progress of each node, while several versions are live.
 fn trackers(layout: &Layout) -> Option<BTreeMap<String, NodeUpdateTrackers>> {
     (layout.oldest_live() < layout.version().number).then(|| {
         let of = |node: NodeId| {
@@ -76,7 +76,7 @@ fn trackers(layout: &Layout) -> Option<BTreeMap<String, NodeUpdateTrackers>> {
     })
 }
 
-/// Nodes that run are never skipped: they can say for themselves how far they are.
+/// Running nodes are never skipped, because they report their own progress.
 pub(super) async fn skip_dead_nodes(admin: &Admin, call: &Call) -> AdminResult {
     let asked: ClusterLayoutSkipDeadNodesRequest = call.body()?;
     let meant =
@@ -90,7 +90,7 @@ pub(super) async fn skip_dead_nodes(admin: &Admin, call: &Call) -> AdminResult {
     let ids: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
     call.change(admin, Command::SkipDeadNodes { nodes, version, may_miss_data }).await?;
     if !ids.is_empty() {
-        log::warn!("layout version {version} waits no longer for {}", ids.join(", "));
+        log::warn!("layout version {version} no longer waits for {}", ids.join(", "));
     }
     json(&ClusterLayoutSkipDeadNodesResponse {
         sync_updated: if may_miss_data { ids.clone() } else { Vec::new() },
@@ -120,7 +120,7 @@ fn staged(change: NodeRoleChange) -> Result<(NodeId, StagedRole), AdminError> {
     Ok((node, staged))
 }
 
-/// What the staged changes would do together with those that the call brings along, which are not staged.
+/// Previews the staged changes together with those in the request, without staging the latter.
 pub(super) fn preview(admin: &Admin, call: &Call) -> AdminResult {
     let asked: UpdateClusterLayoutRequest = call.body_or_default()?;
     let snapshot = admin.control.snapshot();
@@ -146,8 +146,9 @@ pub(super) fn preview(admin: &Admin, call: &Call) -> AdminResult {
     })
 }
 
-/// Garage's tools send a version and nothing else, and go on to work: nodes that are down are named in the answer, and it is the
-/// command `troupe layout apply` that refuses because of them. A node may also end right after any check.
+/// Nodes that are down do not fail this call, because Garage's tools send only a version and must keep working. The
+/// response names them, and the command `troupe layout apply` refuses because of them. A node may also stop right after
+/// any check.
 pub(super) async fn apply(admin: &Admin, call: &Call) -> AdminResult {
     let ApplyClusterLayoutRequest { version } = call.body()?;
     let before = admin.control.snapshot().layout.version().clone();
@@ -160,13 +161,14 @@ pub(super) async fn apply(admin: &Admin, call: &Call) -> AdminResult {
     message.extend(down.iter().map(awaited));
     message.extend(down_nodes::leaving(admin, &before, applied).iter().map(|node| {
         format!(
-            "Node {node} leaves and is down. To have the change not wait for it: `troupe layout skip-dead-nodes --version {version}`"
+            "Node {node} is leaving and is down. To stop waiting for it: `troupe layout skip-dead-nodes --version \
+             {version}`"
         )
     }));
     json(&ApplyClusterLayoutResponse { message, layout: current(admin, &snapshot) })
 }
 
-/// Goes back to the version that is read. Dead nodes that lose their role by that are not waited for.
+/// Returns to the version that reads use. Does not wait for dead nodes that lose their role as a result.
 pub(super) async fn withdraw(admin: &Admin, call: &Call) -> AdminResult {
     let WithdrawClusterLayoutRequest { version, dry_run } = call.body()?;
     let layout = admin.control.snapshot().layout.clone();
@@ -192,7 +194,7 @@ pub(super) async fn withdraw(admin: &Admin, call: &Call) -> AdminResult {
 }
 
 fn awaited(node: &DownNode) -> String {
-    format!("Node {} is {}: the change does not end before it is back.", node.id, node.state)
+    format!("Node {} is {}: the change cannot finish until it is back.", node.id, node.state)
 }
 
 pub(super) async fn revert(admin: &Admin, call: &Call) -> AdminResult {
@@ -253,7 +255,7 @@ fn change_of(node: NodeId, change: &StagedRole) -> Option<NodeRoleChange> {
     Some(NodeRoleChange { id: node.to_string(), action })
 }
 
-/// What a shard may grow to before the first node is full, if shards grow alike.
+/// The size that a shard can reach before the first node is full, if all shards grow equally.
 pub(super) fn shard_bytes(version: &LayoutVersion) -> u64 {
     let of_node = |(node, role): (&NodeId, &NodeRole)| {
         let shards = version.assignment.shards_on(*node) as u64;
@@ -262,7 +264,7 @@ pub(super) fn shard_bytes(version: &LayoutVersion) -> u64 {
     version.roles.iter().filter_map(of_node).min().unwrap_or(0)
 }
 
-/// How many copies each item has, and what reads and writes survive, before and after.
+/// The number of copies and the failures that reads and writes tolerate, before and after the change.
 fn copies_of_each(before: &LayoutVersion, version: &LayoutVersion) -> Vec<String> {
     let of = |version: &LayoutVersion| guarantees::in_words(version.parameters);
     if before.number == 0 || of(before) == of(version) {

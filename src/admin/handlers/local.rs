@@ -1,4 +1,4 @@
-//! Calls that name the nodes that are to answer: `node` is `self`, `*` or an id. Left out, it means `self`.
+//! Calls that are addressed to particular nodes. `node` is `self` (the default), `*` or a node id.
 
 use crate::admin::Admin;
 use crate::admin::call::{Call, json};

@@ -1,4 +1,4 @@
-//! One file per subject; each function is one call.
+//! The handlers of the admin API: one file per subject, one function per call.
 
 mod alias;
 mod bucket;
@@ -68,7 +68,7 @@ pub(super) async fn run(admin: &Admin, name: &str, endpoint: Endpoint, call: &Ca
             let asked: LocalLaunchRepairOperationRequest = call.body()?;
             if !asked.repair_type.is_offered() {
                 let reason =
-                    "Troupe has nothing to repair in that way: `troupe repair --help` lists what it has";
+                    "Troupe does not offer this repair: `troupe repair --help` lists the available ones";
                 return Err(AdminError::NotOffered { endpoint: name.to_owned(), reason });
             }
             local::run(admin, call, LocalCall::LaunchRepairOperation(asked)).await

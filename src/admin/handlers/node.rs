@@ -16,7 +16,8 @@ pub(super) async fn health(admin: &Admin) -> HttpResponse {
     answer.content_type(ContentType::plaintext()).body(text)
 }
 
-/// For orchestrators: the process answers. Whether it can serve is not asked, as a restart would not help.
+/// For orchestrators: 200 if the process responds. It does not check whether the node can serve, because a restart
+/// would not help with that.
 pub(super) fn live() -> HttpResponse {
     HttpResponse::Ok().content_type(ContentType::plaintext()).body("live\n")
 }
@@ -35,7 +36,7 @@ pub(super) async fn ready(admin: &Admin, call: &Call) -> AdminResult {
     Ok(answer.content_type(ContentType::plaintext()).body(text))
 }
 
-/// Prometheus' text format. What concerns the cluster is as this node sees it, under Garage's names.
+/// Metrics in Prometheus' text format. Cluster metrics reflect this node's view and have Garage's names.
 pub(super) async fn metrics(admin: &Admin) -> HttpResponse {
     let (health, findings) = (health::of(admin).await, findings::all(admin).await);
     let snapshot = admin.control.snapshot();
@@ -48,10 +49,10 @@ pub(super) async fn metrics(admin: &Admin) -> HttpResponse {
         usize::from(health.status == "healthy"),
     );
     cluster("cluster_available", "Whether every shard has a quorum.", usize::from(is_available));
-    cluster("cluster_known_nodes", "Nodes that this one has heard of.", health.known_nodes);
+    cluster("cluster_known_nodes", "Nodes known to this one.", health.known_nodes);
     cluster("cluster_connected_nodes", "Nodes that are up, this one included.", health.connected_nodes);
     cluster("cluster_storage_nodes", "Nodes with a capacity.", health.storage_nodes);
-    cluster("cluster_storage_nodes_ok", "Those of them that are up.", health.storage_nodes_ok);
+    cluster("cluster_storage_nodes_ok", "Storage nodes that are up.", health.storage_nodes_ok);
     cluster("cluster_partitions", "Shards.", health.partitions);
     cluster("cluster_partitions_quorum", "Shards with a quorum of replicas.", health.partitions_quorum);
     cluster("cluster_partitions_all_ok", "Shards with all replicas.", health.partitions_all_ok);
@@ -82,9 +83,9 @@ pub(super) async fn metrics(admin: &Admin) -> HttpResponse {
     HttpResponse::Ok().content_type("text/plain; version=0.0.4; charset=utf-8").body(out.into_text())
 }
 
-/// The node votes in reads again although it was not compared with all other replicas.
+/// Lets the node take part in read quorums again, although it was not compared with all other replicas.
 pub(super) async fn accept_data_loss(admin: &Admin) -> AdminResult {
-    let was_waiting = admin.view.memory_warning();
+    let was_waiting = admin.view.data_loss_warning();
     admin.view.accept_data_loss().await;
     json(&AcceptDataLossResponse { was_waiting })
 }

@@ -41,7 +41,7 @@ fn send(mut content: impl Read, mut bytes_left: u64, sender: &mpsc::Sender<Bytes
         bytes_left -= piece.len() as u64;
         let send = || sender.blocking_send(piece.into()).map_err(|_| io::ErrorKind::ConnectionAborted.into());
         if bytes_left == 0 {
-            // A caller that has the last byte may begin the next download at once.
+            // Release the download slot first: a caller that has the last byte may start the next download at once.
             drop(content);
             return send();
         }

@@ -8,36 +8,37 @@ use troupe_actors::control::{CorsRule, Quotas};
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ListBucketsResponseItem {
-    /// 64 hex digits.
+    /// The bucket id: 64 hex digits.
     pub id: String,
-    /// RFC 3339.
+    /// The creation time, in RFC 3339.
     pub created: String,
     /// Global aliases.
     pub global_aliases: Vec<String>,
-    /// Names for one key.
+    /// Aliases that are local to one access key.
     pub local_aliases: Vec<BucketLocalAlias>,
-    /// Ours: what it holds. Only with `totals=true`, and only if a replica of every shard answers.
+    /// Troupe extension: the bucket's usage. Present only with `totals=true`, and only if a replica of every shard
+    /// responds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub totals: Option<BucketUsage>,
 }
 
-/// A name that only one key knows.
+/// A bucket alias that is local to one access key.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BucketLocalAlias {
-    /// Which key.
+    /// The id of the access key.
     pub access_key_id: String,
-    /// The name.
+    /// The alias.
     pub alias: String,
 }
 
-/// Everything about a bucket. Counts are K2V's: an object is an item that is not only a tombstone.
+/// The details of a bucket. Counts refer to K2V: an object is an item with at least one value that is not a tombstone.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct GetBucketInfoResponse {
-    /// 64 hex digits.
+    /// The bucket id: 64 hex digits.
     pub id: String,
-    /// RFC 3339.
+    /// The creation time, in RFC 3339.
     pub created: String,
     /// Global aliases.
     pub global_aliases: Vec<String>,
@@ -46,9 +47,9 @@ pub struct GetBucketInfoResponse {
     /// Always null.
     #[serde(default)]
     pub website_config: Option<GetBucketInfoWebsiteResponse>,
-    /// Keys that may do something with the bucket, or have a name for it.
+    /// Access keys that have a permission on the bucket or a local alias for it.
     pub keys: Vec<GetBucketInfoKey>,
-    /// Items that are not only tombstones.
+    /// Items with at least one value that is not a tombstone.
     pub objects: u64,
     /// Total length of their values.
     pub bytes: u64,
@@ -60,55 +61,55 @@ pub struct GetBucketInfoResponse {
     pub unfinished_multipart_upload_parts: u64,
     /// Always 0.
     pub unfinished_multipart_upload_bytes: u64,
-    /// What it may hold at most.
+    /// The bucket's quotas.
     pub quotas: ApiBucketQuotas,
-    /// Ours: partitions that hold at least one such item.
+    /// Troupe extension: partitions that hold at least one such item.
     #[serde(default)]
     pub partitions: u64,
-    /// What counts towards `maxObjects`.
+    /// The items that count towards `maxObjects`.
     #[serde(default)]
     pub stored_items: u64,
-    /// What counts towards `maxSize`.
+    /// The bytes that count towards `maxSize`.
     #[serde(default)]
     pub stored_bytes: u64,
-    /// Ours: what browsers of other origins may do.
+    /// Troupe extension: the CORS rules.
     #[serde(default)]
     pub cors_rules: Vec<ApiCorsRule>,
 }
 
-/// How a bucket serves a website. It never does.
+/// The website configuration of a bucket. Troupe serves no websites.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct GetBucketInfoWebsiteResponse {
-    /// Shown for a directory.
+    /// The document served for a directory.
     pub index_document: String,
-    /// Shown for an error.
+    /// The document served for an error.
     #[serde(default)]
     pub error_document: Option<String>,
 }
 
-/// A key that has to do with a bucket.
+/// An access key with a permission on a bucket or a local alias for it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct GetBucketInfoKey {
-    /// Its id.
+    /// The id of the access key.
     pub access_key_id: String,
-    /// What people call it.
+    /// The name of the access key.
     pub name: String,
-    /// What it may do.
+    /// Its permissions on the bucket.
     pub permissions: ApiBucketKeyPerm,
-    /// Its own names for the bucket.
+    /// Its local aliases for the bucket.
     pub bucket_local_aliases: Vec<String>,
 }
 
-/// Bounds on a bucket's content.
+/// Limits on a bucket's content.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ApiBucketQuotas {
     /// Bytes of keys, values and overhead.
     #[serde(default)]
     pub max_size: Option<u64>,
-    /// Items, deleted ones included until their tombstones are forgotten.
+    /// Items, including deleted ones until their tombstones are collected.
     #[serde(default)]
     pub max_objects: Option<u64>,
 }
@@ -125,39 +126,39 @@ impl From<ApiBucketQuotas> for Quotas {
     }
 }
 
-/// Asks for a bucket.
+/// Creates a bucket.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct CreateBucketRequest {
     /// A global alias.
     #[serde(default)]
     pub global_alias: Option<String>,
-    /// A name for one key.
+    /// An alias that is local to one access key.
     #[serde(default)]
     pub local_alias: Option<CreateBucketLocalAlias>,
 }
 
-/// A first name that only one key knows.
+/// A local alias for a new bucket.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct CreateBucketLocalAlias {
-    /// Which key.
+    /// The id of the access key.
     pub access_key_id: String,
-    /// The name.
+    /// The alias.
     pub alias: String,
-    /// What the key may do with the bucket.
+    /// The key's permissions on the bucket.
     #[serde(default)]
     pub allow: ApiBucketKeyPerm,
 }
 
-/// Changes what is given.
+/// Changes a bucket. Omitted fields stay unchanged.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct UpdateBucketRequestBody {
     /// Accepted only if it changes nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub website_access: Option<UpdateBucketWebsiteAccess>,
-    /// The new bounds, both of them: one that is not given is removed.
+    /// Replaces both quotas: an omitted quota is removed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quotas: Option<ApiBucketQuotas>,
 }
@@ -166,58 +167,58 @@ pub struct UpdateBucketRequestBody {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SetBucketCorsRequest {
-    /// All of them; an empty list removes those that there were.
+    /// The complete list of rules. An empty list removes all rules.
     pub cors_rules: Vec<ApiCorsRule>,
 }
 
-/// Whether a bucket is to be a website.
+/// The website settings of a bucket.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct UpdateBucketWebsiteAccess {
-    /// Whether it is.
+    /// Whether the bucket is served as a website.
     pub enabled: bool,
-    /// Shown for a directory.
+    /// The document served for a directory.
     #[serde(default)]
     pub index_document: Option<String>,
-    /// Shown for an error.
+    /// The document served for an error.
     #[serde(default)]
     pub error_document: Option<String>,
 }
 
-/// Gives or takes a name: `globalAlias`, or `localAlias` with `accessKeyId`.
+/// Adds or removes an alias: `globalAlias`, or `localAlias` with `accessKeyId`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BucketAliasRequest {
-    /// Which bucket.
+    /// The bucket id.
     pub bucket_id: String,
     /// A global alias.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub global_alias: Option<String>,
-    /// A name for one key.
+    /// An alias that is local to one access key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub local_alias: Option<String>,
-    /// That key.
+    /// The id of that access key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access_key_id: Option<String>,
 }
 
-/// Changes what a key may do with a bucket. What is false or missing stays as it is.
+/// Changes a key's permissions on a bucket. Permissions that are false or omitted stay unchanged.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BucketKeyPermChangeRequest {
-    /// Which bucket.
+    /// The bucket id.
     pub bucket_id: String,
-    /// Which key.
+    /// The id of the access key.
     pub access_key_id: String,
-    /// What to change.
+    /// The permissions to change.
     pub permissions: ApiBucketKeyPerm,
 }
 
-/// A CORS rule. The spelling of S3's tools is read as well.
+/// A CORS rule. The field names of S3 tools are accepted as well.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct ApiCorsRule {
-    /// A name for people.
+    /// An optional name for the rule.
     #[serde(default, alias = "ID", skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
     /// Origins, each with at most one `*`.
@@ -232,7 +233,7 @@ pub struct ApiCorsRule {
     /// Response headers that scripts may see.
     #[serde(default, alias = "ExposeHeaders")]
     pub expose_headers: Vec<String>,
-    /// For how long a browser may remember the answer to its preflight.
+    /// How long a browser may cache the preflight response.
     #[serde(default, alias = "MaxAgeSeconds", skip_serializing_if = "Option::is_none")]
     pub max_age_seconds: Option<u32>,
 }

@@ -3,27 +3,27 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The nodes.
+/// The status of the cluster's nodes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct GetClusterStatusResponse {
-    /// The layout version in force.
+    /// The current layout version.
     pub layout_version: u64,
-    /// Troupe's own: what an operator should know, the most urgent first.
+    /// Troupe extension: conditions that need an operator's attention, the most urgent first.
     #[serde(default)]
     pub findings: Vec<FindingResp>,
     /// Every node that is up or has a role.
     pub nodes: Vec<NodeResp>,
 }
 
-/// Something that an operator should know.
+/// A condition that needs an operator's attention.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct FindingResp {
     /// Its kind, as the metric `troupe_findings` names it.
     pub finding: String,
     /// `critical`, `warning` or `notice`.
     pub severity: String,
-    /// What is so, and the next step.
+    /// The condition and the next step.
     pub text: String,
 }
 
@@ -31,26 +31,26 @@ pub struct FindingResp {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeResp {
-    /// 64 hex digits.
+    /// The node id: 64 hex digits.
     pub id: String,
-    /// What it runs.
+    /// The version that the node runs.
     #[serde(default)]
     pub garage_version: Option<String>,
-    /// Where other nodes reach it.
+    /// The address at which other nodes reach it.
     #[serde(default)]
     pub addr: Option<String>,
-    /// What its machine is called.
+    /// The host name of its machine.
     #[serde(default)]
     pub hostname: Option<String>,
     /// Whether it is reachable.
     pub is_up: bool,
-    /// For how long it has not been.
+    /// Seconds since it was last reachable.
     #[serde(default)]
     pub last_seen_secs_ago: Option<u64>,
-    /// Troupe's own: `up`, `suspected`, `not connected` or `down`.
+    /// Troupe extension: `up`, `suspected`, `not connected` or `down`.
     #[serde(default)]
     pub state: Option<String>,
-    /// Troupe's own: for how many seconds; nothing for a node that was not heard of since this one started.
+    /// Troupe extension: seconds in this state. Null for a node that was not seen since the responding node started.
     #[serde(default)]
     pub state_secs: Option<u64>,
     /// Its role in the layout.
@@ -58,97 +58,97 @@ pub struct NodeResp {
     pub role: Option<NodeAssignedRole>,
     /// Whether it hands over data of an older layout.
     pub draining: bool,
-    /// Room where items lie.
+    /// Space on the disk that stores items.
     #[serde(default)]
     pub data_partition: Option<FreeSpaceResp>,
-    /// Room where items lie: in Troupe it is the same place.
+    /// The same as `dataPartition`: Troupe uses one disk for both.
     #[serde(default)]
     pub metadata_partition: Option<FreeSpaceResp>,
 }
 
-/// What became of connecting to one node.
+/// The result of connecting to one node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ConnectNodeResponse {
-    /// Whether there is a link.
+    /// Whether the node is connected.
     pub success: bool,
-    /// Why there is none yet.
+    /// Why it is not connected yet.
     pub error: Option<String>,
 }
 
-/// Room on a disk.
+/// Space on a disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct FreeSpaceResp {
-    /// Bytes left.
+    /// Available bytes.
     pub available: u64,
-    /// Bytes in all.
+    /// Total bytes.
     pub total: u64,
 }
 
-/// Whether requests are answered.
+/// The health of the cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct GetClusterHealthResponse {
     /// `healthy`, `degraded` or `unavailable`.
     pub status: String,
-    /// Troupe's own: why a read or a write through this node may fail now; nothing if each would succeed.
+    /// Troupe extension: why a read or a write through this node may fail now. Null if all would succeed.
     #[serde(default)]
     pub not_ready: Option<String>,
-    /// Nodes that this one has heard of.
+    /// Nodes known to this one.
     pub known_nodes: usize,
     /// Nodes that it is connected to, itself included.
     pub connected_nodes: usize,
     /// Nodes with a capacity.
     pub storage_nodes: usize,
-    /// How many of them are up.
+    /// Storage nodes that are up.
     pub storage_nodes_ok: usize,
     /// The same number, under its name since Garage 2.2.
     pub storage_nodes_up: usize,
-    /// Shards.
+    /// The number of shards.
     pub partitions: usize,
-    /// Shards for which enough replicas answer, vote in reads and take writes.
+    /// Shards for which a quorum of replicas responds, can be read and accepts writes.
     pub partitions_quorum: usize,
-    /// Shards all of whose replicas do.
+    /// Shards for which all replicas respond, can be read and accept writes.
     pub partitions_all_ok: usize,
 }
 
-/// What a node waited for before an operator ended it.
+/// The result of accepting a data loss.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct AcceptDataLossResponse {
-    /// For a person; nothing if it did not wait.
+    /// What the node was waiting for, in words. Null if it was not waiting.
     pub was_waiting: Option<String>,
 }
 
-/// One answer per node.
+/// One response per node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "MultiResponse_{T}")]
 pub struct MultiResponse<T> {
-    /// By node id.
+    /// The responses, by node id.
     pub success: BTreeMap<String, T>,
-    /// By node id.
+    /// The error messages, by node id.
     pub error: BTreeMap<String, String>,
 }
 
-/// What a node runs.
+/// The version and features of a node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct LocalGetNodeInfoResponse {
-    /// 64 hex digits.
+    /// The node id: 64 hex digits.
     pub node_id: String,
     /// This program's version.
     pub garage_version: String,
-    /// What it can do.
+    /// The supported features.
     #[serde(default)]
     pub garage_features: Option<Vec<String>>,
-    /// The oldest compiler that it is built with.
+    /// The minimum supported Rust version.
     pub rust_version: String,
-    /// Where it keeps items.
+    /// The storage engine.
     pub db_engine: String,
 }
 
-/// Numbers for people.
+/// Human-readable statistics.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct LocalGetNodeStatisticsResponse {
-    /// Lines of text. Not to be parsed: `/metrics` is.
+    /// Lines of text. Programs should read `/metrics` instead.
     pub freeform: String,
 }

@@ -1,4 +1,4 @@
-//! What only a K2V store has: bodies of calls that are all ours.
+//! The bodies of the calls that are specific to K2V. All are Troupe extensions.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 /// The polls that wait at a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct PollersResp {
-    /// How many.
+    /// The number of waiting polls.
     pub pollers: usize,
 }
 
@@ -14,7 +14,7 @@ pub struct PollersResp {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PartitionConflicts {
-    /// Its key.
+    /// The partition key.
     pub partition_key: String,
     /// Items with more than one value.
     pub conflicts: u64,
@@ -23,7 +23,7 @@ pub struct PartitionConflicts {
 /// Partitions with concurrent values, in the order of their keys.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ListConflictsResponse {
-    /// A thousand at most.
+    /// At most 1,000 partitions.
     pub partitions: Vec<PartitionConflicts>,
     /// The value of `after` that continues the list; null at its end.
     #[serde(default)]
@@ -33,16 +33,16 @@ pub struct ListConflictsResponse {
 /// Which nodes hold which shards.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct GetShardMapResponse {
-    /// Every live version of the layout, the newest last: one, unless shards are on their way.
+    /// Every live layout version, the newest last. There are several only while shards are moving.
     pub versions: Vec<ShardMapVersion>,
 }
 
-/// The shards by a version of the layout.
+/// The shard assignment of one layout version.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ShardMapVersion {
-    /// Its number.
+    /// The layout version.
     pub version: u64,
-    /// Shards with the same replicas are together.
+    /// The shards, grouped by their replicas.
     pub replicas: Vec<ShardMapReplicas>,
 }
 
@@ -69,9 +69,9 @@ pub struct TopResp {
 /// The operations of a partition, a bucket or an access key. An operation is a call, or one element of a batch.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct TopRow {
-    /// The id; of a partition, the hash by which the log names it.
+    /// The id. For a partition, the hash that identifies it in the log.
     pub id: String,
-    /// The name; of a partition, `bucket/partition key`.
+    /// The name. For a partition, `bucket/partition key`.
     pub name: String,
     /// Operations that read or poll.
     pub reads: u64,

@@ -6,46 +6,46 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ListKeysResponseItem {
-    /// Its id.
+    /// The id of the access key.
     pub id: String,
-    /// What people call it.
+    /// The name of the access key.
     pub name: String,
-    /// RFC 3339.
+    /// The creation time, in RFC 3339.
     #[serde(default)]
     pub created: Option<String>,
-    /// RFC 3339; null for never.
+    /// The expiration time, in RFC 3339. Null if the key never expires.
     #[serde(default)]
     pub expiration: Option<String>,
-    /// Whether it is refused now.
+    /// Whether the key has expired.
     pub expired: bool,
 }
 
-/// Everything about an access key.
+/// The details of an access key.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct GetKeyInfoResponse {
-    /// Its id.
+    /// The id of the access key.
     pub access_key_id: String,
-    /// RFC 3339.
+    /// The creation time, in RFC 3339.
     #[serde(default)]
     pub created: Option<String>,
-    /// What people call it.
+    /// The name of the access key.
     pub name: String,
-    /// RFC 3339; null for never.
+    /// The expiration time, in RFC 3339. Null if the key never expires.
     #[serde(default)]
     pub expiration: Option<String>,
-    /// Whether it is refused now.
+    /// Whether the key has expired.
     pub expired: bool,
-    /// Null unless it was asked for.
+    /// The secret key. Null unless it was requested.
     #[serde(default)]
     pub secret_access_key: Option<String>,
-    /// What it may do beyond buckets.
+    /// Permissions that are not tied to a bucket.
     pub permissions: KeyPerm,
-    /// The buckets that it has to do with.
+    /// The buckets on which the key has a permission or a local alias.
     pub buckets: Vec<KeyInfoBucketResponse>,
 }
 
-/// What a key may do beyond buckets.
+/// The permissions of a key that are not tied to a bucket.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct KeyPerm {
@@ -54,50 +54,50 @@ pub struct KeyPerm {
     pub create_bucket: bool,
 }
 
-/// A bucket that a key has to do with.
+/// A bucket on which a key has a permission or a local alias.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct KeyInfoBucketResponse {
-    /// 64 hex digits.
+    /// The bucket id: 64 hex digits.
     pub id: String,
     /// Global aliases.
     pub global_aliases: Vec<String>,
-    /// Names for this key.
+    /// Aliases that are local to this key.
     pub local_aliases: Vec<String>,
-    /// What the key may do.
+    /// The key's permissions on the bucket.
     pub permissions: ApiBucketKeyPerm,
 }
 
-/// Changes what is given; the body of `CreateKey` as well.
+/// Changes an access key. Omitted fields stay unchanged. Also the body of `CreateKey`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct UpdateKeyRequestBody {
-    /// What people call it.
+    /// The name of the access key.
     #[serde(default)]
     pub name: Option<String>,
-    /// RFC 3339.
+    /// The expiration time, in RFC 3339.
     #[serde(default)]
     pub expiration: Option<String>,
-    /// Takes the expiration away.
+    /// Removes the expiration.
     #[serde(default)]
     pub never_expires: bool,
-    /// What to allow.
+    /// The permissions to grant.
     #[serde(default)]
     pub allow: Option<KeyPerm>,
-    /// What to deny.
+    /// The permissions to revoke.
     #[serde(default)]
     pub deny: Option<KeyPerm>,
 }
 
-/// Brings a key along from another server.
+/// Imports an access key from another server.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ImportKeyRequest {
     /// `GK` and 24 hex digits.
     pub access_key_id: String,
-    /// 64 hex digits.
+    /// The secret key: 64 hex digits.
     pub secret_access_key: String,
-    /// What people call it.
+    /// The name of the access key.
     #[serde(default)]
     pub name: Option<String>,
 }

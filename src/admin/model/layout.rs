@@ -3,19 +3,19 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use troupe_actors::layout;
 
-/// The layout, and what is staged.
+/// The current layout and the staged changes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct GetClusterLayoutResponse {
-    /// 0 before anything was applied.
+    /// The current version; 0 before the first layout is applied.
     pub version: u64,
     /// Every node that has a role.
     pub roles: Vec<LayoutNodeRole>,
-    /// How many copies there are and where they lie. Before the first version: as this node's configuration says.
+    /// The number of copies and their placement. Before the first version, these come from this node's configuration.
     pub parameters: LayoutParameters,
     /// Bytes that one shard may grow to before a node's capacity is used up.
     pub partition_size: u64,
-    /// What the next version will change.
+    /// The role changes staged for the next version.
     pub staged_role_changes: Vec<NodeRoleChange>,
     /// Parameters of the next version, if they change.
     #[serde(default)]
@@ -26,16 +26,16 @@ pub struct GetClusterLayoutResponse {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct LayoutNodeRole {
-    /// 64 hex digits.
+    /// The node id: 64 hex digits.
     pub id: String,
-    /// Nodes of one zone may fail together.
+    /// The node's zone. Nodes of one zone may fail together.
     pub zone: String,
-    /// Free words.
+    /// Free-form labels.
     pub tags: Vec<String>,
-    /// Bytes; null for a gateway.
+    /// The capacity in bytes; null for a gateway.
     #[serde(default)]
     pub capacity: Option<u64>,
-    /// How many shards lie on it.
+    /// The number of shards assigned to the node.
     #[serde(default)]
     pub stored_partitions: Option<u64>,
     /// Bytes of its capacity that its shards can use.
@@ -43,29 +43,29 @@ pub struct LayoutNodeRole {
     pub usable_capacity: Option<u64>,
 }
 
-/// What a layout version says of all shards.
+/// The parameters of a layout version, which apply to all shards.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct LayoutParameters {
-    /// Over how many zones the replicas of a shard are spread.
+    /// The number of zones over which the replicas of a shard are spread.
     pub zone_redundancy: ZoneRedundancy,
-    /// On how many nodes each item is kept.
+    /// The number of nodes that store each item.
     pub replication_factor: u8,
-    /// How many of them reads and writes need.
+    /// How many replicas reads and writes need.
     pub consistency_mode: ConsistencyMode,
 }
 
-/// Changes of the parameters; what is left out stays staged as it is, or else as it is in force.
+/// Changes to the parameters. An omitted field keeps its staged value, or else its current value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct LayoutParameterChanges {
-    /// Over how many zones the replicas of a shard are spread.
+    /// The number of zones over which the replicas of a shard are spread.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone_redundancy: Option<ZoneRedundancy>,
-    /// On how many nodes each item is kept.
+    /// The number of nodes that store each item.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication_factor: Option<u8>,
-    /// How many of them reads and writes need.
+    /// How many replicas reads and writes need.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub consistency_mode: Option<ConsistencyMode>,
 }
@@ -74,19 +74,19 @@ pub struct LayoutParameterChanges {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum ConsistencyMode {
-    /// Every read shows every write that was acknowledged.
+    /// Every read returns every acknowledged write.
     Consistent,
-    /// A read asks one replica, and may miss writes that were acknowledged.
+    /// A read uses one replica and may miss acknowledged writes.
     Degraded,
-    /// One replica is enough for a write, too, which may be lost with one disk.
+    /// A write also needs only one replica, and may be lost with one disk.
     Dangerous,
 }
 
-/// Over how many zones the replicas of a shard are spread.
+/// The number of zones over which the replicas of a shard are spread.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum ZoneRedundancy {
-    /// As many as there are.
+    /// As many zones as possible.
     Maximum,
     /// At least this many.
     AtLeast(u8),
@@ -151,14 +151,14 @@ impl From<ConsistencyMode> for layout::Consistency {
 /// A change of one node's role: `{"id", "remove": true}` or `{"id", "zone", "capacity", "tags"}`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct NodeRoleChange {
-    /// 64 hex digits.
+    /// The node id: 64 hex digits.
     pub id: String,
     /// The change itself.
     #[serde(flatten)]
     pub action: NodeRoleAction,
 }
 
-/// What becomes of a node's role.
+/// The change to a node's role.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged)]
 pub enum NodeRoleAction {
@@ -171,20 +171,20 @@ pub enum NodeRoleAction {
     Assign(NodeAssignedRole),
 }
 
-/// A role.
+/// The role of a node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeAssignedRole {
-    /// Nodes of one zone may fail together.
+    /// The node's zone. Nodes of one zone may fail together.
     pub zone: String,
-    /// Free words.
+    /// Free-form labels.
     pub tags: Vec<String>,
-    /// Bytes; null for a gateway.
+    /// The capacity in bytes; null for a gateway.
     #[serde(default)]
     pub capacity: Option<u64>,
 }
 
-/// Adds to what is staged.
+/// Adds to the staged changes.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct UpdateClusterLayoutRequest {
@@ -196,7 +196,7 @@ pub struct UpdateClusterLayoutRequest {
     pub parameters: Option<LayoutParameterChanges>,
 }
 
-/// Makes the staged changes the layout.
+/// Applies the staged changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ApplyClusterLayoutRequest {
@@ -208,55 +208,55 @@ pub struct ApplyClusterLayoutRequest {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ApplyClusterLayoutResponse {
-    /// What it means, for people.
+    /// A human-readable description of the change.
     pub message: Vec<String>,
     /// The layout.
     pub layout: GetClusterLayoutResponse,
 }
 
-/// What applying would do.
+/// The result that applying the changes would have.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged, rename_all_fields = "camelCase")]
 pub enum PreviewClusterLayoutChangesResponse {
-    /// It would be refused.
+    /// The changes would be refused.
     Error {
-        /// Why.
+        /// The reason.
         error: String,
     },
-    /// It would make this layout.
+    /// The changes would produce this layout.
     Success {
-        /// What it means, for people.
+        /// A human-readable description of the change.
         message: Vec<String>,
         /// The layout.
         new_layout: GetClusterLayoutResponse,
-        /// Troupe's own: storage nodes of this layout that are not connected.
+        /// Troupe extension: storage nodes of this layout that are not connected.
         #[serde(default)]
         down_nodes: Vec<DownNode>,
-        /// Troupe's own: shards that would take no writes until some of these nodes are back.
+        /// Troupe extension: shards that would accept no writes until some of these nodes are back.
         #[serde(default)]
         unserved_partitions: u64,
     },
 }
 
-/// A storage node that is not connected to the node that answers.
+/// A storage node that is not connected to the responding node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DownNode {
-    /// 64 hex digits.
+    /// The node id: 64 hex digits.
     pub id: String,
-    /// What its machine is called, if it was seen.
+    /// The host name of its machine, if known.
     #[serde(default)]
     pub hostname: Option<String>,
     /// `down`, or `not connected` if other nodes reach it.
     pub state: String,
-    /// For how many seconds; nothing for a node that was not seen since the one that answers started.
+    /// Seconds in this state. Null for a node that was not seen since the responding node started.
     #[serde(default)]
     pub state_secs: Option<u64>,
-    /// How many shards the layout gives it.
+    /// The number of shards that the layout assigns to it.
     pub stored_partitions: u64,
 }
 
-/// Takes back a layout version that is not read yet.
+/// Withdraws a layout version that reads do not use yet.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct WithdrawClusterLayoutRequest {
@@ -267,80 +267,80 @@ pub struct WithdrawClusterLayoutRequest {
     pub dry_run: bool,
 }
 
-/// Has changes of the layout wait no longer for nodes that are dead.
+/// Stops a layout change from waiting for dead nodes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterLayoutSkipDeadNodesRequest {
-    /// Up to which version nobody waits for them.
+    /// The version up to which the nodes are skipped.
     pub version: u64,
-    /// Whether to go on where only they may hold something: it is lost then.
+    /// Whether to proceed even if only the skipped nodes may hold some data. That data is then lost.
     pub allow_missing_data: bool,
-    /// Troupe's own: the ids of the nodes that are meant; without it all that are dead.
+    /// Troupe extension: the ids of the nodes to skip. Default: all dead nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nodes: Option<Vec<String>>,
 }
 
-/// For whom nobody waits any more.
+/// The nodes that were skipped.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterLayoutSkipDeadNodesResponse {
-    /// Nodes that count as writing and reading by the version.
+    /// Nodes that now count as using the version for writes and reads.
     pub ack_updated: Vec<String>,
     /// Nodes that count as holding all of its data.
     pub sync_updated: Vec<String>,
 }
 
-/// Every version that there was.
+/// All layout versions.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct GetClusterLayoutHistoryResponse {
-    /// The version in force.
+    /// The current version.
     pub current_version: u64,
     /// The oldest version that some node may still use.
     pub min_ack: u64,
-    /// The newest first.
+    /// The versions, the newest first.
     pub versions: Vec<ClusterLayoutVersion>,
-    /// How far each node is; null as long as one version is live.
+    /// The progress of each node; null while only one version is live.
     #[serde(default)]
     pub update_trackers: Option<BTreeMap<String, NodeUpdateTrackers>>,
 }
 
-/// One version that there was.
+/// One layout version in the history.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterLayoutVersion {
-    /// Its number.
+    /// The version number.
     pub version: u64,
-    /// Whether it is in force.
+    /// The status of the version.
     pub status: ClusterLayoutVersionStatus,
     /// Nodes with a capacity.
     pub storage_nodes: u64,
-    /// Nodes without.
+    /// Nodes without a capacity.
     pub gateway_nodes: u64,
-    /// Troupe's own: the ids of nodes that lost their role by this version.
+    /// Troupe extension: the ids of the nodes that lost their role in this version.
     #[serde(default)]
     pub removed_nodes: Vec<String>,
 }
 
-/// Whether a layout version is in force.
+/// The status of a layout version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub enum ClusterLayoutVersionStatus {
-    /// It is.
+    /// The current version.
     Current,
-    /// Its data is being handed over.
+    /// An older version whose data is being handed over.
     Draining,
-    /// It was.
+    /// An older version that is no longer used.
     Historical,
 }
 
-/// How far a node is with a change of layout.
+/// A node's progress in a layout change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeUpdateTrackers {
-    /// Its writes use this version.
+    /// The version that the node's writes use.
     pub ack: u64,
-    /// It has the data of this version.
+    /// The version whose data the node has.
     pub sync: u64,
-    /// It knows that all nodes have.
+    /// The version whose data all nodes have, as far as this node knows.
     pub sync_ack: u64,
 }

@@ -1,6 +1,7 @@
-//! The bodies of the admin API, field by field as Garage's admin API v2 has them, so that its tools work here.
+//! The request and response bodies of the admin API. They match Garage's admin API v2 field by field, so that its tools
+//! work.
 //!
-//! Fields that Garage does not have are marked as ours. The same types serve the API and the command line.
+//! Fields that Garage does not have are marked as Troupe extensions. The API and the command line use the same types.
 
 mod bucket;
 mod cluster;
@@ -21,7 +22,7 @@ pub use worker::*;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// What a key may do with a bucket. In a change: what to change.
+/// A key's permissions on a bucket. In a change request: the permissions to change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ApiBucketKeyPerm {
@@ -50,15 +51,15 @@ impl From<ApiBucketKeyPerm> for troupe_actors::control::Permissions {
     }
 }
 
-/// An error, as every API of this server words it.
+/// An error, in the format that every API of this server uses.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ErrorBody {
-    /// For programs.
+    /// A machine-readable error code.
     pub code: String,
-    /// For people.
+    /// A human-readable message.
     pub message: String,
     /// The configured region.
     pub region: String,
-    /// What was asked for.
+    /// The path of the request.
     pub path: String,
 }

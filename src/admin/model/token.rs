@@ -1,49 +1,49 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Everything about a token of the admin API but its secret.
+/// The details of an admin token, without its secret.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct GetAdminTokenInfoResponse {
     /// The part before the dot; null for a token of the configuration.
     #[serde(default)]
     pub id: Option<String>,
-    /// RFC 3339.
+    /// The creation time, in RFC 3339.
     #[serde(default)]
     pub created: Option<String>,
-    /// What people call it.
+    /// The name of the token.
     pub name: String,
-    /// RFC 3339; null for never.
+    /// The expiration time, in RFC 3339. Null if the token never expires.
     #[serde(default)]
     pub expiration: Option<String>,
-    /// Whether it is refused now.
+    /// Whether the token has expired.
     pub expired: bool,
     /// Names of endpoints, or `*`.
     pub scope: Vec<String>,
 }
 
-/// A new token: the only answer that shows it.
+/// A new token. No other response contains its secret.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct CreateAdminTokenResponse {
     /// The token, id included.
     pub secret_token: String,
-    /// Everything else.
+    /// The details of the token.
     #[serde(flatten)]
     pub info: GetAdminTokenInfoResponse,
 }
 
-/// Changes what is given; the body of `CreateAdminToken` as well.
+/// Changes an admin token. Omitted fields stay unchanged. Also the body of `CreateAdminToken`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct UpdateAdminTokenRequestBody {
-    /// What people call it.
+    /// The name of the token.
     #[serde(default)]
     pub name: Option<String>,
-    /// RFC 3339.
+    /// The expiration time, in RFC 3339.
     #[serde(default)]
     pub expiration: Option<String>,
-    /// Takes the expiration away.
+    /// Removes the expiration.
     #[serde(default)]
     pub never_expires: bool,
     /// Names of endpoints, or `*`.

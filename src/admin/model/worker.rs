@@ -6,30 +6,30 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct LocalListWorkersRequest {
-    /// Those that have something to do.
+    /// Only workers that are busy.
     #[serde(default)]
     pub busy_only: bool,
-    /// Those that failed last.
+    /// Only workers whose last attempt failed.
     #[serde(default)]
     pub error_only: bool,
 }
 
-/// Which worker.
+/// Selects a worker.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct LocalGetWorkerInfoRequest {
-    /// As the list tells it.
+    /// The id from the list of workers.
     pub id: u64,
 }
 
-/// What runs in the background of a node.
+/// A background worker of a node.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct WorkerInfoResp {
-    /// The same as long as the node runs.
+    /// The worker's id, which is stable while the node runs.
     pub id: u64,
-    /// What it does.
+    /// The worker's name.
     pub name: String,
-    /// Whether it works.
+    /// The worker's state.
     pub state: WorkerStateResp,
     /// Failures since the start.
     pub errors: u64,
@@ -41,48 +41,48 @@ pub struct WorkerInfoResp {
     /// Failures that do not go away by themselves.
     #[serde(default)]
     pub persistent_errors: Option<u64>,
-    /// How far it is, for people.
+    /// Human-readable progress.
     #[serde(default)]
     pub progress: Option<String>,
-    /// What waits.
+    /// The number of queued tasks.
     #[serde(default)]
     pub queue_length: Option<u64>,
-    /// Troupe's workers have rates instead, see the variables.
+    /// Not used: Troupe's workers have rate limits instead, see the worker variables.
     #[serde(default)]
     pub tranquility: Option<u32>,
-    /// Lines for people.
+    /// Human-readable details.
     pub freeform: Vec<String>,
 }
 
 impl WorkerInfoResp {
-    /// What the worker that compares and repairs replicas is called.
+    /// The name of the worker that compares and repairs replicas.
     pub const ANTI_ENTROPY: &str = "Anti-entropy";
 
-    /// What the worker is called that takes in the shards which a node gains and removes those that it loses.
+    /// The name of the worker that receives the shards which a node gains and removes those which it loses.
     pub const HAND_OVER: &str = "Hand-over";
 
-    /// Whether replicas differ, or shards are on their way.
+    /// Whether replicas differ or shards are moving.
     pub fn is_syncing(&self) -> bool {
         let is_busy = matches!(self.state, WorkerStateResp::Busy | WorkerStateResp::Throttled { .. });
         is_busy && (self.name == WorkerInfoResp::ANTI_ENTROPY || self.name == WorkerInfoResp::HAND_OVER)
     }
 }
 
-/// Whether a worker works.
+/// The state of a worker.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum WorkerStateResp {
-    /// It has something to do.
+    /// The worker has work to do.
     Busy,
-    /// It has something to do, and waits, as its rate is bounded.
+    /// The worker has work to do but is paused by its rate limit.
     #[serde(rename_all = "camelCase")]
     Throttled {
-        /// For so long.
+        /// The length of the pause.
         duration_secs: f32,
     },
-    /// It waits for something to do.
+    /// The worker waits for work.
     Idle,
-    /// It has ended.
+    /// The worker has finished.
     Done,
 }
 
@@ -90,25 +90,25 @@ pub enum WorkerStateResp {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct WorkerLastError {
-    /// For people.
+    /// The error message.
     pub message: String,
-    /// How long ago.
+    /// Seconds since the failure.
     pub secs_ago: u64,
 }
 
-/// Which repair to begin, pause or end.
+/// Starts, pauses or cancels a repair.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct LocalLaunchRepairOperationRequest {
-    /// Which one.
+    /// The kind of repair.
     pub repair_type: RepairType,
 }
 
-/// What can be repaired. Troupe has nothing of some of it.
+/// A kind of repair. Troupe does not offer all of Garage's kinds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum RepairType {
-    /// Compare every shard with its other replicas now, not when its turn comes.
+    /// Compare every shard with its other replicas now, ahead of schedule.
     Tables,
     /// Not offered.
     Blocks,
@@ -120,22 +120,23 @@ pub enum RepairType {
     BlockRefs,
     /// Not offered.
     BlockRc,
-    /// Go on now with the shards that a layout moves.
+    /// Continue moving the shards of a layout change now.
     Rebalance,
     /// Not offered.
     Aliases,
     /// Read every row, replace those that the disk damaged, and correct counters and digests.
     Scrub(ScrubCommand),
-    /// Ours: correct counters and digests.
+    /// Troupe extension: correct counters and digests.
     Recount(ScrubCommand),
-    /// Ours: write the stores anew, without the room that is free in their files.
+    /// Troupe extension: rewrite the stores without the free space in their files.
     Compact(ScrubCommand),
-    /// Ours, with a name of Garage's command line: give up the comparisons and repairs under way, and begin them anew.
+    /// Troupe extension, named as on Garage's command line: abort the comparisons and repairs in progress and restart
+    /// them.
     ClearResyncQueue,
 }
 
 impl RepairType {
-    /// Whether it means anything for K2V items.
+    /// Whether this repair applies to K2V items.
     pub fn is_offered(self) -> bool {
         match self {
             RepairType::Tables
@@ -158,29 +159,29 @@ impl RepairType {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema, ValueEnum)]
 #[serde(rename_all = "camelCase")]
 pub enum ScrubCommand {
-    /// Begin
+    /// Start the repair
     Start,
-    /// Stop, and remember how far it came
+    /// Pause it and keep its progress
     Pause,
-    /// Go on from there
+    /// Continue a paused repair
     Resume,
-    /// End it
+    /// Cancel it
     Cancel,
 }
 
-/// Which variable to read; all of them without a name.
+/// Selects a variable. Without a name, all variables are returned.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct LocalGetWorkerVariableRequest {
-    /// Its name.
+    /// The name of the variable.
     #[serde(default)]
     pub variable: Option<String>,
 }
 
-/// A variable and its value: what to set, and what was set.
+/// A variable and its value: the request to set it, and the response.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct WorkerVariable {
-    /// Its name.
+    /// The name of the variable.
     pub variable: String,
-    /// Its value.
+    /// The value of the variable.
     pub value: String,
 }

@@ -1,16 +1,16 @@
-//! The OpenAPI description of the admin API, made from what the API is made of: the table of its calls, what [`operation`]
-//! says about each, and the types of their bodies. Nodes serve it, and `docs/openapi.json` is a copy.
+//! The OpenAPI description of the admin API. It is generated from the table of calls, their descriptions in
+//! [`operation`] and the types of their bodies. Nodes serve it, and `docs/openapi.json` is a copy.
 
 mod operation;
 
 use super::endpoint::{CALLS, Endpoint, path_of};
 use super::model::ErrorBody;
-use operation::{Answer, Body, Operation, operation};
+use operation::{Body, Operation, SuccessResponse, operation};
 use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
 
-/// The description.
+/// Builds the OpenAPI document.
 pub(super) fn document() -> Value {
     let settings = SchemaSettings::draft2020_12().with(|settings| {
         settings.definitions_path = "/components/schemas".into();
@@ -44,7 +44,7 @@ pub(super) fn document() -> Value {
     })
 }
 
-/// What a call takes in its query string.
+/// The names of a call's query parameters.
 pub(crate) fn parameters(endpoint: Endpoint) -> Vec<&'static str> {
     operation(endpoint).parameters.iter().map(|parameter| parameter.name).collect()
 }
@@ -68,21 +68,23 @@ fn describe(name: &str, operation: &Operation, generator: &mut SchemaGenerator) 
     if operation.is_open {
         described["security"] = json!([]);
     }
-    if let Some(Body { schema, is_required }) = operation.takes {
+    if let Some(Body { schema, is_required }) = operation.request_body {
         let content = json!({ "application/json": { "schema": schema(generator) } });
         described["requestBody"] = json!({ "required": is_required, "content": content });
     }
-    let (status, answer) = match operation.answers {
-        Answer::Json(schema) => {
+    let (status, answer) = match operation.response {
+        SuccessResponse::Json(schema) => {
             let content = json!({ "application/json": { "schema": schema(generator) } });
             ("200", json!({ "description": "Done", "content": content }))
         }
-        Answer::Text => {
+        SuccessResponse::Text => {
             let content = json!({ "text/plain": { "schema": { "type": "string" } } });
             ("200", json!({ "description": "Yes", "content": content }))
         }
-        Answer::Tar => ("200", json!({ "description": "Done", "content": { "application/x-tar": {} } })),
-        Answer::NotOffered(reason) => ("501", json!({ "description": reason })),
+        SuccessResponse::Tar => {
+            ("200", json!({ "description": "Done", "content": { "application/x-tar": {} } }))
+        }
+        SuccessResponse::NotOffered(reason) => ("501", json!({ "description": reason })),
     };
     described["responses"][status] = answer;
     described

@@ -10,7 +10,7 @@ fn tokens() -> PortTokens {
 }
 
 #[actix_web::test]
-async fn a_port_wants_the_admin_token_for_everything_but_health() {
+async fn a_port_requires_the_admin_token_for_everything_but_health() {
     let api = Api::new(Access::Port, tokens()).await;
     assert_eq!(status(&api, "/v2/ListBuckets", Some("root")).await, 200);
     for token in [None, Some("wrong"), Some(""), Some("numbers")] {
@@ -21,7 +21,7 @@ async fn a_port_wants_the_admin_token_for_everything_but_health() {
 }
 
 #[actix_web::test]
-async fn every_live_token_can_ask_what_it_is() {
+async fn every_live_token_can_read_its_own_details() {
     const PATH: &str = "/v2/GetCurrentAdminTokenInfo";
     let api = Api::new(Access::Port, tokens()).await;
     let (id, narrow) = made(&api, json!({ "scope": ["ListBuckets"] })).await;
@@ -60,7 +60,7 @@ async fn a_port_without_any_token_says_what_to_set() {
 }
 
 #[actix_web::test]
-async fn a_token_of_the_control_plane_reaches_as_far_as_its_scope_until_it_expires() {
+async fn a_stored_token_is_valid_within_its_scope_until_it_expires() {
     let api = Api::new(Access::Port, tokens()).await;
     let make = json!({ "scope": ["ListBuckets"] }).to_string();
     let (_, made) = api.raw("POST", "/v2/CreateAdminToken", Some("root"), &make).await;
@@ -77,7 +77,7 @@ async fn a_token_of_the_control_plane_reaches_as_far_as_its_scope_until_it_expir
 }
 
 #[actix_web::test]
-async fn what_troupe_does_not_have_is_refused_by_name_and_what_nobody_has_is_not_found() {
+async fn unsupported_calls_are_refused_by_name_and_unknown_ones_are_not_found() {
     let api = Api::on_socket().await;
     for (method, path) in [
         ("POST", "/v2/CleanupIncompleteUploads"),
@@ -98,7 +98,7 @@ async fn what_troupe_does_not_have_is_refused_by_name_and_what_nobody_has_is_not
     }
 }
 
-/// Makes a token through the port with the token of the configuration.
+/// Creates a token through the port, using the configured admin token.
 async fn made(api: &Api, body: Value) -> (String, String) {
     let (status, made) = api.raw("POST", "/v2/CreateAdminToken", Some("root"), &body.to_string()).await;
     assert_eq!(status, StatusCode::OK, "{made}");
@@ -112,7 +112,7 @@ async fn call(api: &Api, path: &str, token: &str, body: Value) -> u16 {
 }
 
 #[actix_web::test]
-async fn a_token_hands_out_no_more_than_its_own_scope() {
+async fn a_token_cannot_grant_more_than_its_own_scope() {
     let api = Api::new(Access::Port, tokens()).await;
     let scope = json!(["CreateAdminToken", "UpdateAdminToken", "ListBuckets"]);
     let (id, token) = made(&api, json!({ "scope": scope })).await;
@@ -141,7 +141,7 @@ async fn a_token_hands_out_no_more_than_its_own_scope() {
 }
 
 #[actix_web::test]
-async fn a_token_hands_out_no_more_than_its_own_time() {
+async fn a_token_cannot_grant_a_later_expiration_than_its_own() {
     let api = Api::new(Access::Port, tokens()).await;
     let (id, token) = made(&api, json!({ "expiration": "2100-01-01T00:00:00Z" })).await;
     let myself = format!("/v2/UpdateAdminToken?id={id}");

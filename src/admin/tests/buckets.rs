@@ -27,7 +27,7 @@ async fn key(api: &Api, name: &str) -> String {
 }
 
 #[actix_web::test]
-async fn a_bucket_is_made_listed_described_and_deleted() {
+async fn a_bucket_is_created_listed_described_and_deleted() {
     let api = Api::on_socket().await;
     let made = api.post("/v2/CreateBucket", json!({ "globalAlias": "photos" })).await;
     check_fields(
@@ -54,7 +54,7 @@ async fn a_bucket_is_made_listed_described_and_deleted() {
             404,
             "NoSuchBucket".to_owned(),
             format!(
-                "no bucket is called `{id}`, and no id begins like that; `troupe bucket list` lists them"
+                "no bucket is called `{id}`, and no id starts with that; `troupe bucket list` lists them"
             )
         )
     );
@@ -121,7 +121,7 @@ async fn a_key_is_allowed_and_denied_and_gets_its_own_name_for_a_bucket() {
 }
 
 #[actix_web::test]
-async fn a_bucket_may_begin_with_a_name_for_one_key_only() {
+async fn a_bucket_can_be_created_with_only_a_local_alias() {
     let api = Api::on_socket().await;
     let key_id = key(&api, "app").await;
     let local = json!({ "accessKeyId": key_id, "alias": "mine", "allow": { "read": true } });
@@ -173,7 +173,7 @@ async fn quotas_are_replaced_both_at_a_time() {
 }
 
 #[actix_web::test]
-async fn a_website_is_not_promised() {
+async fn enabling_a_website_is_refused() {
     let api = Api::on_socket().await;
     let path = format!("/v2/UpdateBucket?id={}", bucket(&api, "photos").await);
     let nothing = json!({
@@ -187,7 +187,7 @@ async fn a_website_is_not_promised() {
 }
 
 #[actix_web::test]
-async fn half_a_request_is_refused_with_what_is_missing() {
+async fn an_incomplete_request_is_refused_and_names_the_missing_field() {
     let api = Api::on_socket().await;
     let id = bucket(&api, "photos").await;
     let message = |refused: (u16, String, String)| (refused.0, refused.2);
@@ -206,14 +206,14 @@ async fn half_a_request_is_refused_with_what_is_missing() {
     );
     let (status, _, message) = api.refused("POST", "/v2/AddBucketAlias", json!([])).await;
     assert_eq!(status, 400);
-    assert!(message.starts_with("the body is not the JSON that this call takes: "), "{message}");
+    assert!(message.starts_with("the body is not valid JSON for this call: "), "{message}");
     let (status, body) = api.raw("POST", "/v2/CreateBucket", None, &"[".repeat(2 << 20)).await;
     assert_eq!(status, StatusCode::BAD_REQUEST);
     assert!(body.contains("it has more than 1048576 bytes"), "{body}");
 }
 
 #[actix_web::test]
-async fn what_only_a_k2v_store_has_is_below_paths_of_its_own() {
+async fn k2v_specific_calls_have_their_own_path_prefix() {
     let api = Api::on_socket().await;
     let id = bucket(&api, "photos").await;
     let usage = BucketUsage {

@@ -1,12 +1,12 @@
-//! A node that was asked to delete a bucket dies when it has closed it.
+//! A node dies after closing a bucket that it was asked to delete.
 
 use super::*;
-use crate::admin::deletion::end_what_is_left;
+use crate::admin::deletion::finish_abandoned_deletions;
 use std::time::Duration;
 
 const BUCKET: BucketId = BucketId([3; 32]);
 
-/// What becomes of a closed bucket that holds so many items, while nobody does anything about it.
+/// Closes a bucket with `entries` items and leaves its deletion to the background task.
 async fn closed_with(entries: u64) -> Control {
     let api = Api::on_socket().await;
     api.fill_buckets(BucketUsage { entries, ..BucketUsage::default() });
@@ -16,7 +16,7 @@ async fn closed_with(entries: u64) -> Control {
     control.change(create).await.unwrap();
     control.change(Command::CloseBucket { id: BUCKET }).await.unwrap();
     assert!(control.snapshot().bucket(BUCKET).unwrap().closed.is_some());
-    let ending = actix_rt::spawn(end_what_is_left(control.clone(), api.view.clone()));
+    let ending = actix_rt::spawn(finish_abandoned_deletions(control.clone(), api.view.clone()));
     tokio::time::pause();
     tokio::time::sleep(Duration::from_secs(60)).await;
     ending.abort();
@@ -24,7 +24,7 @@ async fn closed_with(entries: u64) -> Control {
 }
 
 #[actix_web::test]
-async fn an_empty_bucket_that_was_left_closed_is_deleted_in_the_end() {
+async fn an_empty_bucket_that_was_left_closed_is_eventually_deleted() {
     assert!(closed_with(0).await.snapshot().bucket(BUCKET).is_none());
 }
 

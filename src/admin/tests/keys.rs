@@ -5,7 +5,7 @@ const KEY_FIELDS: [&str; 5] = ["accessKeyId", "buckets", "expired", "name", "per
 const KEY_FIELDS_OPTIONAL: [&str; 3] = ["created", "expiration", "secretAccessKey"];
 
 #[actix_web::test]
-async fn a_key_is_made_shown_found_changed_and_deleted() {
+async fn a_key_is_created_read_found_changed_and_deleted() {
     let api = Api::on_socket().await;
     let made = api.post("/v2/CreateKey", json!({ "name": "app" })).await;
     check_fields(&made, &KEY_FIELDS, &KEY_FIELDS_OPTIONAL);
@@ -46,7 +46,7 @@ async fn a_key_is_made_shown_found_changed_and_deleted() {
 }
 
 #[actix_web::test]
-async fn a_key_is_brought_along_once() {
+async fn a_key_is_imported_only_once() {
     let api = Api::on_socket().await;
     let id = "GK31c2f218a2e44f485b94239e";
     let body = json!({ "accessKeyId": id, "secretAccessKey": "ab".repeat(32), "name": "old" });
@@ -74,7 +74,7 @@ async fn a_search_that_several_keys_match_is_refused() {
 }
 
 #[actix_web::test]
-async fn admin_tokens_are_made_listed_changed_and_deleted() {
+async fn admin_tokens_are_created_listed_changed_and_deleted() {
     let tokens =
         PortTokens { admin: secret("root"), metrics: secret("numbers"), metrics_require_token: false };
     let api = Api::new(Access::Socket, tokens).await;

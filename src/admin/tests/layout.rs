@@ -45,7 +45,7 @@ async fn a_layout_is_staged_previewed_and_applied() {
 }
 
 #[actix_web::test]
-async fn a_preview_of_what_cannot_be_assigned_says_why() {
+async fn the_preview_of_an_impossible_layout_gives_the_reason() {
     let api = Api::without_layout(Access::Socket, PortTokens::default()).await;
     api.post("/v2/UpdateClusterLayout", assign(&Value::Null)).await;
     let preview = api.post("/v2/PreviewClusterLayoutChanges", json!({})).await;
@@ -79,7 +79,7 @@ async fn parameters_and_removals_are_staged_as_well() {
 }
 
 #[actix_web::test]
-async fn a_preview_names_storage_nodes_that_are_down_and_applies_nothing_of_what_it_is_given() {
+async fn a_preview_names_storage_nodes_that_are_down_and_stages_nothing() {
     let api = Api::on_socket().await;
     api.post("/v2/UpdateClusterLayout", assign(&json!(1_000_000))).await;
     let role = json!({ "id": PEER.to_string(), "zone": "par2", "capacity": 3_000_000, "tags": [] });
@@ -102,12 +102,12 @@ async fn a_preview_names_storage_nodes_that_are_down_and_applies_nothing_of_what
 }
 
 #[actix_web::test]
-async fn only_nodes_that_are_down_and_meant_are_skipped() {
+async fn only_selected_nodes_that_are_down_are_skipped() {
     let api = Api::on_socket().await;
     let gateway = json!({ "roles": [{ "id": PEER.to_string(), "zone": "par2", "tags": [] }] });
     api.post("/v2/UpdateClusterLayout", gateway).await;
     api.post("/v2/ApplyClusterLayout", json!({ "version": 2 })).await;
-    // Whether a node that others reach is down is waited for.
+    // The call waits to see whether a node that others reach is down.
     tokio::time::pause();
     let (this, peer) = (json!([NODE.to_string()]), json!([PEER.to_string()]));
     let cases = [

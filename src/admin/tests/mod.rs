@@ -33,10 +33,10 @@ use troupe_actors::transport::{DiskState, Duplicate, Goodbye, PeerAddr};
 
 pub(super) const NODE: NodeId = NodeId([0xaa; 32]);
 
-/// The node that it is connected to.
+/// The node's only peer.
 pub(super) const PEER: NodeId = NodeId([0xbb; 32]);
 
-/// A node whose buckets hold what a test says.
+/// A node view whose values the test sets.
 #[derive(Default)]
 pub(super) struct FixedView {
     usage: Mutex<BucketUsage>,
@@ -126,11 +126,11 @@ impl NodeView for FixedView {
         BTreeMap::from([(PEER, peer)])
     }
 
-    fn served(&self) -> BoxFuture<'static, Served> {
+    fn served(&self) -> BoxFuture<'static, ShardAvailability> {
         let is_full = *self.is_peer_full.lock().unwrap();
         let by_quorum = if *self.is_alone.lock().unwrap() { 0 } else { 1024 };
         let by_all = if is_full { 0 } else { by_quorum };
-        Box::pin(std::future::ready(Served { readable: by_quorum, by_quorum, by_all }))
+        Box::pin(std::future::ready(ShardAvailability { readable: by_quorum, by_quorum, by_all }))
     }
 
     fn serving(&self) -> LocalServing {
@@ -153,7 +153,7 @@ impl NodeView for FixedView {
         false
     }
 
-    fn memory_warning(&self) -> Option<String> {
+    fn data_loss_warning(&self) -> Option<String> {
         let is_accepted = *self.is_loss_accepted.lock().unwrap();
         (!is_accepted).then(|| "this node lost data".to_owned())
     }
@@ -234,7 +234,7 @@ pub(super) struct Api {
 }
 
 impl Api {
-    /// Of a node that is a cluster by itself.
+    /// The API of a single-node cluster.
     pub(super) async fn new(access: Access, tokens: PortTokens) -> Api {
         let api = Api::without_layout(access, tokens).await;
         let role = NodeRole { zone: "here".to_owned(), capacity_bytes: Some(1_000_000), tags: Vec::new() };
@@ -274,7 +274,7 @@ impl Api {
         Api::new(Access::Socket, PortTokens::default()).await
     }
 
-    /// From now on the peer is so, and its clock is a minute late.
+    /// Sets the peer's state, and its clock to a minute behind.
     pub(super) fn set_peer(&self, state: PeerState) {
         *self.view.peer_state.lock().unwrap() = Some(state);
     }
@@ -283,7 +283,7 @@ impl Api {
         *self.view.usage.lock().unwrap() = usage;
     }
 
-    /// Makes a call and gives back status and body text.
+    /// Makes a call and returns the status and the body text.
     pub(super) async fn raw(
         &self,
         method: &str,
@@ -324,8 +324,8 @@ impl Api {
     }
 }
 
-/// The names of an object's fields must be those of the API's description, which is copied here by hand: every mandatory
-/// one (and perhaps some of `optional`).
+/// Checks that an object has every `mandatory` field and otherwise only `optional` ones. The lists are copied by hand
+/// from the API's description.
 pub(super) fn check_fields(object: &Value, mandatory: &[&str], optional: &[&str]) {
     let object = object.as_object().unwrap();
     for name in mandatory {

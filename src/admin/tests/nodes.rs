@@ -77,7 +77,7 @@ fn kinds(findings: &[(String, String)]) -> Vec<&str> {
 }
 
 #[actix_web::test]
-async fn what_an_operator_should_know_is_in_status_and_metrics_and_the_most_urgent_comes_first() {
+async fn findings_are_in_status_and_metrics_with_the_most_urgent_first() {
     let api = Api::on_socket().await;
     api.post("/troupe/v1/AcceptDataLoss", json!(null)).await;
     *api.view.is_alone.lock().unwrap() = true;
@@ -151,7 +151,7 @@ async fn disks_certificates_and_keys_are_reported_before_they_fail() {
 }
 
 #[actix_web::test]
-async fn status_tells_how_a_peer_is_since_when_and_how_late_its_clock_is() {
+async fn status_reports_the_state_its_duration_and_the_clock_skew_of_a_peer() {
     let api = Api::without_layout(Access::Socket, PortTokens::default()).await;
     let said = findings(&api).await;
     let (_, lost) = said.iter().find(|(kind, _)| kind == "lost_memory").unwrap();
@@ -176,7 +176,7 @@ async fn status_tells_how_a_peer_is_since_when_and_how_late_its_clock_is() {
 }
 
 #[actix_web::test]
-async fn each_node_that_is_to_be_connected_has_an_outcome_of_its_own() {
+async fn connecting_reports_a_result_for_each_node() {
     let api = Api::without_layout(Access::Socket, PortTokens::default()).await;
     let peers = [format!("{PEER}@b:1"), "b:1".to_owned(), "b".to_owned()];
     let outcomes = api.post("/v2/ConnectClusterNodes", json!(peers)).await;
@@ -189,7 +189,7 @@ async fn each_node_that_is_to_be_connected_has_an_outcome_of_its_own() {
 }
 
 #[actix_web::test]
-async fn a_node_tells_its_version_and_its_numbers() {
+async fn a_node_reports_its_version_and_statistics() {
     let api = Api::without_layout(Access::Socket, PortTokens::default()).await;
     *api.view.is_alone.lock().unwrap() = true;
     for node in ["self", "*", &NODE.to_string()] {

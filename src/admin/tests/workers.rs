@@ -6,7 +6,7 @@ fn ids(workers: &Value) -> Vec<u64> {
 }
 
 #[actix_web::test]
-async fn workers_are_listed_whole_or_those_that_are_busy_or_fail() {
+async fn workers_are_listed_and_filtered_by_busy_or_failing() {
     let api = Api::on_socket().await;
     let this = NODE.to_string();
     let list =
@@ -28,7 +28,7 @@ async fn workers_are_listed_whole_or_those_that_are_busy_or_fail() {
 }
 
 #[actix_web::test]
-async fn a_call_for_all_nodes_tells_what_each_of_them_says() {
+async fn a_call_to_all_nodes_returns_the_response_of_each() {
     let api = Api::on_socket().await;
     let (this, peer) = (NODE.to_string(), PEER.to_string());
     let listed = api.post("/v2/ListWorkers?node=*", json!({})).await;
@@ -62,7 +62,7 @@ async fn a_variable_is_read_and_set_by_its_name() {
 }
 
 #[actix_web::test]
-async fn a_repair_is_named_as_garage_does() {
+async fn repairs_have_the_same_names_as_in_garage() {
     let api = Api::on_socket().await;
     let this = NODE.to_string();
     let launch = |repair: Value| {

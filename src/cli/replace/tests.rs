@@ -9,8 +9,8 @@ fn pair() -> Replacement {
     Replacement { old: OLD.to_owned(), new: NEW.to_owned() }
 }
 
-/// A cluster at `version`: who has a role, who is up, what is staged.
-fn seen(version: u64, with_roles: &[&str], up: &[&str], staged: &Value) -> Seen {
+/// A cluster at `version`, with the given roles, live nodes and staged changes.
+fn cluster(version: u64, with_roles: &[&str], up: &[&str], staged: &Value) -> ClusterState {
     let role = |id: &&str| json!({ "id": id, "zone": "z", "tags": ["t"], "capacity": 5000 });
     let layout = json!({
         "version": version,
@@ -23,14 +23,14 @@ fn seen(version: u64, with_roles: &[&str], up: &[&str], staged: &Value) -> Seen 
     let nodes = [OLD, NEW, THIRD].map(node);
     let status = json!({ "layoutVersion": version, "nodes": nodes });
     let history = history(version, version, 0);
-    Seen {
+    ClusterState {
         layout: serde_json::from_value(layout).unwrap(),
         history,
         status: serde_json::from_value(status).unwrap(),
     }
 }
 
-/// The old node lost its role by version 2, and counts as writing by `old_ack`.
+/// The old node lost its role in version 2, and has acknowledged version `old_ack`.
 fn history(current: u64, oldest_live: u64, old_ack: u64) -> GetClusterLayoutHistoryResponse {
     let version = |number: u64| {
         let removed = if number == 2 { vec![OLD] } else { Vec::new() };
@@ -52,40 +52,43 @@ fn each_state_that_an_interrupted_command_leaves_behind_has_a_next_step() {
     let nothing = json!([]);
     let own = json!([{ "id": OLD, "remove": true }, { "id": NEW, "zone": "z", "tags": [] }]);
     for staged in [&nothing, &own] {
-        let step = pair().next_step(&seen(1, &[OLD, THIRD], &[NEW, THIRD], staged)).unwrap();
+        let step = pair().next_step(&cluster(1, &[OLD, THIRD], &[NEW, THIRD], staged)).unwrap();
         let role =
             NodeAssignedRole { zone: "z".to_owned(), tags: vec!["t".to_owned()], capacity: Some(5000) };
-        assert_eq!(step, Step::Apply(role));
+        assert_eq!(step, ReplaceStep::Apply(role));
     }
     let applied = |history, up: &[&str]| {
-        pair().next_step(&Seen { history, ..seen(2, &[NEW, THIRD], up, &nothing) }).unwrap()
+        pair().next_step(&ClusterState { history, ..cluster(2, &[NEW, THIRD], up, &nothing) }).unwrap()
     };
-    assert_eq!(applied(history(2, 1, 1), &[NEW, THIRD]), Step::Skip);
-    assert_eq!(applied(history(2, 1, 2), &[NEW, THIRD]), Step::Wait, "it was skipped");
-    assert_eq!(applied(history(2, 1, 1), &[OLD, NEW, THIRD]), Step::Wait, "it hands over by itself");
-    assert_eq!(applied(history(2, 2, 0), &[NEW, THIRD]), Step::Done);
+    assert_eq!(applied(history(2, 1, 1), &[NEW, THIRD]), ReplaceStep::Skip);
+    assert_eq!(applied(history(2, 1, 2), &[NEW, THIRD]), ReplaceStep::Wait, "it was skipped");
+    assert_eq!(applied(history(2, 1, 1), &[OLD, NEW, THIRD]), ReplaceStep::Wait, "it hands over by itself");
+    assert_eq!(applied(history(2, 2, 0), &[NEW, THIRD]), ReplaceStep::Done);
 }
 
 #[test]
 fn a_later_change_of_the_layout_does_not_undo_a_replacement() {
-    let later = seen(3, &[NEW, THIRD], &[NEW, THIRD], &json!([]));
-    assert_eq!(pair().next_step(&Seen { history: history(3, 2, 0), ..later }).unwrap(), Step::Done);
+    let later = cluster(3, &[NEW, THIRD], &[NEW, THIRD], &json!([]));
+    assert_eq!(
+        pair().next_step(&ClusterState { history: history(3, 2, 0), ..later }).unwrap(),
+        ReplaceStep::Done
+    );
 }
 
 #[test]
-fn what_the_operator_did_not_mean_is_refused() {
+fn unintended_replacements_are_refused() {
     let nothing = json!([]);
-    let refused = |seen: Seen| pair().next_step(&seen).unwrap_err();
+    let refused = |cluster: ClusterState| pair().next_step(&cluster).unwrap_err();
     let all = [OLD, NEW, THIRD];
-    assert!(matches!(refused(seen(1, &[THIRD], &all, &nothing)), ReplaceError::NoRole(_)));
-    assert!(matches!(refused(seen(1, &all, &all, &nothing)), ReplaceError::HasRole(_)));
+    assert!(matches!(refused(cluster(1, &[THIRD], &all, &nothing)), ReplaceError::NoRole(_)));
+    assert!(matches!(refused(cluster(1, &all, &all, &nothing)), ReplaceError::HasRole(_)));
     assert!(
-        matches!(refused(seen(1, &[NEW, THIRD], &all, &nothing)), ReplaceError::NoRole(_)),
+        matches!(refused(cluster(1, &[NEW, THIRD], &all, &nothing)), ReplaceError::NoRole(_)),
         "the old node never had one"
     );
-    assert!(matches!(refused(seen(1, &[OLD, THIRD], &[THIRD], &nothing)), ReplaceError::NotConnected(_)));
+    assert!(matches!(refused(cluster(1, &[OLD, THIRD], &[THIRD], &nothing)), ReplaceError::NotConnected(_)));
     let others = json!([{ "id": THIRD, "remove": true }]);
-    assert!(matches!(refused(seen(1, &[OLD, THIRD], &all, &others)), ReplaceError::OthersStaged));
+    assert!(matches!(refused(cluster(1, &[OLD, THIRD], &all, &others)), ReplaceError::OthersStaged));
 }
 
 #[test]

@@ -25,20 +25,20 @@ impl Story {
     }
 
     #[track_caller]
-    fn check(&self, cut: Option<Cut>) {
-        assert_eq!(self.connection.cut_reason(), cut);
+    fn check(&self, cut: Option<CloseReason>) {
+        assert_eq!(self.connection.close_reason(), cut);
     }
 }
 
 const JUST_BEFORE: Duration = Duration::from_millis(1);
 
 #[test]
-fn a_client_that_connects_and_says_nothing_has_the_time_of_a_head() {
+fn a_silent_new_connection_has_the_head_deadline() {
     let mut story = Story::begin(0);
     story.after(HEAD_TIMEOUT - JUST_BEFORE);
     story.check(None);
     story.after(JUST_BEFORE);
-    story.check(Some(Cut::SlowHead));
+    story.check(Some(CloseReason::SlowHead));
 }
 
 #[test]
@@ -55,7 +55,7 @@ fn the_second_head_has_a_deadline_too_from_its_first_byte_on() {
     story.read(1);
     story.check(None);
     story.after(JUST_BEFORE);
-    story.check(Some(Cut::SlowHead));
+    story.check(Some(CloseReason::SlowHead));
 }
 
 #[test]
@@ -65,22 +65,22 @@ fn an_idle_connection_is_kept_for_a_while() {
     story.connection.begin(false, now);
     story.connection.end(now);
     story.after(KEEP_ALIVE);
-    story.check(Some(Cut::Idle));
+    story.check(Some(CloseReason::Idle));
 }
 
 #[test]
-fn a_head_that_was_begun_before_the_last_answer_left_has_a_deadline() {
+fn a_pipelined_head_has_a_deadline() {
     let mut story = Story::begin(0);
     let now = story.now;
     story.connection.begin(false, now);
     story.connection.keep(5);
     assert!(story.connection.end(now), "it has its turn now");
     story.after(HEAD_TIMEOUT);
-    story.check(Some(Cut::SlowHead));
+    story.check(Some(CloseReason::SlowHead));
 }
 
 #[test]
-fn what_comes_behind_a_body_waits_for_the_answer() {
+fn bytes_after_a_body_wait_for_the_response() {
     let mut story = Story::begin(0);
     let now = story.now;
     story.connection.begin(true, now);
@@ -104,17 +104,17 @@ fn a_connection_of_http2_is_idle_while_it_has_no_request() {
     story.connection.end_stream(now);
     assert_eq!(story.connection.waited(now), None, "one is left");
     story.connection.end_stream(now);
-    // Frames that are none of a request, such as pings, do not keep it.
+    // Frames that belong to no request, such as pings, do not keep the connection alive.
     story.after(KEEP_ALIVE - JUST_BEFORE);
     story.read(17);
     story.check(None);
     story.after(JUST_BEFORE);
-    story.check(Some(Cut::Idle));
+    story.check(Some(CloseReason::Idle));
     assert!(!story.connection.begin_stream(now));
 }
 
 #[test]
-fn a_body_that_nobody_reads_is_cut_off_by_length_and_by_time() {
+fn an_unread_body_is_limited_in_length_and_time() {
     for (bytes, time) in [(LEFTOVER_BYTES_MAX + 1, Duration::ZERO), (1, LEFTOVER_TIMEOUT)] {
         let mut story = Story::begin(0);
         let now = story.now;
@@ -127,7 +127,7 @@ fn a_body_that_nobody_reads_is_cut_off_by_length_and_by_time() {
             story.read(1);
         }
         story.after(time);
-        story.check(Some(Cut::Leftover));
+        story.check(Some(CloseReason::Leftover));
     }
 }
 
@@ -142,5 +142,5 @@ fn long_heads_are_counted_until_their_answer_is_sent() {
     story.read(30 << 10);
     story.check(None);
     story.read(10 << 10);
-    story.check(Some(Cut::NoRoom));
+    story.check(Some(CloseReason::BudgetExhausted));
 }

@@ -1,10 +1,10 @@
-//! One request of HTTP/2 and its answer, as the application knows them from HTTP/1.1.
+//! Adapts one HTTP/2 request and its response to the types that the application uses for HTTP/1.1.
 
-use super::Serving;
+use super::WorkerServices;
 use super::outgoing::Outgoing;
-use crate::edge::Party;
+use crate::edge::Principal;
 use crate::edge::limits::{CLIENT_SILENCE, PIECE_BYTES_MAX};
-use crate::edge::request::{Answer, InProgress};
+use crate::edge::request::{InProgress, ResponseBody};
 use actix_http::error::PayloadError;
 use actix_http::header::HttpDate;
 use actix_http::{BoxedPayloadStream, ConnectionType, HttpMessage, Payload, Request, Response, ResponseHead};
@@ -27,9 +27,9 @@ use std::time::{Duration, UNIX_EPOCH};
 use tokio::time::timeout;
 use troupe_actors::clock::wall_now;
 
-/// Serves a request. Says whether its answer asks the client to leave.
-pub(super) async fn run<App, Judge>(
-    serving: &Serving<App, Judge>,
+/// Serves a request. Returns whether the response asks the client to close the connection.
+pub(super) async fn run<App, CheckExpect>(
+    services: &WorkerServices<App, CheckExpect>,
     in_progress: InProgress,
     request: http::Request<RecvStream>,
     mut respond: SendResponse<Bytes>,
@@ -37,47 +37,48 @@ pub(super) async fn run<App, Judge>(
 ) -> bool
 where
     App: Service<Request, Response = ServiceResponse, Error = Response<BoxBody>>,
-    Judge: Fn(&Request) -> Result<(), Response<BoxBody>>,
+    CheckExpect: Fn(&Request) -> Result<(), Response<BoxBody>>,
 {
-    let Some(mut request) = taken_over(request) else {
+    let Some(mut request) = to_http1_request(request) else {
         respond.send_reset(Reason::PROTOCOL_ERROR);
         return false;
     };
     in_progress.watch_request(&mut request);
     let is_head = request.method() == Method::HEAD;
     let has_to_wait = request.headers().contains_key(EXPECT);
-    let refusal = if has_to_wait { (serving.judge)(&request).err() } else { None };
+    let refusal = if has_to_wait { (services.check_expect)(&request).err() } else { None };
     let answer = match refusal {
         Some(refusal) => refusal,
         None => {
             if has_to_wait {
-                let mut go_on = http::Response::new(());
-                *go_on.status_mut() = http::StatusCode::CONTINUE;
-                // If the client is gone, the request notices.
-                let _ = respond.send_informational(go_on);
+                let mut continue_response = http::Response::new(());
+                *continue_response.status_mut() = http::StatusCode::CONTINUE;
+                // If the client is gone, reading the body fails.
+                let _ = respond.send_informational(continue_response);
             }
             tokio::select! {
-                answer = serving.app.call(request) => answer.map_or_else(|error| error, Response::from),
-                // A client that hangs up frees what its poll holds at once.
+                answer = services.app.call(request) => answer.map_or_else(|error| error, Response::from),
+                // A disconnect frees the resources of a poll at once.
                 _ = poll_fn(|context| respond.poll_reset(context)) => return false,
             }
         }
     };
     let asks_to_leave = answer.head().connection_type() == ConnectionType::Close;
-    let delivery = match in_progress.party() {
+    let delivery = match in_progress.principal() {
         _ if is_head => Delivery::HeadOnly,
-        Some(Party::Probes) => Delivery::BodyIfItFits,
+        Some(Principal::Probes) => Delivery::BodyIfItFits,
         None if !answer.status().is_success() => Delivery::BodyIfItFits,
         Some(_) | None => Delivery::Whole,
     };
     if let Err(error) = send(in_progress.watch_answer(answer), delivery, respond, outgoing).await {
-        log::debug!("an answer was not taken: {error}");
+        log::debug!("a response could not be sent: {error}");
     }
     asks_to_leave
 }
 
-/// The request as HTTP/1.1 would have brought it: the path by itself, and the authority as the header that signatures cover.
-fn taken_over(request: http::Request<RecvStream>) -> Option<Request> {
+/// Converts the request to its HTTP/1.1 form: a bare path, and the authority in the `Host` header, which signatures
+/// cover.
+fn to_http1_request(request: http::Request<RecvStream>) -> Option<Request> {
     let (head, body) = request.into_parts();
     let payload = if body.is_end_stream() {
         Payload::None
@@ -100,7 +101,7 @@ fn taken_over(request: http::Request<RecvStream>) -> Option<Request> {
     Some(request)
 }
 
-/// A body whose client may send more as soon as somebody has taken what it sent.
+/// A request body that reopens the flow-control window as the application reads it.
 struct Body(RecvStream);
 
 impl Stream for Body {
@@ -120,13 +121,13 @@ impl Stream for Body {
     }
 }
 
-/// Headers of a connection, which are none of an answer's in HTTP/2.
-const OF_CONNECTIONS: [HeaderName; 3] = [CONNECTION, TRANSFER_ENCODING, UPGRADE];
+/// Connection-level headers, which HTTP/2 forbids in a response.
+const CONNECTION_HEADERS: [HeaderName; 3] = [CONNECTION, TRANSFER_ENCODING, UPGRADE];
 
 fn head_of(answer: &ResponseHead, size: BodySize) -> Result<http::Response<()>, http::Error> {
     let mut head = http::Response::builder().status(answer.status.as_u16());
     let headers: &HeaderMap = answer.headers();
-    for (name, value) in headers.iter().filter(|(name, _)| !OF_CONNECTIONS.contains(name)) {
+    for (name, value) in headers.iter().filter(|(name, _)| !CONNECTION_HEADERS.contains(name)) {
         head = head.header(name.as_str(), value.as_bytes());
     }
     let has_length = ![StatusCode::NO_CONTENT, StatusCode::NOT_MODIFIED].contains(&answer.status);
@@ -140,17 +141,17 @@ fn head_of(answer: &ResponseHead, size: BodySize) -> Result<http::Response<()>, 
     head.header("date", HttpDate::from(now).to_string()).body(())
 }
 
-/// How much of an answer is sent.
+/// How much of a response is sent.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Delivery {
     HeadOnly,
-    /// The status says enough: the body is left out unless the client's window has room for it now.
+    /// The status is enough: the body is omitted unless it fits into the client's window now.
     BodyIfItFits,
     Whole,
 }
 
 async fn send(
-    answer: Response<Answer>,
+    answer: Response<ResponseBody>,
     delivery: Delivery,
     mut respond: SendResponse<Bytes>,
     outgoing: &Outgoing,
@@ -158,7 +159,7 @@ async fn send(
     let (answer, body) = answer.into_parts();
     let size = body.size();
     let is_over = delivery == Delivery::HeadOnly || size.is_eof();
-    // The window can be seen only after the head was sent, which therefore promises no length.
+    // The window is known only after the head is sent, so the head states no length.
     let promised = if delivery == Delivery::BodyIfItFits { BodySize::Stream } else { size };
     let head = head_of(answer.head(), promised).map_err(io::Error::other)?;
     let mut stream = respond.send_response(head, is_over).map_err(io::Error::other)?;
@@ -173,7 +174,7 @@ async fn send(
             Err(error) => Err(io::Error::other(error.to_string())),
         };
         if let Err(error) = sent {
-            // What came so far must not pass for all of it.
+            // The client must not mistake the partial body for a complete one.
             stream.send_reset(Reason::INTERNAL_ERROR);
             return Err(error);
         }
@@ -198,8 +199,8 @@ async fn send_piece(mut piece: Bytes, stream: &mut SendStream<Bytes>, outgoing: 
             room => room,
         };
         let length = room.min(piece.len()).min(PIECE_BYTES_MAX);
-        outgoing.turn(length).await;
-        // A copy, so that what waits for the client is this and not all of the answer.
+        outgoing.reserve(length).await;
+        // Copy the piece, so that a slow client does not keep the whole response in memory.
         let copy = Bytes::copy_from_slice(&piece.split_to(length));
         stream.send_data(copy, false).map_err(io::Error::other)?;
     }

@@ -1,35 +1,35 @@
-//! How much of its answers a connection holds that have not left.
+//! Limits the unsent response bytes of one connection.
 
 use crate::edge::limits::PIECE_BYTES_MAX;
 use std::cell::Cell;
 use std::rc::Rc;
 use tokio::sync::Notify;
 
-/// What the answers of one connection share: one piece's worth of bytes that were handed over and are not written yet.
+/// Shared by the responses of one connection: together they may queue one piece that is not written yet.
 pub(super) struct Outgoing {
     handed_over: Cell<usize>,
-    /// Whether the socket took less than it was given.
-    is_write_open: Rc<Cell<bool>>,
+    /// Whether the last write to the socket was partial.
+    is_write_pending: Rc<Cell<bool>>,
     flushed: Notify,
 }
 
 impl Outgoing {
-    pub(super) fn new(is_write_open: Rc<Cell<bool>>) -> Outgoing {
-        Outgoing { handed_over: Cell::new(0), is_write_open, flushed: Notify::new() }
+    pub(super) fn new(is_write_pending: Rc<Cell<bool>>) -> Outgoing {
+        Outgoing { handed_over: Cell::new(0), is_write_pending, flushed: Notify::new() }
     }
 
-    /// Returns once so many bytes may be handed over.
-    pub(super) async fn turn(&self, bytes: usize) {
+    /// Waits until `bytes` may be queued.
+    pub(super) async fn reserve(&self, bytes: usize) {
         while self.handed_over.get() > 0 && self.handed_over.get() + bytes > PIECE_BYTES_MAX {
             self.flushed.notified().await;
         }
         self.handed_over.set(self.handed_over.get() + bytes);
     }
 
-    /// The connection had its turn to write. What it was handed had a window to leave through, so it is gone unless the socket is
-    /// full.
+    /// Called after the connection had a chance to write. The queued bytes had flow-control window, so they are sent
+    /// unless the socket is full.
     pub(super) fn flushed(&self) {
-        if !self.is_write_open.get() && self.handed_over.replace(0) > 0 {
+        if !self.is_write_pending.get() && self.handed_over.replace(0) > 0 {
             self.flushed.notify_waiters();
         }
     }
@@ -41,16 +41,16 @@ mod tests {
     use futures_util::FutureExt;
 
     #[test]
-    fn while_the_socket_is_full_all_answers_together_hand_over_one_piece() {
-        let is_write_open = Rc::new(Cell::new(true));
-        let outgoing = Outgoing::new(Rc::clone(&is_write_open));
-        assert!(outgoing.turn(PIECE_BYTES_MAX).now_or_never().is_some());
-        let mut waiting: Vec<_> = (0..3).map(|_| Box::pin(outgoing.turn(PIECE_BYTES_MAX / 2))).collect();
+    fn while_the_socket_is_full_all_responses_together_queue_one_piece() {
+        let is_write_pending = Rc::new(Cell::new(true));
+        let outgoing = Outgoing::new(Rc::clone(&is_write_pending));
+        assert!(outgoing.reserve(PIECE_BYTES_MAX).now_or_never().is_some());
+        let mut waiting: Vec<_> = (0..3).map(|_| Box::pin(outgoing.reserve(PIECE_BYTES_MAX / 2))).collect();
         let mut served = || waiting.iter_mut().filter_map(FutureExt::now_or_never).count();
         assert_eq!(served(), 0);
         outgoing.flushed();
         assert_eq!(served(), 0, "nothing has left");
-        is_write_open.set(false);
+        is_write_pending.set(false);
         outgoing.flushed();
         assert_eq!(served(), 2);
     }

@@ -89,7 +89,7 @@ async fn bodies_that_prove_nothing_yet_fill_only_their_part_of_the_budget() {
     let mut first = large(&budget).read(4 << 20, Owner::Anonymous, too_large()).await.unwrap();
     let refused = large(&budget).read(4 << 20, Owner::Anonymous, too_large()).await;
     assert!(matches!(refused, Err(ApiError::UnprovenBodiesBusy)));
-    first.share.belongs_to(OWNER);
+    first.share.transfer_to(OWNER);
     let second = large(&budget).read(4 << 20, Owner::Anonymous, too_large()).await.unwrap();
     assert_eq!(budget.taken(), 4 << 20);
     drop((first, second));

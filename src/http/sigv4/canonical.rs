@@ -10,7 +10,7 @@ use super::error::{MalformedPart, SigV4Error};
 use super::head::{Field, Headers};
 use super::query::CanonicalQuery;
 
-/// What goes into a canonical request beside the headers.
+/// The parts of a canonical request other than the headers.
 pub(super) struct CanonicalParts<'a> {
     pub(super) method: &'a str,
     pub(super) raw_path: &'a str,
@@ -36,10 +36,10 @@ impl CanonicalParts<'_> {
     }
 }
 
-/// Refuses a request whose signature leaves out a header that decides about authentication: a relay could change
-/// or add it without breaking the signature. `x-garage-*` headers may be left out, as generic signers do: a causality
-/// token is sealed, so a relay can only remove one or put an older one of the same item in its place.
-/// So may `x-amz-content-sha256`: its value ends the canonical request in any case.
+/// Refuses a request whose signature omits an authentication header, because a relay could change or add that header
+/// without breaking the signature. `x-garage-*` headers may be omitted, as generic signers do: a causality token is
+/// sealed, so a relay can only remove it or substitute an older one of the same item. `x-amz-content-sha256` may be
+/// omitted too, because its value always ends the canonical request.
 pub(super) fn check_all_signed(headers: &Headers<'_>) -> Result<(), SigV4Error> {
     let must_be_signed =
         |name: &str| name == "host" || (name.starts_with("x-amz-") && name != "x-amz-content-sha256");
@@ -49,8 +49,8 @@ pub(super) fn check_all_signed(headers: &Headers<'_>) -> Result<(), SigV4Error> 
     }
 }
 
-/// Names must ascend, so each is there once and there are no more of them than headers: the search below is
-/// bounded by the number of headers that the HTTP parser lets in, squared.
+/// Names must ascend, so they are unique and no more numerous than the headers. The search below is therefore bounded
+/// by the square of the HTTP parser's header limit.
 fn push_headers(out: &mut Vec<u8>, signed: &str, headers: &mut Headers<'_>) -> Result<(), SigV4Error> {
     let mut previous = "";
     for name in signed.split(';') {
@@ -73,8 +73,7 @@ fn push_headers(out: &mut Vec<u8>, signed: &str, headers: &mut Headers<'_>) -> R
     Ok(())
 }
 
-/// Appends a value without its outer spaces and with inner runs of them as one. Only spaces: other white space is
-/// signed as it is.
+/// Appends a value, trimming outer spaces and collapsing inner runs of spaces. Other white space is signed unchanged.
 fn push_value(out: &mut Vec<u8>, field: &mut Field<'_>) {
     field.is_signed = true;
     let value = trim_spaces(field.value);
@@ -98,7 +97,7 @@ fn trim_spaces(mut value: &[u8]) -> &[u8] {
     value
 }
 
-/// Looks at every pair instead of stopping at the first, which lets the compiler do 16 at a time.
+/// Checks every pair without stopping early, which lets the compiler check 16 at a time.
 fn has_double_space(value: &[u8]) -> bool {
     let Some(shifted) = value.get(1..) else { return false };
     value.iter().zip(shifted).fold(false, |found, (left, right)| found | ((*left == b' ') & (*right == b' ')))

@@ -13,7 +13,7 @@ pub(super) const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 pub(super) const SERVICE: &str = "k2v";
 pub(super) const TERMINATOR: &str = "aws4_request";
 
-/// A claim that parses. Nothing of it is proven yet.
+/// Parsed credentials that are not verified yet.
 #[derive(Debug)]
 pub(super) struct Claim<'a> {
     /// `key id/day/region/service/aws4_request`.
@@ -22,12 +22,12 @@ pub(super) struct Claim<'a> {
     pub(super) signed_headers: Cow<'a, str>,
     pub(super) signature: [u8; 32],
     pub(super) date: AmzDate,
-    /// The life of a presigned request; `None` for the header form.
+    /// The lifetime of a presigned request; `None` for the header form.
     pub(super) expires_s: Option<u32>,
 }
 
 impl<'a> Claim<'a> {
-    /// Reads the form that the request has.
+    /// Reads the header form or the presigned form, whichever the request uses.
     pub(super) fn read(headers: &Headers<'a>, query: &CanonicalQuery) -> Result<Self, SigV4Error> {
         match (headers.authorization, query.is_presigned()) {
             (Some(authorization), false) => Self::from_header(authorization, headers.date),
@@ -90,8 +90,8 @@ impl<'a> Claim<'a> {
         Ok(key_id)
     }
 
-    /// Checks the date against the server's clock. A presigned request lives from its date to its expiry; the
-    /// window only forgives a server clock that is behind.
+    /// Checks the date against the server's clock. A presigned request is valid from its date to its expiry. For it,
+    /// the window only tolerates a server clock that is behind.
     pub(super) fn check_clock(&self, now_unix_s: i64, window: Duration) -> Result<(), SigV4Error> {
         let age_s = now_unix_s.saturating_sub(self.date.unix_s());
         let window_s = window.as_secs();

@@ -4,7 +4,7 @@ use super::error::SigV4Error;
 use jiff::civil::{Date, Time};
 use jiff::tz::Offset;
 
-/// A date that exists in the calendar, with its text, which is what is signed.
+/// A valid calendar date with its original text, which the signature covers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct AmzDate {
     text: [u8; 16],
@@ -31,7 +31,7 @@ impl AmzDate {
         Some(Self { text, unix_s })
     }
 
-    /// The 16 bytes as they came.
+    /// The 16 bytes as received.
     pub(super) fn text(&self) -> &[u8; 16] {
         &self.text
     }

@@ -1,4 +1,5 @@
-//! Why a signature does not match: it is checked again under each common mistake. No request is let in here.
+//! Explains a signature mismatch by checking the signature again under each common mistake. This never admits a
+//! request.
 //!
 //! A mistake is named only if the signature is right under it, so only a holder of the secret learns anything.
 
@@ -44,7 +45,7 @@ pub(crate) enum Mismatch {
     Unexplained { arrived: String },
 }
 
-/// The key id that a request names. Nothing of it is proven.
+/// The unverified key id of a request.
 pub(crate) fn claimed_key_id<H: HeaderSource + ?Sized>(head: &RequestHead<'_, H>) -> Option<String> {
     let mut query = CanonicalQuery::default();
     query.read(head.raw_query).ok()?;

@@ -1,5 +1,5 @@
-//! Percent encoding as AWS Signature Version 4 has it: everything but `A-Z a-z 0-9 - . _ ~` becomes `%XX`,
-//! in upper case.
+//! Percent encoding as AWS Signature Version 4 defines it: everything but `A-Z a-z 0-9 - . _ ~` becomes `%XX`, in upper
+//! case.
 
 use super::error::SigV4Error;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode, percent_encode};
@@ -8,8 +8,8 @@ use std::borrow::Cow;
 const ESCAPED_IN_QUERY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 const ESCAPED_IN_PATH: &AsciiSet = &ESCAPED_IN_QUERY.remove(b'/');
 
-/// Appends the raw path encoded once more. What was `%2F` on the wire becomes `%252F`; no segment is removed, so
-/// that `a//b` and `a/../b` stay the keys they are.
+/// Appends the raw path, encoded once more: `%2F` on the wire becomes `%252F`. No segment is removed, so `a//b` and
+/// `a/../b` remain distinct keys.
 pub(super) fn push_path(out: &mut Vec<u8>, raw_path: &str) {
     push_encoded(out, raw_path.as_bytes(), ESCAPED_IN_PATH);
 }
@@ -36,12 +36,12 @@ fn push_encoded(out: &mut Vec<u8>, bytes: &[u8], escaped: &'static AsciiSet) {
     }
 }
 
-/// The text behind a canonical name or value; `None` if it is not UTF-8.
+/// Decodes a canonical name or value; `None` if it is not UTF-8.
 pub(super) fn decode_canonical(encoded: &[u8]) -> Option<String> {
     percent_decode(encoded).decode_utf8().ok().map(Cow::into_owned)
 }
 
-/// Whether two hex digits follow each `%`. A decoder that lets others stand for themselves would read two texts as one.
+/// Whether two hex digits follow each `%`. A decoder that passed other `%` signs through would map two texts to one.
 pub(crate) fn escapes_are_complete(text: &[u8]) -> bool {
     memchr::memchr_iter(b'%', text)
         .all(|at| text.get(at + 1..at + 3).is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit)))

@@ -1,11 +1,11 @@
-//! Why a request was not let in, with what the caller can do about it.
+//! Why a request was not authenticated, and what the caller can do about it.
 
 use std::fmt;
 
-/// Why a request's signature was not accepted. Nothing has been read from the body and nothing has happened
-/// when one of these is returned; they differ only in status and code, which each variant names.
+/// Why a request's signature was not accepted. In every case the body was not parsed and nothing was applied. Each
+/// variant names its HTTP status and error code.
 ///
-/// No message holds a secret, a signature, or anything that tells whether an access key exists.
+/// No message contains a secret or a signature, or reveals whether an access key exists.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SigV4Error {
     /// 403 `AccessDenied`: neither an `Authorization` header nor presigned query parameters.
@@ -24,14 +24,14 @@ pub enum SigV4Error {
     #[error("credentials are given both in the Authorization header and in the query: send one of them")]
     CredentialsTwice,
 
-    /// 400 `InvalidRequest`: a header that decides about authentication is there more than once.
+    /// 400 `InvalidRequest`: an authentication header is repeated.
     #[error("the header '{name}' is given more than once: send it once")]
     RepeatedHeader {
         /// The lower-case header name.
         name: &'static str,
     },
 
-    /// 400 `InvalidRequest`: a query parameter that decides about authentication is there more than once.
+    /// 400 `InvalidRequest`: an authentication query parameter is repeated.
     #[error("the query parameter '{name}' is given more than once: send it once")]
     RepeatedParameter {
         /// The parameter's name, as it is spelled in the protocol.
@@ -45,7 +45,7 @@ pub enum SigV4Error {
         name: &'static str,
     },
 
-    /// 400 `InvalidRequest`: some parameters of a presigned request are there, but not this one.
+    /// 400 `InvalidRequest`: a presigned request lacks this parameter.
     #[error("the query parameter '{name}' of the presigned request is missing")]
     MissingParameter {
         /// The parameter's name, as it is spelled in the protocol.
@@ -55,7 +55,7 @@ pub enum SigV4Error {
     /// 400 `AuthorizationHeaderMalformed`: the credentials do not parse.
     #[error("the credentials cannot be understood: {part}")]
     Malformed {
-        /// Which part of them, and what it should look like.
+        /// The malformed part and its expected form.
         part: MalformedPart,
     },
 
@@ -92,7 +92,7 @@ pub enum SigV4Error {
         window_s: u64,
     },
 
-    /// 403 `RequestTimeTooSkewed`: a presigned URL that has run out.
+    /// 403 `RequestTimeTooSkewed`: the presigned URL has expired.
     #[error("the presigned URL has expired: sign a new one")]
     Expired,
 

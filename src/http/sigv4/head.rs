@@ -52,9 +52,9 @@ pub(super) struct Field<'a> {
     pub(super) is_signed: bool,
 }
 
-/// All headers of a request, those that decide about authentication picked out.
+/// All headers of a request, with the authentication headers picked out.
 pub(super) struct Headers<'a> {
-    /// As many as an ordinary client sends stay on the stack.
+    /// The headers of an ordinary client fit on the stack.
     pub(super) fields: SmallVec<[Field<'a>; 16]>,
     pub(super) authorization: Option<&'a [u8]>,
     pub(super) date: Option<&'a [u8]>,
@@ -62,8 +62,8 @@ pub(super) struct Headers<'a> {
 }
 
 impl<'a> Headers<'a> {
-    /// Reads the headers once. Each of those that decide must be there at most once, `host` exactly once: a proxy
-    /// and this server must not be able to pick different ones.
+    /// Reads the headers once. An authentication header may occur at most once, and `host` exactly once, so that a
+    /// proxy and this server cannot pick different values.
     pub(super) fn collect<H: HeaderSource + ?Sized>(source: &'a H) -> Result<Self, SigV4Error> {
         let mut all =
             Headers { fields: SmallVec::new(), authorization: None, date: None, payload_hash: None };

@@ -10,12 +10,13 @@
 //! body ───────────────────▶ prove ─▶ key                     only now is it known who signed
 //! ```
 //!
-//! Laws:
-//! - The path is signed as it came, encoded once more; nothing is normalised, nothing is decoded.
-//! - Every header that decides about authentication (`host`, `x-amz-*`) is covered by the signature.
-//! - An unknown key and a wrong signature get the same answer for the same work, so keys cannot be enumerated. One who
-//!   knows a key id already can see that it exists: only then is a long body awaited whose hash is not stated.
-//! - Whatever the client sends: no panic, no work beyond what the HTTP parser's own limits on the head allow.
+//! Guarantees:
+//! - The path is signed as received, encoded once more. It is never normalised or decoded.
+//! - The signature covers every authentication header (`host`, `x-amz-*`).
+//! - An unknown key and a wrong signature get the same response for the same work, so keys cannot be enumerated. A
+//!   client that already knows a key id can see that it exists, because only then does the server wait for a long body
+//!   whose hash is not stated.
+//! - No input causes a panic, or more work than the HTTP parser's limits on the head allow.
 
 mod canonical;
 mod credentials;
@@ -77,11 +78,11 @@ impl<K: AccessKey + ?Sized> AccessKey for &K {
     }
 }
 
-/// What the head of a request proves.
+/// The result of verifying the head of a request.
 pub enum Authentication<'a, K> {
-    /// The signature is right.
+    /// The signature is valid.
     Proven(Authenticated<K>),
-    /// Whether it is right can be said once the body is there.
+    /// The signature can be verified only with the body.
     Unproven(Unproven<'a, K>),
 }
 
@@ -90,7 +91,7 @@ pub enum Authentication<'a, K> {
 pub struct Authenticated<K> {
     /// The key that signed, as the lookup gave it.
     pub key: K,
-    /// What the body must be.
+    /// The check that the body must pass.
     pub payload: PayloadCheck,
 }
 
@@ -98,7 +99,7 @@ pub struct Authenticated<K> {
 /// an access key by its id and is called at most once, after everything cheaper has been checked.
 ///
 /// # Errors
-/// Each variant of [`SigV4Error`] but `PayloadMismatch`; nothing has happened then.
+/// Any variant of [`SigV4Error`] but `PayloadMismatch`. Nothing was applied.
 pub fn authenticate<'a, H: HeaderSource + ?Sized, K: AccessKey>(
     head: &RequestHead<'_, H>,
     now_unix_s: i64,
@@ -142,10 +143,10 @@ fn verify<'a, H: HeaderSource + ?Sized, K: AccessKey>(
         key: signing_key(&signer(key.as_ref(), key_id, &claim, &config.region)),
         signature: claim.signature,
     };
-    // An unsigned payload is tried first where nothing is stated: it needs no body.
+    // If no payload hash is stated, try an unsigned payload first, because that needs no body.
     let (payload, payload_hash) = stated.unwrap_or((PayloadCheck::Unsigned, UNSIGNED_PAYLOAD));
     let may_be_unsigned = stated.is_some() || claim.expires_s.is_some();
-    // The canonical request is not needed any more, so its buffer takes the next text.
+    // The canonical request is no longer needed, so its buffer is reused.
     let is_right = proof.holds_for(payload_hash, &mut scratch.canonical);
     match key {
         Some(key) if is_right && may_be_unsigned => {
@@ -167,15 +168,15 @@ fn signer<'a, K: AccessKey>(
 ) -> Signer<'a> {
     let (key_id, secret) = match key {
         Some(key) => (key_id, key.secret()),
-        None => ("", NOBODYS_SECRET),
+        None => ("", DUMMY_SECRET),
     };
     Signer { key_id, secret, day: claim.date.day(), region }
 }
 
-/// As long as a real secret. Signing with it opens nothing: without a key there is no identity to authenticate as.
-const NOBODYS_SECRET: &str = "0000000000000000000000000000000000000000000000000000000000000000";
+/// As long as a real secret. Signing with it grants nothing: without a key there is no identity to authenticate as.
+const DUMMY_SECRET: &str = "0000000000000000000000000000000000000000000000000000000000000000";
 
-/// Buffers that one thread uses for one request after the other.
+/// Buffers that one thread reuses between requests.
 #[derive(Default)]
 struct Scratch {
     query: CanonicalQuery,

@@ -1,4 +1,4 @@
-//! What the signature says about the body.
+//! The payload hash that a signature covers.
 
 use super::encode::hex_32;
 use super::error::SigV4Error;
@@ -7,7 +7,7 @@ use subtle::ConstantTimeEq;
 
 pub(super) const UNSIGNED_PAYLOAD: &[u8] = b"UNSIGNED-PAYLOAD";
 
-/// What is left to check once the body is there. Nothing may be read from the body before.
+/// The check that remains once the body has arrived. The body must not be parsed before it passes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[must_use = "the body is not trusted before it is checked"]
 pub enum PayloadCheck {
@@ -28,7 +28,7 @@ impl PayloadCheck {
         if bool::from(actual.ct_eq(signed)) { Ok(()) } else { Err(SigV4Error::PayloadMismatch) }
     }
 
-    /// Reads the value of `x-amz-content-sha256`; returns also the text that stands in the canonical request.
+    /// Parses the value of `x-amz-content-sha256`. Also returns its text for the canonical request.
     pub(super) fn parse(header: &[u8]) -> Result<(Self, &[u8]), SigV4Error> {
         let text = header.trim_ascii();
         if text == UNSIGNED_PAYLOAD {

@@ -1,4 +1,4 @@
-//! Whether a signature is right, once the payload hash is known.
+//! Verifies a signature once the payload hash is known.
 
 use super::credentials::{ALGORITHM, SERVICE, TERMINATOR};
 use super::date::AmzDate;
@@ -11,7 +11,7 @@ use subtle::ConstantTimeEq;
 /// A signature and everything it covers, except for the payload hash, which ends the canonical request.
 #[derive(Clone)]
 pub(super) struct Proof<'a> {
-    /// Has taken in the canonical request up to the payload hash.
+    /// The hash state after the canonical request up to the payload hash.
     pub(super) canonical: Sha256,
     pub(super) date: AmzDate,
     pub(super) region: &'a str,
@@ -28,8 +28,8 @@ impl Proof<'_> {
     }
 }
 
-/// A request whose head is in order and names a key that exists, but whose signature covers the hash of a body that
-/// has not been read. Anybody who knows a key id can send one.
+/// A request with a valid head and an existing key, whose signature covers a body that has not been read. Sending one
+/// needs only a key id.
 #[must_use = "nothing is proven before the body is there"]
 pub struct Unproven<'a, K> {
     pub(super) key: K,

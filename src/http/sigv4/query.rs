@@ -72,7 +72,7 @@ impl CanonicalQuery {
         }
     }
 
-    /// Whether the query tries to authenticate: either of the two parameters that say nothing else.
+    /// Whether the query has either of the two parameters that only presigned requests use.
     pub(super) fn is_presigned(&self) -> bool {
         self.pairs.iter().any(|pair| {
             let name = &self.encoded[pair.name.clone()];
@@ -82,7 +82,7 @@ impl CanonicalQuery {
         })
     }
 
-    /// The decoded value of a parameter that must be there exactly once. `None` inside if it is not UTF-8.
+    /// The decoded value of a parameter that must occur exactly once. `Ok(None)` if it is not UTF-8.
     pub(super) fn one(&self, name: &'static str) -> Result<Option<String>, SigV4Error> {
         let mut found = self.pairs.iter().filter(|pair| &self.encoded[pair.name.clone()] == name.as_bytes());
         match (found.next(), found.next()) {
@@ -92,7 +92,7 @@ impl CanonicalQuery {
         }
     }
 
-    /// Bytes of memory that the buffers hold on to.
+    /// The capacity of the buffers, in bytes.
     pub(super) fn bytes_kept(&self) -> usize {
         self.encoded.capacity() + self.pairs.capacity() * size_of::<Pair>()
     }

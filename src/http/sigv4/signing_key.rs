@@ -1,8 +1,7 @@
-//! Signing keys: one per access key, UTC day and region, remembered by each thread.
+//! Signing keys: one per access key, UTC day and region, cached by each thread.
 //!
-//! Deriving one costs four HMACs, more than the rest of a verification. A remembered key is used only with the
-//! very secret it was derived from, so a key that was deleted and imported again with another secret never
-//! verifies with the old one.
+//! Deriving one costs four HMACs, more than the rest of a verification. A cached key is used only with the secret it
+//! was derived from, so a key that was deleted and imported with another secret never verifies with the old one.
 
 use super::credentials::{SERVICE, TERMINATOR};
 use super::limits::SIGNING_KEY_SLOTS;
@@ -10,7 +9,7 @@ use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 use std::cell::RefCell;
 
-/// HMAC-SHA256, its key already taken in, so that a signature costs no key schedule.
+/// A keyed HMAC-SHA256 state, so that a signature needs no key schedule.
 #[derive(Clone)]
 pub(super) struct SigningKey(Hmac<Sha256>);
 
@@ -58,7 +57,7 @@ struct Slot {
 }
 
 impl Slot {
-    /// Compares what this server itself holds, nothing that a client sent, so it need not take constant time.
+    /// Compares only the server's own data, so it need not run in constant time.
     fn holds(&self, signer: &Signer<'_>) -> bool {
         self.day == signer.day
             && *self.key_id == *signer.key_id
@@ -67,8 +66,8 @@ impl Slot {
     }
 }
 
-/// A fixed number of slots; keys that meet in one slot take turns. Which slot is not a secret and needs no defence:
-/// only keys that exist get here, and losing a slot costs one derivation.
+/// A direct-mapped cache: colliding keys evict each other. The slot index need not be secret, because only existing
+/// keys get here and an eviction costs one derivation.
 struct Cache {
     slots: Vec<Option<Slot>>,
 }
@@ -105,7 +104,7 @@ thread_local! {
     static CACHE: RefCell<Cache> = RefCell::new(Cache { slots: (0..SIGNING_KEY_SLOTS).map(|_| None).collect() });
 }
 
-/// The signing key, remembered or derived.
+/// Returns the cached signing key, or derives it.
 pub(super) fn signing_key(signer: &Signer<'_>) -> SigningKey {
     CACHE.with_borrow_mut(|cache| cache.get(signer))
 }
@@ -124,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_remembered_key_is_never_used_for_another_secret_day_region_or_key() {
+    fn a_cached_key_is_never_used_for_another_secret_day_region_or_key() {
         for _ in 0..2 {
             check_is_what_a_derivation_gives(SIGNER);
             check_is_what_a_derivation_gives(Signer { secret: "second", ..SIGNER });

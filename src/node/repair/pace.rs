@@ -1,12 +1,12 @@
-//! How fast a repair reads.
+//! The rate limit of a repair.
 
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
-/// Longest pause before it is looked whether the repair is to go on.
+/// The longest sleep between checks of whether the repair was stopped.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
-/// What was read lately, and since when.
+/// The bytes read in the current period, and its start.
 pub(super) struct Pace {
     began: Instant,
     bytes: u64,
@@ -19,7 +19,7 @@ impl Default for Pace {
 }
 
 impl Pace {
-    /// Waits until what was read is paid for at the present rate, or until nobody wants the repair any more.
+    /// Sleeps as long as the current rate requires for the bytes read, or until the repair is stopped.
     pub(super) fn spend(
         &mut self,
         bytes: usize,
@@ -30,7 +30,7 @@ impl Pace {
         loop {
             let cost = Duration::from_micros(self.bytes.saturating_mul(1_000_000) / bytes_per_s().max(1));
             let owed = cost.saturating_sub(self.began.elapsed());
-            // Short pauses would be longer than they are meant to be.
+            // Very short sleeps would overshoot.
             if owed < PAUSE_MAX / 10 {
                 return ControlFlow::Continue(());
             }

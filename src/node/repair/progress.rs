@@ -1,88 +1,88 @@
-//! How far a repair is.
+//! The progress of a repair.
 
 use std::fmt;
 use troupe_actors::limits::SHARD_COUNT;
 
-/// What is repaired.
+/// The kind of a repair.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::node) enum Kind {
-    /// Rows, and what partitions are kept with.
+pub(in crate::node) enum RepairKind {
+    /// Replaces damaged rows, and corrects counters and digests.
     Scrub,
-    /// What partitions are kept with.
+    /// Corrects counters and digests.
     Recount,
-    /// The room that is free in the stores' files.
+    /// Reclaims the free space in the stores' files.
     Compact,
 }
 
-/// Whether there is something to do.
+/// Whether a repair is running.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::node) enum Standing {
+pub(in crate::node) enum RepairState {
     Idle,
     Running,
     Paused,
 }
 
-/// How far a repair is, or how the last one ended.
+/// The progress of the current repair, or the result of the last one.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(in crate::node) struct Progress {
-    pub(in crate::node) kind: Kind,
-    pub(in crate::node) standing: Standing,
-    /// Shards that are done; of a compaction, in how many parts of [`SHARD_COUNT`].
+pub(in crate::node) struct RepairProgress {
+    pub(in crate::node) kind: RepairKind,
+    pub(in crate::node) state: RepairState,
+    /// Finished shards. For a compaction, the finished fraction in units of 1/[`SHARD_COUNT`].
     pub(in crate::node) shards: usize,
     /// Items whose rows were damaged.
     pub(in crate::node) damaged: u64,
-    /// Those that were replaced.
-    pub(in crate::node) healed: u64,
-    /// Partitions that were kept with something else than their rows say.
+    /// Damaged items that were replaced.
+    pub(in crate::node) replaced: u64,
+    /// Partitions whose counters or digest did not match their rows.
     pub(in crate::node) corrected: u64,
-    /// Some of the damaged items that are left, and why.
+    /// Some of the items that remain damaged, with the reasons.
     pub(in crate::node) left: Vec<String>,
-    /// Why the last one ended early.
+    /// Why the last repair ended early.
     pub(in crate::node) failure: Option<String>,
-    /// Which thread works on it.
+    /// Identifies the thread that runs the repair.
     pub(in crate::node) run: u64,
 }
 
-impl Progress {
-    pub(in crate::node) fn new(kind: Kind, standing: Standing, run: u64) -> Progress {
+impl RepairProgress {
+    pub(in crate::node) fn new(kind: RepairKind, state: RepairState, run: u64) -> RepairProgress {
         let (left, failure) = (Vec::new(), None);
-        Progress { kind, standing, shards: 0, damaged: 0, healed: 0, corrected: 0, left, failure, run }
+        RepairProgress { kind, state, shards: 0, damaged: 0, replaced: 0, corrected: 0, left, failure, run }
     }
 
-    /// What is written down: nothing of one that is over.
+    /// The text that is saved; empty for a finished repair.
     pub(in crate::node) fn to_text(&self) -> String {
-        let Progress { kind, standing, shards, damaged, healed, corrected, .. } = self;
-        match standing {
-            Standing::Idle => String::new(),
-            Standing::Running => format!("{kind} running {shards} {damaged} {healed} {corrected}\n"),
-            Standing::Paused => format!("{kind} paused {shards} {damaged} {healed} {corrected}\n"),
+        let RepairProgress { kind, state, shards, damaged, replaced, corrected, .. } = self;
+        match state {
+            RepairState::Idle => String::new(),
+            RepairState::Running => format!("{kind} running {shards} {damaged} {replaced} {corrected}\n"),
+            RepairState::Paused => format!("{kind} paused {shards} {damaged} {replaced} {corrected}\n"),
         }
     }
 
-    pub(in crate::node) fn of_text(text: &str) -> Option<Progress> {
+    pub(in crate::node) fn of_text(text: &str) -> Option<RepairProgress> {
         let words: Vec<&str> = text.split_whitespace().collect();
-        let [kind, standing, numbers @ ..] = words.as_slice() else { return None };
+        let [kind, state, numbers @ ..] = words.as_slice() else { return None };
         let numbers: Vec<u64> = numbers.iter().map(|number| number.parse().ok()).collect::<Option<_>>()?;
-        let [shards, damaged, healed, corrected] = *numbers else { return None };
-        let kind = [Kind::Scrub, Kind::Recount, Kind::Compact]
+        let [shards, damaged, replaced, corrected] = *numbers else { return None };
+        let kind = [RepairKind::Scrub, RepairKind::Recount, RepairKind::Compact]
             .into_iter()
             .find(|known| known.to_string() == *kind)?;
-        let standing = match *standing {
-            "running" => Standing::Running,
-            "paused" => Standing::Paused,
+        let state = match *state {
+            "running" => RepairState::Running,
+            "paused" => RepairState::Paused,
             _ => return None,
         };
         let shards = usize::try_from(shards).ok().filter(|shards| *shards <= SHARD_COUNT)?;
-        Some(Progress { shards, damaged, healed, corrected, ..Progress::new(kind, standing, 0) })
+        Some(RepairProgress { shards, damaged, replaced, corrected, ..RepairProgress::new(kind, state, 0) })
     }
 }
 
-impl fmt::Display for Kind {
+impl fmt::Display for RepairKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Kind::Scrub => "scrub",
-            Kind::Recount => "recount",
-            Kind::Compact => "compact",
+            RepairKind::Scrub => "scrub",
+            RepairKind::Recount => "recount",
+            RepairKind::Compact => "compact",
         })
     }
 }
@@ -92,23 +92,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_repair_is_read_as_it_was_written_down() {
-        for (kind, standing) in [(Kind::Scrub, Standing::Running), (Kind::Recount, Standing::Paused)] {
-            let progress = Progress {
+    fn saved_progress_survives_a_round_trip() {
+        for (kind, state) in
+            [(RepairKind::Scrub, RepairState::Running), (RepairKind::Recount, RepairState::Paused)]
+        {
+            let progress = RepairProgress {
                 shards: 1000,
                 damaged: 3,
-                healed: 2,
+                replaced: 2,
                 corrected: 1,
-                ..Progress::new(kind, standing, 0)
+                ..RepairProgress::new(kind, state, 0)
             };
-            assert_eq!(Progress::of_text(&progress.to_text()), Some(progress));
+            assert_eq!(RepairProgress::of_text(&progress.to_text()), Some(progress));
         }
-        let over = Progress::new(Kind::Scrub, Standing::Idle, 0);
-        assert_eq!(Progress::of_text(&over.to_text()), None);
+        let over = RepairProgress::new(RepairKind::Scrub, RepairState::Idle, 0);
+        assert_eq!(RepairProgress::of_text(&over.to_text()), None);
         for text in
             ["scrub running 1025 0 0 0", "scrub running 1 0 0", "wash running 1 0 0 0", "scrub idle 1 0 0 0"]
         {
-            assert_eq!(Progress::of_text(text), None, "{text}");
+            assert_eq!(RepairProgress::of_text(text), None, "{text}");
         }
     }
 }

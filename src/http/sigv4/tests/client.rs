@@ -1,5 +1,4 @@
-//! A client that signs: plain strings, sharing no code with the verification. It signs whatever it is told to,
-//! right or wrong.
+//! A signing client that uses plain strings and shares no code with the verification. It can also sign incorrectly.
 
 use super::super::{
     AccessKey, Authenticated, Authentication, HeaderSource, PayloadCheck, RequestHead, SigV4Error,
@@ -68,7 +67,7 @@ impl Request {
         self
     }
 
-    /// Replaces text in every header and in the query, as someone on the way could.
+    /// Replaces text in every header and in the query, as a relay could.
     pub(super) fn tampered(mut self, from: &str, to: &str) -> Self {
         let before = (self.query.clone(), self.headers.clone());
         self.query = self.query.replace(from, to);
@@ -112,7 +111,7 @@ impl Request {
         self.verify_at(NOW_S)
     }
 
-    /// The whole way, with the body where it is needed.
+    /// Runs the whole verification, with the body if it is needed.
     pub(super) fn verify_at(&self, now_s: i64) -> Result<Authenticated<Key>, SigV4Error> {
         self.verify_head(now_s, |authentication| match authentication {
             Authentication::Proven(authenticated) => Ok(authenticated),
@@ -164,11 +163,11 @@ pub(super) struct Signing<'a> {
     pub(super) region: &'a str,
     pub(super) service: &'a str,
     pub(super) terminator: &'a str,
-    /// What `x-amz-content-sha256` says instead of the body's hash.
+    /// The value of `x-amz-content-sha256` instead of the body's hash.
     pub(super) payload: Option<&'a str>,
     /// Whether there is an `x-amz-content-sha256`.
     pub(super) states_payload: bool,
-    /// What `SignedHeaders` says instead of all headers.
+    /// The value of `SignedHeaders` instead of all headers.
     pub(super) names: Option<&'a str>,
 }
 

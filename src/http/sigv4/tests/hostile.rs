@@ -1,4 +1,4 @@
-//! Every rule of the protocol's section on signatures, broken once, and what the client is told.
+//! Breaks each rule of the protocol's section on signatures once, and checks the error.
 
 use super::super::{MalformedPart, PayloadCheck, SigV4Error};
 use super::client::{NOW_S, Request, Signing, WINDOW_S};
@@ -7,7 +7,7 @@ use super::{check, check_denied, check_malformed, check_refused};
 const RIGHT: Signing<'static> = Signing::RIGHT;
 
 #[test]
-fn a_signed_request_is_let_in_and_its_body_must_be_the_signed_one() {
+fn a_signed_request_is_accepted_and_its_body_must_be_the_signed_one() {
     let request = Request::insert().signed(&RIGHT);
     let payload = request.verify().expect("a right signature").payload;
     assert_eq!(payload.check(b"the value"), Ok(()));
@@ -40,7 +40,7 @@ fn an_unknown_key_and_a_wrong_signature_get_the_same_answer() {
 }
 
 #[test]
-fn the_secret_that_stands_in_for_unknown_keys_opens_nothing() {
+fn the_dummy_secret_for_unknown_keys_grants_nothing() {
     let zeros = "0".repeat(64);
     for key_id in ["GK000000000000000000000000", super::client::KEY_ID] {
         check_denied(&Request::insert().signed(&Signing { key_id, secret: &zeros, ..RIGHT }));
@@ -145,7 +145,7 @@ fn credentials_in_header_and_query_are_refused_together() {
 }
 
 #[test]
-fn headers_that_decide_must_not_be_repeated() {
+fn authentication_headers_must_not_be_repeated() {
     for name in ["authorization", "host", "x-amz-content-sha256", "x-amz-date"] {
         let signed = Request::insert().signed(&RIGHT);
         let value =
@@ -161,14 +161,14 @@ fn headers_that_every_request_needs_are_named_when_missing() {
         let signed = Request::insert().signed(&RIGHT).without(name);
         check_refused(&signed, SigV4Error::MissingHeader { name });
     }
-    // A plain Date does not stand in.
+    // A plain `Date` header is no substitute.
     let dated =
         Request::insert().signed(&RIGHT).without("x-amz-date").with("date", "Sat, 14 Mar 2026 15:09:26 GMT");
     check_refused(&dated, SigV4Error::MissingHeader { name: "x-amz-date" });
 }
 
 #[test]
-fn headers_that_mean_something_must_be_signed() {
+fn authentication_headers_must_be_signed() {
     let all = "host;x-amz-content-sha256;x-amz-date";
     for name in ["host", "x-amz-date"] {
         let names: Vec<_> = all.split(';').filter(|kept| *kept != name).collect();
@@ -197,7 +197,7 @@ fn garage_headers_may_be_signed_and_then_hold() {
 }
 
 #[test]
-fn headers_that_mean_nothing_may_be_added_on_the_way() {
+fn other_headers_may_be_added_in_transit() {
     let added = Request::insert().signed(&RIGHT).with("x-forwarded-for", "::1").with("via", "1.1 proxy");
     assert!(added.verify().is_ok());
 }
@@ -276,7 +276,7 @@ fn spaces_after_the_commas_of_the_authorization_header_are_optional() {
 }
 
 #[test]
-fn a_date_that_is_none_is_refused() {
+fn an_invalid_date_is_refused() {
     for date in ["", "20260314", "20260314T150926", "20260230T150926Z", "2026-03-14T15:09:26Z"] {
         check_refused(&Request::insert().signed(&Signing { date, ..RIGHT }), SigV4Error::InvalidDate);
         check_refused(
@@ -311,7 +311,7 @@ fn payloads_signed_in_chunks_are_refused() {
 }
 
 #[test]
-fn a_payload_hash_that_is_none_is_refused() {
+fn an_invalid_payload_hash_is_refused() {
     let long = "0".repeat(65);
     for payload in ["", "unsigned-payload", "abc", &long[..63], &long, &"g".repeat(64)] {
         let how = Signing { payload: Some(payload), ..RIGHT };
@@ -320,7 +320,7 @@ fn a_payload_hash_that_is_none_is_refused() {
 }
 
 #[test]
-fn no_message_tells_the_secret_the_right_signature_or_whether_a_key_exists() {
+fn no_message_reveals_the_secret_the_right_signature_or_whether_a_key_exists() {
     let unknown = Request::insert().signed(&Signing { key_id: "GK000000000000000000000000", ..RIGHT });
     let wrong = Request::insert().signed(&Signing { secret: "guessed", ..RIGHT });
     let messages =

@@ -1,4 +1,4 @@
-//! Whatever a widely used client library signs, this server accepts; whatever is changed afterwards, it refuses.
+//! This server accepts every request that a widely used client library signs, and refuses it after any change.
 
 use super::super::{PayloadCheck, SigV4Error};
 use super::client::{KEY_ID, NOW_S, REGION, Request, SECRET};
@@ -12,7 +12,7 @@ use proptest::prelude::*;
 use sha2::{Digest, Sha256};
 use std::time::{Duration, UNIX_EPOCH};
 
-/// Adds to the request what the library says that must be added.
+/// Adds the headers or parameters that the library's signer returns.
 fn signed_by_library(mut request: Request, location: SignatureLocation, body: SignableBody<'_>) -> Request {
     let mut settings = SigningSettings::default();
     settings.percent_encoding_mode = PercentEncodingMode::Double;
@@ -46,7 +46,7 @@ fn signed_by_library(mut request: Request, location: SignatureLocation, body: Si
     request
 }
 
-/// Percent-encodes what must be, and what `also` picks.
+/// Percent-encodes the bytes that require it, and those that `also` selects.
 fn escaped(text: &str, also: impl Fn(u8) -> bool) -> String {
     let must = |byte: u8| !byte.is_ascii_graphic() || b"%&+=#\"<>\\^`{|}[]".contains(&byte);
     let escape = |byte: u8| {

@@ -8,7 +8,7 @@ use super::{check, check_denied, check_malformed, check_refused};
 const RIGHT: Signing<'static> = Signing::RIGHT;
 
 #[test]
-fn a_presigned_request_is_let_in_without_its_body_being_signed() {
+fn a_presigned_request_is_accepted_with_an_unsigned_body() {
     check(&Request::insert().presigned(&RIGHT, "60"), &Ok(PayloadCheck::Unsigned));
 }
 

@@ -35,12 +35,12 @@ fn a_presigned_request_may_be_signed_over_the_hash_of_its_body() {
 }
 
 #[test]
-fn whoever_signs_no_payload_must_state_so_in_the_header_form() {
+fn the_header_form_must_state_an_unsigned_payload() {
     check_denied(&Request::insert().signed(&Signing { payload: Some("UNSIGNED-PAYLOAD"), ..UNSTATED }));
 }
 
 #[test]
-fn what_can_be_refused_without_the_body_does_not_wait_for_it() {
+fn errors_in_the_head_do_not_wait_for_the_body() {
     let refused = |request: &Request, expect: SigV4Error| {
         assert_eq!(request.needs_its_body(), Err(expect.clone()));
         check_refused(request, expect);

@@ -1,8 +1,9 @@
-//! Whether clients can read and write: the replicas are asked themselves, as a link says little about what is behind it.
+//! Checks whether clients can read and write. It queries the replicas, because a working link does not prove a working
+//! replica.
 
 use super::disk::Disk;
 use super::operator;
-use crate::admin::{LocalAnswer, LocalCall, LocalServing, Served};
+use crate::admin::{LocalAnswer, LocalCall, LocalServing, ShardAvailability};
 use crate::metrics::CountedPeers;
 use futures_util::future::join_all;
 use std::collections::BTreeMap;
@@ -17,13 +18,13 @@ use troupe_actors::limits::SHARD_COUNT;
 use troupe_actors::shard::Shards;
 use troupe_actors::transport::DiskState;
 
-/// How long a replica may take. One that is slower keeps clients waiting, too.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// How long a replica may take to respond. A slower one also delays clients.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// For how long an answer serves whoever asks next: load balancers ask often, and strangers may.
-const FRESH: Duration = Duration::from_millis(250);
+/// How long a result is cached. Load balancers ask often, and unauthenticated clients may too.
+const CACHE_TTL: Duration = Duration::from_millis(250);
 
-/// Asks the replicas. Cheap to clone.
+/// Queries the replicas. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Prober {
     pub(super) node: NodeId,
@@ -31,11 +32,11 @@ pub(super) struct Prober {
     pub(super) shards: Shards,
     pub(super) disk: Disk,
     pub(super) rpc: Arc<CountedPeers>,
-    pub(super) latest: Arc<Mutex<Option<(Instant, Served)>>>,
+    pub(super) latest: Arc<Mutex<Option<(Instant, ShardAvailability)>>>,
 }
 
 impl Prober {
-    /// What this node would do for a client, as a replica.
+    /// Whether this node can serve reads and writes as a replica.
     pub(super) fn own(&self) -> LocalServing {
         LocalServing {
             votes: ShardIndex::all().filter(|shard| self.shards.may_vote(*shard)).collect(),
@@ -44,12 +45,12 @@ impl Prober {
     }
 
     /// How many shards are served through this node at this moment.
-    pub(super) async fn ask(self) -> Served {
+    pub(super) async fn ask(self) -> ShardAvailability {
         if !self.control.serves() {
-            return Served::default();
+            return ShardAvailability::default();
         }
         let latest = || self.latest.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, served)) = latest().filter(|(at, _)| at.elapsed() < FRESH) {
+        if let Some((_, served)) = latest().filter(|(at, _)| at.elapsed() < CACHE_TTL) {
             return served;
         }
         let layout = self.control.snapshot().layout.clone();
@@ -57,7 +58,7 @@ impl Prober {
         let asked = others.map(|node| {
             let answer = operator::ask(&*self.rpc, node, &LocalCall::GetServing);
             async move {
-                match timeout(PATIENCE, answer).await {
+                match timeout(RESPONSE_TIMEOUT, answer).await {
                     Ok(LocalAnswer::Success(answer)) => Some((node, serde_json::from_value(answer).ok()?)),
                     Ok(LocalAnswer::Error(_)) | Err(_) => None,
                 }
@@ -72,8 +73,8 @@ impl Prober {
     }
 }
 
-/// A shard is served if a quorum of the replicas that are read votes, and a quorum of every live version takes writes.
-fn count(layout: &Layout, replicas: &BTreeMap<NodeId, LocalServing>) -> Served {
+/// A shard is served if it has a read quorum in the version that reads use, and a write quorum in every live version.
+fn count(layout: &Layout, replicas: &BTreeMap<NodeId, LocalServing>) -> ShardAvailability {
     let votes = |set: &ReplicaSet, shard| {
         let voters =
             set.nodes.iter().filter(|node| replicas.get(node).is_some_and(|it| it.votes.contains(shard)));
@@ -82,7 +83,7 @@ fn count(layout: &Layout, replicas: &BTreeMap<NodeId, LocalServing>) -> Served {
     let writers = |set: &ReplicaSet| {
         set.nodes.iter().filter(|node| replicas.get(node).is_some_and(|it| it.takes_writes)).count()
     };
-    let mut served = Served::default();
+    let mut served = ShardAvailability::default();
     for shard in ShardIndex::all().take(SHARD_COUNT) {
         let (read, written) = (layout.read_set(shard), layout.write_sets(shard));
         if written.is_empty() {

@@ -1,4 +1,4 @@
-//! Sockets that take connections.
+//! Listening sockets.
 
 use crate::config::ListenAddr;
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
@@ -8,41 +8,43 @@ use std::os::unix::fs::FileTypeExt;
 use std::os::unix::net::UnixListener;
 use std::path::Path;
 
-/// A socket that takes connections.
-pub(crate) enum Place {
-    /// One for each address of the host's name.
+/// A bound socket, on TCP or in the file system.
+pub(crate) enum BoundSocket {
+    /// One listener for each address of the host name.
     Tcp(Vec<TcpListener>),
-    /// A file.
+    /// A Unix socket.
     Unix(UnixListener),
 }
 
-/// Closes a [`Place`] that a server has taken over: nobody can connect any more, whoever is connected stays.
+/// Opens and closes a [`BoundSocket`] that a server has taken over. Closing it refuses new clients and keeps existing
+/// connections.
 #[derive(Debug)]
-pub(crate) struct Gate {
+pub(crate) struct AcceptGate {
     sockets: Vec<Socket>,
 }
 
-impl Gate {
-    /// Lets clients connect to a place that was only reserved.
+impl AcceptGate {
+    /// Starts listening on a socket that was only reserved.
     ///
     /// # Errors
-    /// Another process listens there by now.
+    /// Another process has started to listen on the address.
     pub(crate) fn open(&self) -> io::Result<()> {
         self.sockets.iter().try_for_each(|socket| socket.listen(BACKLOG))
     }
 
-    /// Who begins to connect from now on gets no answer, and is refused once the gate is closed. Who has begun is still let in:
-    /// closing the socket would cut off whoever waits in its queue, after a request was sent that may not be sent again.
-    pub(crate) fn narrow(&self) {
+    /// Ignores new connection attempts, which are refused once the socket is closed. Attempts in progress still
+    /// complete. Closing the socket at once would reset the connections in its backlog, whose clients may have sent a
+    /// request that is not safe to retry.
+    pub(crate) fn stop_accepting(&self) {
         for socket in &self.sockets {
-            // Systems that cannot do this cut off the few who connect in this moment.
+            // On systems without this feature, the few clients that connect at this moment are reset.
             if let Err(error) = ignore_new_clients(socket) {
-                log::debug!("who connects while the node stops may be cut off: {error}");
+                log::debug!("clients that connect while the node stops may be reset: {error}");
             }
         }
     }
 
-    /// Clients that try to connect are refused from now on, so that they know that nothing was sent.
+    /// Refuses new connections, so that clients know that no request was sent.
     pub(crate) fn close(&self) {
         for socket in &self.sockets {
             // Systems that cannot do this close the socket when the server ends.
@@ -53,7 +55,7 @@ impl Gate {
     }
 }
 
-/// Drops the packets by which clients begin to connect: a SYN without an ACK, in the fourteenth byte of the TCP header.
+/// Drops new connection attempts: packets with SYN but without ACK in the fourteenth byte of the TCP header.
 #[cfg(target_os = "linux")]
 fn ignore_new_clients(socket: &Socket) -> io::Result<()> {
     use socket2::SockFilter;
@@ -83,49 +85,49 @@ fn ignore_new_clients(_: &Socket) -> io::Result<()> {
 /// Connections that wait to be accepted.
 const BACKLOG: i32 = 2048;
 
-impl Place {
-    /// Binds an address, and lets clients connect. A socket that an earlier process left behind is replaced, any other file is not.
-    pub(crate) fn bind(addr: &ListenAddr) -> io::Result<Place> {
-        let place = Place::reserve(addr)?;
-        place.gate()?.open()?;
-        Ok(place)
+impl BoundSocket {
+    /// Binds an address and listens on it. Replaces a stale Unix socket of an earlier process, but no other file.
+    pub(crate) fn bind(addr: &ListenAddr) -> io::Result<BoundSocket> {
+        let bound = BoundSocket::reserve(addr)?;
+        bound.gate()?.open()?;
+        Ok(bound)
     }
 
-    /// Binds an address. Clients are refused until [`Gate::open`], but for those of a file, who wait.
-    pub(crate) fn reserve(addr: &ListenAddr) -> io::Result<Place> {
+    /// Binds an address without listening. TCP clients are refused until [`AcceptGate::open`]. Clients of a Unix socket wait.
+    pub(crate) fn reserve(addr: &ListenAddr) -> io::Result<BoundSocket> {
         match addr {
-            ListenAddr::Tcp(addr) => bind_tcp(addr).map(Place::Tcp),
-            ListenAddr::Unix(path) => bind_unix(path).map(Place::Unix),
+            ListenAddr::Tcp(addr) => bind_tcp(addr).map(BoundSocket::Tcp),
+            ListenAddr::Unix(path) => bind_unix(path).map(BoundSocket::Unix),
         }
     }
 
-    /// What closes it later.
+    /// A handle that opens and closes the socket later.
     ///
     /// # Errors
     /// There is no file descriptor left.
-    pub(crate) fn gate(&self) -> io::Result<Gate> {
+    pub(crate) fn gate(&self) -> io::Result<AcceptGate> {
         let sockets = match self {
-            Place::Tcp(listeners) => listeners
+            BoundSocket::Tcp(listeners) => listeners
                 .iter()
                 .map(|listener| SockRef::from(listener).try_clone())
                 .collect::<Result<_, _>>()?,
-            Place::Unix(listener) => vec![SockRef::from(listener).try_clone()?],
+            BoundSocket::Unix(listener) => vec![SockRef::from(listener).try_clone()?],
         };
-        Ok(Gate { sockets })
+        Ok(AcceptGate { sockets })
     }
 
-    /// The addresses; none for a file.
+    /// The TCP addresses; empty for a Unix socket.
     pub(crate) fn addrs(&self) -> Vec<SocketAddr> {
         match self {
-            Place::Tcp(listeners) => {
+            BoundSocket::Tcp(listeners) => {
                 listeners.iter().filter_map(|listener| listener.local_addr().ok()).collect()
             }
-            Place::Unix(_) => Vec::new(),
+            BoundSocket::Unix(_) => Vec::new(),
         }
     }
 }
 
-/// Binds what can be bound of the addresses that a name has, as long as that is any.
+/// Binds every address of a name that can be bound. Fails only if none can.
 fn bind_tcp(addr: &str) -> io::Result<Vec<TcpListener>> {
     let mut listeners = Vec::new();
     let mut failure = io::Error::from(io::ErrorKind::AddrNotAvailable);
@@ -140,7 +142,7 @@ fn bind_tcp(addr: &str) -> io::Result<Vec<TcpListener>> {
 
 fn bind_socket(addr: SocketAddr) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(addr), Type::STREAM, Some(Protocol::TCP))?;
-    // A node that is started again takes its port over from connections that are still closing.
+    // A restarted node must bind its port while old connections are still closing.
     socket.set_reuse_address(true)?;
     socket.bind(&addr.into())?;
     Ok(socket.into())
@@ -168,12 +170,12 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn behind_a_closed_gate_nobody_is_let_in_and_whoever_is_in_stays() {
-        let place = Place::bind(&ListenAddr::Tcp("127.0.0.1:0".into())).unwrap();
-        let addr = place.addrs()[0];
-        let gate = place.gate().unwrap();
+    fn closing_refuses_new_clients_and_keeps_existing_ones() {
+        let bound = BoundSocket::bind(&ListenAddr::Tcp("127.0.0.1:0".into())).unwrap();
+        let addr = bound.addrs()[0];
+        let gate = bound.gate().unwrap();
         let mut early = TcpStream::connect(addr).unwrap();
-        let Place::Tcp(listeners) = &place else { panic!("it is TCP") };
+        let BoundSocket::Tcp(listeners) = &bound else { panic!("it is TCP") };
         let (mut accepted, _) = listeners[0].accept().unwrap();
         gate.close();
         assert_eq!(TcpStream::connect(addr).unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
@@ -184,14 +186,14 @@ mod tests {
     #[test]
     #[cfg(target_os = "linux")]
     fn through_a_narrow_gate_only_those_come_who_had_begun_to() {
-        let place = Place::bind(&ListenAddr::Tcp("127.0.0.1:0".into())).unwrap();
-        let addr = place.addrs()[0];
-        let gate = place.gate().unwrap();
+        let bound = BoundSocket::bind(&ListenAddr::Tcp("127.0.0.1:0".into())).unwrap();
+        let addr = bound.addrs()[0];
+        let gate = bound.gate().unwrap();
         let mut early = TcpStream::connect(addr).unwrap();
-        gate.narrow();
+        gate.stop_accepting();
         let late = std::thread::spawn(move || TcpStream::connect(addr));
         early.write_all(b"x").unwrap();
-        let Place::Tcp(listeners) = &place else { panic!("it is TCP") };
+        let BoundSocket::Tcp(listeners) = &bound else { panic!("it is TCP") };
         let (mut accepted, _) = listeners[0].accept().unwrap();
         accepted.read_exact(&mut [0]).unwrap();
         std::thread::sleep(Duration::from_millis(100));
@@ -202,16 +204,16 @@ mod tests {
     }
 
     #[test]
-    fn a_reserved_place_refuses_clients_until_it_is_opened() {
-        let place = Place::reserve(&ListenAddr::Tcp("127.0.0.1:0".into())).unwrap();
-        let addr = place.addrs()[0];
+    fn a_reserved_socket_refuses_clients_until_it_is_opened() {
+        let bound = BoundSocket::reserve(&ListenAddr::Tcp("127.0.0.1:0".into())).unwrap();
+        let addr = bound.addrs()[0];
         assert_eq!(TcpStream::connect(addr).unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
-        place.gate().unwrap().open().unwrap();
+        bound.gate().unwrap().open().unwrap();
         TcpStream::connect(addr).unwrap();
     }
 
     #[test]
-    fn a_socket_that_was_left_behind_is_replaced_and_any_other_file_is_not() {
+    fn a_stale_socket_is_replaced_but_no_other_file() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("k2v.sock");
         drop(bind_unix(&path).unwrap());

@@ -1,8 +1,8 @@
-//! Servers of a running node: the node does not go on without one of them.
+//! Runs the servers of a node. If one of them fails, the node stops.
 
 use super::NodeError;
-use super::served::Prober;
-use crate::edge::Gate;
+use super::availability::Prober;
+use crate::edge::AcceptGate;
 use actix_web::dev::Server;
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -15,43 +15,45 @@ use tokio::time::{interval, timeout};
 use troupe_actors::control::Readiness;
 use troupe_actors::limits::SHARD_COUNT;
 
-/// How long clients are refused while they cannot be served. From then on they are told why.
+/// How long the port stays closed while requests cannot be served. After that it opens, and clients get an error with
+/// the reason.
 const OPEN_AFTER: Duration = Duration::from_secs(5);
 
-/// The same of a node that knows of no layout: it may be new, and there is nothing to wait for.
+/// The same for a node without a layout. It may be new, and then has nothing to wait for.
 const OPEN_EMPTY_AFTER: Duration = Duration::from_secs(1);
 
-/// Between two looks whether it can.
-const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+/// The interval between readiness checks.
+const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The K2V API's port. It opens once requests that come are served: right after a start a node has to hear from the others first.
+/// The K2V API's port. It opens once requests can be served, because a node that has just started must first contact
+/// the others.
 #[derive(Default)]
-pub(super) struct Door {
-    /// Until it is open.
-    closed: Rc<RefCell<Option<Closed>>>,
+pub(super) struct K2vPort {
+    /// `Some` until the port is opened.
+    closed: Rc<RefCell<Option<UnopenedPort>>>,
     opening: Option<JoinHandle<()>>,
 }
 
-/// What it takes to open.
-pub(super) struct Closed {
+/// The state needed to open the port.
+pub(super) struct UnopenedPort {
     pub(super) server: Server,
-    pub(super) gate: Gate,
-    /// What the log says then.
+    pub(super) gate: AcceptGate,
+    /// The line to log on opening.
     pub(super) line: String,
     /// Set when it is open.
     pub(super) is_open: Arc<AtomicBool>,
     pub(super) failures: UnboundedSender<NodeError>,
 }
 
-impl Door {
-    pub(super) fn new(closed: Closed) -> Door {
-        Door { closed: Rc::new(RefCell::new(Some(closed))), opening: None }
+impl K2vPort {
+    pub(super) fn new(closed: UnopenedPort) -> K2vPort {
+        K2vPort { closed: Rc::new(RefCell::new(Some(closed))), opening: None }
     }
 
-    /// Opens it as soon as the node can serve: at once if it needs nobody else for that.
+    /// Opens the port as soon as the node can serve: at once if it needs no other node.
     pub(super) fn open(&mut self, prober: Prober) {
         if prober.control.status().readiness == Readiness::Alone {
-            return Closed::open(&self.closed);
+            return UnopenedPort::open(&self.closed);
         }
         let closed = Rc::clone(&self.closed);
         let is_empty = !prober.control.snapshot().layout.is_assigned();
@@ -62,11 +64,11 @@ impl Door {
                     "the K2V API opens although requests cannot be served yet: `troupe status` says why"
                 );
             }
-            Closed::open(&closed);
+            UnopenedPort::open(&closed);
         }));
     }
 
-    /// Keeps it closed from now on, if it is. Whether it had been opened.
+    /// Cancels a pending opening. Returns whether the port had been opened.
     pub(super) fn was_opened(&mut self) -> bool {
         if let Some(opening) = self.opening.take() {
             opening.abort();
@@ -75,11 +77,11 @@ impl Door {
     }
 }
 
-impl Closed {
-    fn open(closed: &RefCell<Option<Closed>>) {
-        let Some(Closed { server, gate, line, is_open, failures }) = closed.take() else { return };
+impl UnopenedPort {
+    fn open(closed: &RefCell<Option<UnopenedPort>>) {
+        let Some(UnopenedPort { server, gate, line, is_open, failures }) = closed.take() else { return };
         if let Err(source) = gate.open() {
-            // Without a receiver the node is stopping already.
+            // If the receiver is gone, the node is already stopping.
             let _ = failures.send(NodeError::Server { what: "K2V API", reason: source.to_string() });
             return;
         }
@@ -91,9 +93,9 @@ impl Closed {
 
 /// Returns once every shard can be read and written, or there is nothing to be served yet.
 async fn until_served(prober: Prober) {
-    let mut looks = interval(LOOK_INTERVAL);
+    let mut checks = interval(CHECK_INTERVAL);
     loop {
-        looks.tick().await;
+        checks.tick().await;
         let is_empty = !prober.control.snapshot().layout.is_assigned();
         if prober.control.serves() && (is_empty || prober.clone().ask().await.by_quorum == SHARD_COUNT) {
             return;
@@ -101,7 +103,7 @@ async fn until_served(prober: Prober) {
     }
 }
 
-/// Runs a server until it is stopped. If it ends in another way, as when the system gives it no threads, `failures` is told.
+/// Runs a server until it is stopped. Any other end, such as a failure to start its threads, is sent to `failures`.
 pub(super) fn run(what: &'static str, server: Server, failures: &UnboundedSender<NodeError>) {
     let (server, failures) = (actix_rt::spawn(server), failures.clone());
     actix_rt::spawn(async move {
@@ -111,7 +113,7 @@ pub(super) fn run(what: &'static str, server: Server, failures: &UnboundedSender
             Err(error) if error.is_cancelled() => return,
             Err(_) => "its threads cannot be started".to_owned(),
         };
-        // Without a receiver the node is stopping already.
+        // If the receiver is gone, the node is already stopping.
         let _ = failures.send(NodeError::Server { what, reason });
     });
 }

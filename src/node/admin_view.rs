@@ -1,14 +1,14 @@
-//! What the admin API is told of a running node.
+//! Implements [`NodeView`], the admin API's view of a running node.
 
 use super::removed::removed_by;
-use super::totals::Found;
+use super::totals::CollectedTotals;
 use super::view::StoreView;
 use super::{entropy, metrics, operator, peers, workers};
-use crate::admin::limits::BUCKETS_PER_QUESTION_MAX;
+use crate::admin::limits::BUCKETS_PER_REQUEST_MAX;
 use crate::admin::model::{FreeSpaceResp, PartitionConflicts, RepairType, WorkerInfoResp};
 use crate::admin::{
     BucketUsage, Gauge, LocalAnswer, LocalBucketTotals, LocalBucketTotalsAnswer, LocalCall, LocalServing,
-    NodeView, Peer, Served, SnapshotArchive, UsageError, VariableError, local,
+    NodeView, Peer, ShardAvailability, SnapshotArchive, UsageError, VariableError, local,
 };
 use crate::metrics::{Exposition, Top};
 use futures_util::FutureExt;
@@ -25,17 +25,17 @@ use troupe_actors::replication::ReadError;
 use troupe_actors::store::journalled::NodeStats;
 use troupe_actors::transport::{DiskState, Duplicate, Goodbye, PeerAddr, Transport};
 
-/// Between two tries to count what a bucket holds.
+/// The delay between attempts to count a bucket's usage.
 const USAGE_RETRY: Duration = Duration::from_millis(200);
 
-/// Tries before a caller is told that too few replicas answer: five seconds of them.
+/// Attempts before the call fails because too few replicas respond: five seconds in total.
 const USAGE_TRIES: u32 = 25;
 
 impl NodeView for StoreView {
     fn bucket_usage(&self, bucket: BucketId) -> LocalBoxFuture<'static, Result<BucketUsage, UsageError>> {
         let totals = self.upkeep.totals.clone();
-        // Calls that change a bucket or a permission answer with the usage, too: their change stands by then. Right after the
-        // first layout nodes may take a moment until they vote.
+        // Retry, because calls that change a bucket or a permission also return its usage, and their change is already
+        // applied. Right after the first layout, replicas may need a moment before they can be read.
         let counted = async move {
             let mut tries = interval(USAGE_RETRY);
             for _ in 0..USAGE_TRIES {
@@ -57,7 +57,7 @@ impl NodeView for StoreView {
         let totals = self.upkeep.totals.clone();
         let counted = async move {
             let mut usage = BTreeMap::new();
-            for buckets in buckets.chunks(BUCKETS_PER_QUESTION_MAX) {
+            for buckets in buckets.chunks(BUCKETS_PER_REQUEST_MAX) {
                 let found = totals.find(buckets).await;
                 if found.shards.len() == SHARD_COUNT {
                     usage.extend(found.held);
@@ -82,7 +82,7 @@ impl NodeView for StoreView {
 
     fn bucket_totals(&self, asked: LocalBucketTotals) -> LocalBucketTotalsAnswer {
         let buckets: Vec<BucketId> = asked.buckets.iter().filter_map(|id| id.parse().ok()).collect();
-        let Found { held, shards } = self.upkeep.totals.own(&buckets, &asked.shards);
+        let CollectedTotals { held, shards } = self.upkeep.totals.own(&buckets, &asked.shards);
         let held = held.into_iter().map(|(bucket, usage)| (bucket.to_string(), usage)).collect();
         LocalBucketTotalsAnswer { held, shards }
     }
@@ -100,7 +100,7 @@ impl NodeView for StoreView {
             },
             Gauge { name: "lanes", help: "Stores, each with a writer.", value: self.stores.lanes() as f64 },
         ];
-        // A store that cannot be read has no numbers; what reads items says so.
+        // An unreadable store has no statistics. Item reads report the error.
         let stats: Result<Vec<_>, _> = self.stores.iter().map(|store| store.stats()).collect();
         let Ok(stats) = stats else { return gauges };
         let mut sum = |name, help, of: fn(&NodeStats) -> u64| {
@@ -108,20 +108,24 @@ impl NodeView for StoreView {
         };
         sum("items", "Items, tombstones included.", |store| store.tree.items);
         sum("partitions", "Partitions that hold a value.", |store| store.tree.partitions);
-        sum("store_used_bytes", "Bytes of the store that hold something.", |store| store.tree.used_bytes);
-        sum("store_map_bytes", "What the store may grow to: lmdb_map_size.", |store| store.tree.map_bytes);
-        sum("journal_bytes", "Bytes of the journal that the tree may lack.", |s| s.journal.journal_bytes);
-        sum("journal_max_bytes", "What the journal holds at most.", |s| s.journal.journal_bytes_max);
-        sum("memtable_bytes", "Memory of rows that the tree may lack.", |s| s.journal.memtable_bytes);
-        sum("checkpoint_lag_groups", "Groups that the tree lacks.", |s| s.journal.lag_groups);
+        sum("store_used_bytes", "Bytes of the store that are in use.", |store| store.tree.used_bytes);
+        sum("store_map_bytes", "The maximum size of the store: lmdb_map_size.", |store| store.tree.map_bytes);
+        sum("journal_bytes", "Bytes of the journal that are not checkpointed yet.", |s| {
+            s.journal.journal_bytes
+        });
+        sum("journal_max_bytes", "The capacity of the journal.", |s| s.journal.journal_bytes_max);
+        sum("memtable_bytes", "Memory of rows that are not checkpointed yet.", |s| s.journal.memtable_bytes);
+        sum("checkpoint_lag_groups", "Groups that are not checkpointed yet.", |s| s.journal.lag_groups);
         let mut longest = |name, help, of: fn(&NodeStats) -> Duration| {
             let value = stats.iter().map(of).max().unwrap_or_default().as_secs_f64();
             gauges.push(Gauge { name, help, value });
         };
         longest("checkpoint_seconds", "How long the last checkpoint took.", |s| s.journal.last_checkpoint);
-        longest("checkpoint_lag_seconds", "Age of what the tree lacks.", |s| s.journal.lag);
+        longest("checkpoint_lag_seconds", "Age of the oldest data that is not checkpointed yet.", |s| {
+            s.journal.lag
+        });
         self.peering.gauges(&mut gauges);
-        entropy::add_gauges(&self.entropy, &self.forgetting, &mut gauges);
+        entropy::add_gauges(&self.entropy, &self.tombstone_collector, &mut gauges);
         gauges
     }
 
@@ -151,7 +155,7 @@ impl NodeView for StoreView {
         peers::seen(&self.peering.tcp.links(), &self.membership)
     }
 
-    fn served(&self) -> BoxFuture<'static, Served> {
+    fn served(&self) -> BoxFuture<'static, ShardAvailability> {
         self.prober.clone().ask().boxed()
     }
 
@@ -171,15 +175,16 @@ impl NodeView for StoreView {
         self.peering.tcp.turned_away()
     }
 
-    fn memory_warning(&self) -> Option<String> {
-        let recalls = || {
+    fn data_loss_warning(&self) -> Option<String> {
+        let control_warning = || {
             self.control.status().is_recovering_promises.then(|| {
-                "this node lost its disk, and votes on no change of buckets, keys or the layout until the other nodes that hold shards have told it \
-                 what it had promised: start those that are down. Should they not come back: `troupe repair lost-data`"
+                "this node lost its disk, and votes on no change of buckets, keys or the layout until it has \
+                 recovered its earlier votes from the other storage nodes: start those that are down. If they will \
+                 not come back: `troupe repair lost-data`"
                     .to_owned()
             })
         };
-        self.data_loss.warning().or_else(recalls)
+        self.data_loss.warning().or_else(control_warning)
     }
 
     fn accept_data_loss(&self) -> BoxFuture<'static, ()> {
@@ -201,7 +206,7 @@ impl NodeView for StoreView {
         } else if self.control.snapshot().lacks_role(self.prober.node) {
             Some("the node has no role: give it one with `troupe layout assign` on a node that has one")
         } else if !self.control.serves() {
-            Some("the node has not heard of a majority of the nodes with a role for too long, or never yet")
+            Some("the node has had no recent contact with a majority of the nodes with a role")
         } else if !self.is_open.load(Ordering::Relaxed) {
             Some("the K2V API's port is not open yet")
         } else {
