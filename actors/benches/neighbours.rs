@@ -18,10 +18,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use troupe_actors::causality::{Context, Value};
 use troupe_actors::ids::{BucketId, NodeId, Partition, PartitionKey, SortKey};
+use troupe_actors::limits::JOURNAL_BYTES_MAX;
 use troupe_actors::shard::{ItemWrite, ShardLimits, Shards, WriteError, WritePlan};
+use troupe_actors::store::journalled::{Durability, JournalOptions, NodeStore};
 use troupe_actors::store::lane::LaneHandle;
 use troupe_actors::store::lane::actor::LaneActor;
-use troupe_actors::store::lmdb::{LmdbOptions, LmdbStore};
+use troupe_actors::store::lmdb::LmdbOptions;
 use troupe_actors::store::{CommitError, Epoch, LaneId};
 use troupe_actors::transport::NoPeers;
 
@@ -78,10 +80,14 @@ fn show(what: &str, waits: &[u128]) {
     println!("{what:>16} {:>10.1} {:>10.1} {:>10.1}", at(0.5), at(0.99), at(1.0));
 }
 
-fn start(dir: &Path, lane: &Arbiter, shards: &Arbiter) -> Shards {
+fn open(dir: &Path) -> Arc<NodeStore> {
     let lane_id = LaneId { lane: 0, lanes: 1 };
     let options = LmdbOptions { map_size: 64 << 30, fresh_epoch: Epoch(1), lane: lane_id };
-    let store = Arc::new(LmdbStore::open(dir, &options).unwrap());
+    let journal = JournalOptions { bytes_max: JOURNAL_BYTES_MAX, durability: Durability::Commit };
+    Arc::new(NodeStore::open(dir, &options, journal).unwrap())
+}
+
+fn start(store: Arc<NodeStore>, lane: &Arbiter, shards: &Arbiter) -> Shards {
     let on_broken = Box::new(|cause: &CommitError| panic!("{cause}"));
     let actor = LaneActor::start_on(&lane.handle(), Arc::clone(&store) as _, on_broken);
     let lanes = [(store as _, LaneHandle::new(actor.recipient()))];
@@ -96,20 +102,28 @@ fn main() {
     let dir = tempfile::tempdir_in(folder.map_or_else(std::env::temp_dir, Into::into)).unwrap();
     let heads = ["small writes", "p50 ms", "p99 ms", "max ms"];
     println!("{:>16} {:>10} {:>10} {:>10}", heads[0], heads[1], heads[2], heads[3]);
-    System::new().block_on(async {
-        let (lane, shard) = (Arbiter::new(), Arbiter::new());
-        let shards = start(dir.path(), &lane, &shard);
-        show("alone", &small_writes(&shards, "alone").await);
-        let is_over = Rc::new(Cell::new(false));
-        for partition in 0..HAMMERED_PARTITIONS {
-            for writer in 0..WRITERS_PER_PARTITION {
-                actix_rt::spawn(hammer(shards.clone(), partition, writer, Rc::clone(&is_over)));
-            }
-        }
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        show("beside a hammer", &small_writes(&shards, "beside").await);
-        is_over.set(true);
-        lane.stop();
-        shard.stop();
+    let store = open(dir.path());
+    std::thread::scope(|scope| {
+        scope.spawn(|| store.run_checkpoints().unwrap());
+        System::new().block_on(measure(&store));
+        store.stop_background();
     });
+}
+
+async fn measure(store: &Arc<NodeStore>) {
+    let (lane, shard) = (Arbiter::new(), Arbiter::new());
+    let shards = start(Arc::clone(store), &lane, &shard);
+    show("alone", &small_writes(&shards, "alone").await);
+    let is_over = Rc::new(Cell::new(false));
+    for partition in 0..HAMMERED_PARTITIONS {
+        for writer in 0..WRITERS_PER_PARTITION {
+            actix_rt::spawn(hammer(shards.clone(), partition, writer, Rc::clone(&is_over)));
+        }
+    }
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    show("beside a hammer", &small_writes(&shards, "beside").await);
+    is_over.set(true);
+    lane.stop();
+    shard.stop();
+    lane.join().unwrap();
 }

@@ -17,9 +17,10 @@ use troupe_actors::causality::{Context, Item, Value};
 use troupe_actors::clock::wall_now;
 use troupe_actors::ids::{BucketId, ItemKey, NodeId, Partition, PartitionKey, SortKey};
 use troupe_actors::shard::{Effect, Event, ItemWrite, RequestId, ShardCore, ShardLimits, Shards, WritePlan};
+use troupe_actors::store::journalled::{Durability, JournalOptions, NodeStore};
 use troupe_actors::store::lane::actor::LaneActor;
 use troupe_actors::store::lane::{Fence, LaneHandle};
-use troupe_actors::store::lmdb::{LmdbOptions, LmdbStore};
+use troupe_actors::store::lmdb::LmdbOptions;
 use troupe_actors::store::segments::SegmentDigests;
 use troupe_actors::store::{CommitError, Epoch, LaneId, Snapshot, Store, StoreError, StoreSnapshot, Write};
 use troupe_actors::transport::NoPeers;
@@ -31,7 +32,7 @@ const SENT: &str = "sent ";
 
 /// Commits once; the second commit is announced and never begins.
 struct Stalling {
-    inner: LmdbStore,
+    inner: NodeStore,
     commits: AtomicUsize,
 }
 
@@ -57,6 +58,10 @@ impl Store for Stalling {
         Ok(())
     }
 
+    fn check_free_space(&self) -> Result<(), CommitError> {
+        self.inner.check_free_space()
+    }
+
     fn digests(&self) -> &SegmentDigests {
         self.inner.digests()
     }
@@ -70,13 +75,14 @@ impl Store for Stalling {
     }
 }
 
-fn open(dir: &Path, fresh_epoch: u64) -> LmdbStore {
+fn open(dir: &Path, fresh_epoch: u64) -> NodeStore {
     let options = LmdbOptions {
         map_size: 64 << 20,
         fresh_epoch: Epoch(fresh_epoch),
         lane: LaneId { lane: 0, lanes: 1 },
     };
-    LmdbStore::open(dir, &options).unwrap()
+    NodeStore::open(dir, &options, JournalOptions { bytes_max: 256 << 10, durability: Durability::Commit })
+        .unwrap()
 }
 
 fn partition() -> Partition {

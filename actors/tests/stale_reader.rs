@@ -9,7 +9,9 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use troupe_actors::causality::{Dot, Item, Value};
 use troupe_actors::ids::{ActorId, BucketId, Partition, PartitionKey, SortKey};
-use troupe_actors::store::lmdb::{LmdbOptions, LmdbStore};
+use troupe_actors::store::journalled::{Durability, JournalOptions, NodeStore};
+use troupe_actors::store::lmdb::{LmdbOptions, LmdbTree};
+use troupe_actors::store::tree::Tree;
 use troupe_actors::store::{CommitError, Epoch, LaneId, Position, Store, Write};
 
 const DIR: &str = "TO_BE_READ";
@@ -20,8 +22,8 @@ static VALUE: [u8; 50_000] = [1; 50_000];
 /// Holds a snapshot until this process is killed. Other programs ignore `in-use`, so this one removes it.
 fn read_until_killed(dir: &Path) {
     std::fs::remove_file(dir.join("in-use")).unwrap();
-    let store = LmdbStore::open(dir, &options()).unwrap();
-    let _snapshot = store.snapshot().unwrap();
+    let tree = LmdbTree::open(dir, &options()).unwrap();
+    let _snapshot = tree.view().unwrap();
     println!("{READING}");
     std::io::stdin().read_exact(&mut [0]).unwrap();
 }
@@ -30,8 +32,8 @@ fn options() -> LmdbOptions {
     LmdbOptions { map_size: MAP_BYTES, fresh_epoch: Epoch(1), lane: LaneId { lane: 0, lanes: 1 } }
 }
 
-/// Replaces an item with one of the same size.
-fn replace(store: &LmdbStore, before: &mut Item<'static>) -> Result<(), CommitError> {
+/// Replaces an item with one of the same size, and writes it to the tree.
+fn replace(store: &NodeStore, before: &mut Item<'static>) -> Result<(), CommitError> {
     let mut after = before.clone();
     let time = before.newest_time_of(ActorId(1)) + 1;
     after.write(
@@ -43,7 +45,7 @@ fn replace(store: &LmdbStore, before: &mut Item<'static>) -> Result<(), CommitEr
     let write = Write::put_item(partition, SortKey::new("k").unwrap(), Position(time), before, &after);
     store.commit(&mut std::iter::once(&write))?;
     *before = after;
-    Ok(())
+    store.checkpoint()
 }
 
 #[test]
@@ -52,7 +54,8 @@ fn a_reader_that_was_killed_does_not_fill_the_map() {
         return read_until_killed(Path::new(&dir));
     }
     let dir = tempfile::tempdir().unwrap();
-    let store = LmdbStore::open(dir.path(), &options()).unwrap();
+    let journal = JournalOptions { bytes_max: 256 << 10, durability: Durability::Commit };
+    let store = NodeStore::open(dir.path(), &options(), journal).unwrap();
     let mut item = Item::empty();
     replace(&store, &mut item).unwrap();
 

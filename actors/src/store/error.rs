@@ -102,10 +102,10 @@ pub enum FailureCause {
     #[error("journal: {0}")]
     Journal(#[source] io::Error),
     /// A record did not fit into the journal although its space was checked.
-    #[error("the journal has no room where there was some")]
+    #[error("a record did not fit into the space that was free in the journal")]
     JournalSpace,
     /// The shard's rows have not been verified yet.
-    #[error("its rows were not looked through since the start")]
+    #[error("its rows have not been verified since the start")]
     RowsNotVerified,
     /// A row that the transaction depends on cannot be decoded.
     #[error("a row of keyspace `{keyspace}` is corrupt: key {key}")]

@@ -236,9 +236,7 @@ pub trait Store: Send + Sync + 'static {
     ///
     /// # Errors
     /// The [`CommitError`] that the write would be refused with.
-    fn check_free_space(&self) -> Result<(), CommitError> {
-        Ok(())
-    }
+    fn check_free_space(&self) -> Result<(), CommitError>;
 
     /// The digests of the store's segments, as of its last commit.
     fn digests(&self) -> &SegmentDigests;

@@ -35,6 +35,11 @@ impl Keyspace {
         Keyspace::Values,
     ];
 
+    /// The keyspace's position in [`Keyspace::ALL`].
+    pub(crate) const fn index(self) -> usize {
+        self as usize - 1
+    }
+
     /// The keyspace with this number.
     pub fn of_number(number: u8) -> Option<Keyspace> {
         Keyspace::ALL.into_iter().find(|keyspace| *keyspace as u8 == number)

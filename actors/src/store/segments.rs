@@ -106,17 +106,6 @@ impl SegmentDigests {
         &self.buckets
     }
 
-    /// Reads all of them from the rows of partitions and of names.
-    ///
-    /// # Errors
-    /// [`StoreError`].
-    pub(super) fn rebuild(&self, view: &impl RowView) -> Result<(), StoreError> {
-        match self.rebuild_from(view)? {
-            MetadataScan { unreadable: Some(error), .. } => Err(error),
-            MetadataScan { unreadable: None, .. } => Ok(()),
-        }
-    }
-
     /// Rebuilds the digests and totals from `view`, and computes the metadata checksums. Damaged rows are skipped.
     ///
     /// # Errors

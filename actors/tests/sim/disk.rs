@@ -24,7 +24,7 @@ use troupe_actors::store::epoch::{CloseEvidence, CloseWitness, FileIdentity};
 use troupe_actors::store::journal::{JournalError, JournalHeader};
 pub(crate) use troupe_actors::store::journalled::Durability;
 use troupe_actors::store::journalled::{CheckpointStep, JournalledSnapshot, JournalledStore};
-use troupe_actors::store::memory::{Image, MemorySnapshot, MemoryStore};
+use troupe_actors::store::memory::{Image, MemorySnapshot, MemoryTree};
 use troupe_actors::store::partition::PartitionDelta;
 use troupe_actors::store::rows::{Keyspace, RowChange, RowView};
 use troupe_actors::store::tree::Tree;
@@ -77,7 +77,7 @@ impl Environment {
     ) -> Result<(DiskStore, DiskJournal), JournalError> {
         let tree = DiskTree::new(self.tree.clone(), epoch, Space::plenty(), Arc::clone(fuse));
         let journal = DiskJournal::new(self.journal.clone(), Arc::clone(fuse));
-        let store = JournalledStore::new(tree, journal.clone(), self.header, durability)?;
+        let store = JournalledStore::recover(tree, journal.clone(), self.header, durability)?;
         Ok((store, journal))
     }
 }
@@ -387,7 +387,7 @@ impl Disk {
 
 /// The rows of a tree without one to three that follow each other.
 fn without_some_items(tree: &Image, which: usize) -> Image {
-    let tree = MemoryStore::from_image(tree.clone(), Epoch(0));
+    let tree = MemoryTree::from_image(tree.clone(), Epoch(0));
     let view = tree.view().expect("a store in memory can be read");
     let all = view.range(Keyspace::Items, (Bound::Unbounded, Bound::Unbounded), false);
     let keys = all.expect("a store in memory can be read").filter_map(|row| Some(row.ok()?.0.to_vec()));

@@ -3,7 +3,7 @@
 use crate::fuse::{Done, Fuse, failed};
 use crate::space::Space;
 use std::sync::{Arc, Mutex, MutexGuard};
-use troupe_actors::store::memory::{Image, MemorySnapshot, MemoryStore};
+use troupe_actors::store::memory::{Image, MemorySnapshot, MemoryTree};
 use troupe_actors::store::rows::{Keyspace, RowChange};
 use troupe_actors::store::tree::{SpaceNeed, Tree};
 use troupe_actors::store::{CommitError, Epoch, FailureCause, StoreError};
@@ -11,7 +11,7 @@ use troupe_actors::store::{CommitError, Epoch, FailureCause, StoreError};
 type Meanwhile = Box<dyn FnOnce() + Send>;
 
 pub(crate) struct DiskTree {
-    rows: MemoryStore,
+    rows: MemoryTree,
     space: Mutex<Space>,
     fuse: Arc<Fuse>,
     meanwhile: Mutex<Option<Meanwhile>>,
@@ -20,7 +20,7 @@ pub(crate) struct DiskTree {
 impl DiskTree {
     pub(crate) fn new(image: Image, epoch: Epoch, space: Space, fuse: Arc<Fuse>) -> DiskTree {
         DiskTree {
-            rows: MemoryStore::from_image(image, epoch),
+            rows: MemoryTree::from_image(image, epoch),
             space: Mutex::new(space),
             fuse,
             meanwhile: Mutex::new(None),
@@ -76,11 +76,11 @@ impl Tree for DiskTree {
     }
 
     fn epoch(&self) -> Epoch {
-        Tree::epoch(&self.rows)
+        self.rows.epoch()
     }
 
     fn end_epoch(&self) {
-        Tree::end_epoch(&self.rows);
+        self.rows.end_epoch();
     }
 }
 

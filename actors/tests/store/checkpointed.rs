@@ -1,37 +1,38 @@
-//! A journalled store whose checkpoint is always half way.
+//! A store that runs part of a checkpoint after every commit.
 
 use troupe_actors::store::journalled::NodeStore;
 use troupe_actors::store::segments::SegmentDigests;
 use troupe_actors::store::{CommitError, Epoch, Store, StoreError, StoreSnapshot, Write};
 
-pub(crate) struct Checkpointed(NodeStore);
-
-impl Checkpointed {
-    pub(crate) fn new(store: NodeStore) -> Checkpointed {
-        Checkpointed(store)
-    }
+pub(crate) struct Checkpointed {
+    pub(crate) store: NodeStore,
+    /// The rows that move to the tree after each commit.
+    pub(crate) rows: usize,
 }
 
 impl Store for Checkpointed {
     fn snapshot(&self) -> Result<StoreSnapshot<'_>, StoreError> {
-        Ok(Box::new(self.0.snapshot()?))
+        Ok(Box::new(self.store.snapshot()?))
     }
 
-    /// After each commit one row goes into the tree, so that rows lie in all three places.
     fn commit(&self, writes: &mut dyn Iterator<Item = &Write>) -> Result<(), CommitError> {
-        self.0.commit(writes)?;
-        self.0.checkpoint_step(1).map(drop)
+        self.store.commit(writes)?;
+        self.store.checkpoint_step(self.rows).map(drop)
+    }
+
+    fn check_free_space(&self) -> Result<(), CommitError> {
+        self.store.check_free_space()
     }
 
     fn digests(&self) -> &SegmentDigests {
-        self.0.digests()
+        self.store.digests()
     }
 
     fn epoch(&self) -> Epoch {
-        self.0.epoch()
+        self.store.epoch()
     }
 
     fn end_epoch(&self) {
-        self.0.end_epoch();
+        self.store.end_epoch();
     }
 }

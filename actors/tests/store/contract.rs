@@ -2,7 +2,7 @@
 
 use crate::checkpointed::Checkpointed;
 use crate::counting::counters_equal_a_full_count_whatever_is_written;
-use crate::model::{BUCKET, Model, commit, index, items, key, open, open_journalled, partition};
+use crate::model::{BUCKET, Model, commit, index, items, key, open_journalled, partition};
 use std::ops::{Bound, ControlFlow};
 use std::path::Path;
 use troupe_actors::ids::{ActorId, BucketId, Partition, PartitionKey, ShardIndex};
@@ -29,9 +29,9 @@ macro_rules! contract {
 macro_rules! contracts {
     ($laws:tt) => {
         contract!(memory, |_: &Path| MemoryStore::new(Epoch(1)), $laws);
-        contract!(lmdb, |dir: &Path| open(dir, 1), $laws);
-        contract!(journalled, |dir: &Path| open_journalled(dir, 1), $laws);
-        contract!(checkpointed, |dir: &Path| Checkpointed::new(open_journalled(dir, 1)), $laws);
+        contract!(in_the_memtable, |dir: &Path| open_journalled(dir, 1), $laws);
+        contract!(in_the_tree, |dir: &Path| checkpointed(dir, usize::MAX), $laws);
+        contract!(in_every_layer, |dir: &Path| checkpointed(dir, 1), $laws);
     };
 }
 
@@ -51,6 +51,10 @@ contracts!([
     control_rows_are_listed_by_key,
     counters_equal_a_full_count_whatever_is_written,
 ]);
+
+fn checkpointed(dir: &Path, rows: usize) -> Checkpointed {
+    Checkpointed { store: open_journalled(dir, 1), rows }
+}
 
 fn fresh<S>(open: impl Fn(&Path) -> S) -> (S, tempfile::TempDir) {
     let dir = tempfile::tempdir().unwrap();

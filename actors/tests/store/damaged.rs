@@ -16,10 +16,11 @@ fn damaged() -> MemoryStore {
     commit(&store, &["a", "b", "c"].map(|name| model.put("p", name, Some(b"value"))));
     let mut raw = partition("p").hash.0.to_vec();
     raw.push(b'b');
-    let mut row = store.view().unwrap().row(Keyspace::Items, &raw).unwrap().unwrap().to_vec();
+    let mut row = store.snapshot().unwrap().row(Keyspace::Items, &raw).unwrap().unwrap().to_vec();
     *row.last_mut().unwrap() ^= 1;
     let change = RowChange { keyspace: Keyspace::Items, key: &raw, value: Some(&row) };
-    store.apply(&mut std::iter::once(change)).unwrap();
+    store.checkpoint().unwrap();
+    store.tree().apply(&mut std::iter::once(change)).unwrap();
     store
 }
 

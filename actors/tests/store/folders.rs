@@ -1,9 +1,9 @@
 //! The folders of a node's environments.
 
-use crate::model::{Model, commit, open, options};
+use crate::model::{Model, commit, open_journalled as open, options};
 use std::fs;
 use troupe_actors::store::journalled::{Durability, LanesOptions};
-use troupe_actors::store::lmdb::{FileLoss, LmdbOptions, LmdbStore, OpenError};
+use troupe_actors::store::lmdb::{FileLoss, LmdbOptions, LmdbTree, OpenError};
 use troupe_actors::store::set::StoreSet;
 use troupe_actors::store::{Epoch, LaneId, Store};
 
@@ -21,7 +21,7 @@ fn lanes(lanes_if_new: u16) -> LanesOptions {
 fn a_folder_is_open_once_at_a_time() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path(), 1);
-    let second = LmdbStore::open(dir.path(), &options(2));
+    let second = LmdbTree::open(dir.path(), &options(2));
     assert!(matches!(second, Err(OpenError::InUse { .. })), "{second:?}");
     drop(store);
     open(dir.path(), 3);
@@ -32,7 +32,7 @@ fn an_environment_stays_the_lane_that_it_was_made_as() {
     let dir = tempfile::tempdir().unwrap();
     drop(open(dir.path(), 1));
     let other = LmdbOptions { lane: LaneId { lane: 0, lanes: 2 }, ..options(2) };
-    let refused = LmdbStore::open(dir.path(), &other);
+    let refused = LmdbTree::open(dir.path(), &other);
     assert!(matches!(refused, Err(OpenError::OtherLane { .. })), "{refused:?}");
 }
 
@@ -40,7 +40,7 @@ fn an_environment_stays_the_lane_that_it_was_made_as() {
 fn a_file_that_is_no_store_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("data.mdb"), vec![b'x'; 40_000]).unwrap();
-    let refused = LmdbStore::open(dir.path(), &options(1));
+    let refused = LmdbTree::open(dir.path(), &options(1));
     assert!(matches!(refused, Err(OpenError::Lost { loss: FileLoss::Damaged, .. })), "{refused:?}");
 }
 
@@ -66,12 +66,13 @@ fn the_number_of_lanes_is_chosen_once() {
 fn a_store_reports_its_size() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path(), 1);
-    let empty = store.stats().unwrap();
+    let empty = store.stats().unwrap().tree;
     assert_eq!((empty.map_bytes, empty.items, empty.partitions), (64 << 20, 0, 0));
     let mut model = Model::default();
     let writes: Vec<_> = (0..100).map(|n| model.put("p", &format!("{n}"), Some(&[1; 10_000]))).collect();
     commit(&store, &writes);
-    let full = store.stats().unwrap();
+    store.checkpoint().unwrap();
+    let full = store.stats().unwrap().tree;
     assert_eq!((full.items, full.partitions), (100, 1));
     assert!(full.used_bytes - empty.used_bytes >= 1_000_000 && full.used_bytes <= full.file_bytes);
     assert!(full.file_bytes < full.map_bytes);
@@ -85,8 +86,9 @@ fn the_file_grows_ahead_so_that_few_transactions_extend_it() {
     let mut lengths = std::collections::BTreeSet::new();
     for n in 0..500 {
         commit(&store, &[model.put("p", &format!("{n}"), Some(&[1; 3000]))]);
+        store.checkpoint().unwrap();
         let length = fs::metadata(dir.path().join("data.mdb")).unwrap().len();
-        assert!(length >= store.stats().unwrap().file_bytes);
+        assert!(length >= store.stats().unwrap().tree.file_bytes);
         lengths.insert(length);
     }
     assert!(lengths.len() < 10, "it grew {} times", lengths.len());

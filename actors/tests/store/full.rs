@@ -4,15 +4,15 @@ use crate::model::{JOURNAL, Model, commit, options};
 use std::path::Path;
 use std::process::Command;
 use troupe_actors::causality::Item;
-use troupe_actors::store::journalled::{JournalOptions, NodeStore};
-use troupe_actors::store::lmdb::{LmdbOptions, LmdbStore};
+use troupe_actors::store::journalled::{JournalOptions, JournalledStore, NodeStore};
+use troupe_actors::store::lmdb::{LmdbOptions, LmdbTree};
 use troupe_actors::store::{CommitError, Store, Write};
 
 const VALUE: [u8; 600] = [0x5a; 600];
 const GROUP: usize = 50;
 
 /// Writes groups until one is refused.
-fn fill<S: Store>(store: &S, model: &mut Model, round: usize) -> CommitError {
+fn fill(store: &impl Store, model: &mut Model, round: usize) -> CommitError {
     for group in 0..100_000 {
         let names: Vec<_> =
             (0..GROUP).map(|n| (format!("p{}", n % 7), format!("{round}-{group}-{n:03}"))).collect();
@@ -29,7 +29,7 @@ fn fill<S: Store>(store: &S, model: &mut Model, round: usize) -> CommitError {
 }
 
 /// Deletes every item, a few at a time.
-fn empty<S: Store>(store: &S, model: &mut Model) -> usize {
+fn empty(store: &impl Store, model: &mut Model) -> usize {
     let names: Vec<_> = (0..7)
         .map(|partition| format!("p{partition}"))
         .flat_map(|name| {
@@ -45,7 +45,7 @@ fn empty<S: Store>(store: &S, model: &mut Model) -> usize {
 }
 
 /// Fills, reads, reopens and empties the store, three times.
-fn check<S: Store>(open: impl Fn() -> S, expected: &CommitError) {
+fn check(open: impl Fn() -> NodeStore, expected: &CommitError) {
     let mut store = open();
     let mut model = Model::default();
     for round in 0..3 {
@@ -61,58 +61,15 @@ fn check<S: Store>(open: impl Fn() -> S, expected: &CommitError) {
     }
 }
 
-macro_rules! stories {
-    ($module:ident, $store:ty) => {
-        mod $module {
-            use super::*;
-
-            #[test]
-            fn a_full_map_refuses_what_grows_and_takes_deletions() {
-                super::a_full_map_refuses_what_grows_and_takes_deletions::<$store>();
-            }
-
-            #[test]
-            fn tombstones_for_unwritten_keys_fill_the_map_but_not_the_reserve() {
-                super::tombstones_for_unwritten_keys_fill_the_map_but_not_the_reserve::<$store>();
-            }
-
-            #[test]
-            fn a_full_disk_refuses_what_grows_and_takes_deletions() {
-                super::a_full_disk_refuses_what_grows_and_takes_deletions::<$store>();
-            }
-
-            #[test]
-            fn a_disk_that_others_filled_takes_deletions_and_inserts_once_they_leave() {
-                super::a_disk_that_others_filled_takes_deletions_and_inserts_once_they_leave::<$store>();
-            }
-        }
-    };
-}
-
-stories!(lmdb, LmdbStore);
-stories!(journalled, NodeStore);
-
-/// A store that is opened in a folder.
-trait Opened: Store + Sized {
-    fn open_in(dir: &Path, options: &LmdbOptions) -> Self;
-}
-
-impl Opened for LmdbStore {
-    fn open_in(dir: &Path, options: &LmdbOptions) -> LmdbStore {
-        LmdbStore::open(dir, options).unwrap()
-    }
-}
-
-impl Opened for NodeStore {
-    fn open_in(dir: &Path, options: &LmdbOptions) -> NodeStore {
-        NodeStore::open(dir, options, JOURNAL).unwrap()
-    }
+fn open(dir: &Path, options: &LmdbOptions) -> NodeStore {
+    NodeStore::open(dir, options, JOURNAL).unwrap()
 }
 
 /// Regression: such a tombstone adds a row but did not count as growth, so tombstones used up the reserve.
-fn tombstones_for_unwritten_keys_fill_the_map_but_not_the_reserve<S: Opened>() {
+#[test]
+fn tombstones_for_unwritten_keys_fill_the_map_but_not_the_reserve() {
     let dir = tempfile::tempdir().unwrap();
-    let store = S::open_in(dir.path(), &LmdbOptions { map_size: 4 << 20, ..options(1) });
+    let store = open(dir.path(), &LmdbOptions { map_size: 4 << 20, ..options(1) });
     let mut model = Model::default();
     let values: Vec<_> = (0..100).map(|n| model.put("p0", &format!("{n:03}"), Some(&VALUE))).collect();
     commit(&store, &values);
@@ -129,10 +86,11 @@ fn tombstones_for_unwritten_keys_fill_the_map_but_not_the_reserve<S: Opened>() {
     model.check(&store);
 }
 
-fn a_full_map_refuses_what_grows_and_takes_deletions<S: Opened>() {
+#[test]
+fn a_full_map_refuses_what_grows_and_takes_deletions() {
     let dir = tempfile::tempdir().unwrap();
     let options = LmdbOptions { map_size: 4 << 20, ..options(1) };
-    check(|| S::open_in(dir.path(), &options), &CommitError::MapFull);
+    check(|| open(dir.path(), &options), &CommitError::MapFull);
 }
 
 /// A file system of its own, a few MiB large.
@@ -170,15 +128,17 @@ impl Drop for SmallDisk {
     }
 }
 
-fn a_full_disk_refuses_what_grows_and_takes_deletions<S: Opened>() {
+#[test]
+fn a_full_disk_refuses_what_grows_and_takes_deletions() {
     if let Some(disk) = SmallDisk::mount() {
-        check(|| S::open_in(&disk.0.path().join("store"), &options(1)), &CommitError::DiskFull);
+        check(|| open(&disk.0.path().join("store"), &options(1)), &CommitError::DiskFull);
     }
 }
 
-fn a_disk_that_others_filled_takes_deletions_and_inserts_once_they_leave<S: Opened>() {
+#[test]
+fn a_disk_that_others_filled_takes_deletions_and_inserts_once_they_leave() {
     let Some(disk) = SmallDisk::mount() else { return };
-    let store = S::open_in(&disk.0.path().join("store"), &options(1));
+    let store = open(&disk.0.path().join("store"), &options(1));
     let mut model = Model::default();
     let writes: Vec<_> = (0..500).map(|n| model.put("p1", &format!("{n:03}"), Some(&VALUE))).collect();
     commit(&store, &writes);
@@ -233,11 +193,11 @@ fn what_was_acknowledged_reaches_the_tree_of_a_disk_that_others_fill_meanwhile()
 fn a_store_opens_on_a_disk_that_others_filled() {
     let Some(disk) = SmallDisk::mount() else { return };
     let dir = disk.0.path().join("store");
-    drop(LmdbStore::open(&dir, &options(1)).unwrap());
+    drop(LmdbTree::open(&dir, &options(1)).unwrap());
     // Nothing is left but the reserve.
     let filler = disk.0.path().join("stranger");
     assert!(std::fs::write(&filler, vec![1; 8 << 20]).is_err());
-    let store = LmdbStore::open(&dir, &options(2)).unwrap();
+    let store = JournalledStore::over(LmdbTree::open(&dir, &options(2)).unwrap()).unwrap();
     assert!(!dir.join("reserve").exists(), "opening took no room");
     assert_eq!(fill(&store, &mut Model::default(), 0), CommitError::DiskFull);
     std::fs::remove_file(&filler).unwrap();

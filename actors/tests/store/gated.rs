@@ -34,6 +34,10 @@ impl Store for GatedStore {
         self.inner.commit(&mut writes.into_iter())
     }
 
+    fn check_free_space(&self) -> Result<(), CommitError> {
+        self.inner.check_free_space()
+    }
+
     fn digests(&self) -> &SegmentDigests {
         self.inner.digests()
     }

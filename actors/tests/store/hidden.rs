@@ -47,6 +47,7 @@ fn of_one_shard() -> (MemoryStore, Vec<Partition>) {
     for name in &names {
         commit(&store, &NAMES.map(|sort_key| model.put(name, sort_key, Some(b"value"))));
     }
+    store.checkpoint().unwrap();
     let mut partitions: Vec<Partition> = names.iter().map(|name| partition(name)).collect();
     partitions.sort_by_key(|partition| partition.hash);
     (store, partitions)
@@ -58,7 +59,7 @@ fn the_row_check_finds_any_hidden_item_and_corrects_its_partition() {
     for (hidden, sort_key) in partitions.iter().flat_map(|partition| NAMES.map(|name| (partition, name))) {
         let (store, _) = of_one_shard();
         assert_eq!(lacking(&store, hidden.shard()), []);
-        change(&store, Keyspace::Items, &item_key(hidden, sort_key), None);
+        change(store.tree(), Keyspace::Items, &item_key(hidden, sort_key), None);
         let recounts = lacking(&store, hidden.shard());
         assert!(
             matches!(&recounts[..], [Write::Recount { partition, .. }] if partition == hidden),
@@ -74,16 +75,16 @@ fn the_row_check_finds_any_hidden_item_and_corrects_its_partition() {
 fn a_row_whose_content_is_damaged_is_not_missing_and_one_under_another_key_is() {
     let (store, partitions) = of_one_shard();
     let (place, shard) = (item_key(&partitions[1], "b"), partitions[1].shard());
-    let row = store.view().unwrap().row(Keyspace::Items, &place).unwrap().unwrap().to_vec();
+    let row = store.snapshot().unwrap().row(Keyspace::Items, &place).unwrap().unwrap().to_vec();
     let mut damaged = row.clone();
     *damaged.last_mut().unwrap() ^= 4;
-    change(&store, Keyspace::Items, &place, Some(&damaged));
+    change(store.tree(), Keyspace::Items, &place, Some(&damaged));
     assert_eq!(lacking(&store, shard), []);
     for other in [item_key(&partitions[1], "c2"), item_key(&partition("never written"), "b")] {
-        change(&store, Keyspace::Items, &place, None);
-        change(&store, Keyspace::Items, &other, Some(&row));
+        change(store.tree(), Keyspace::Items, &place, None);
+        change(store.tree(), Keyspace::Items, &other, Some(&row));
         assert_eq!(lacking(&store, shard).len(), 1);
-        change(&store, Keyspace::Items, &other, None);
+        change(store.tree(), Keyspace::Items, &other, None);
     }
 }
 
@@ -91,14 +92,15 @@ fn a_row_whose_content_is_damaged_is_not_missing_and_one_under_another_key_is() 
 fn an_item_whose_partition_key_is_lost_is_removed() {
     let (store, partitions) = of_one_shard();
     for nameless in [&partitions[0], &partitions[3]] {
-        change(&store, Keyspace::Names, &nameless.hash.0, None);
-        change(&store, Keyspace::Partitions, &index_key(nameless), None);
+        change(store.tree(), Keyspace::Names, &nameless.hash.0, None);
+        change(store.tree(), Keyspace::Partitions, &index_key(nameless), None);
         let removals = lacking(&store, nameless.shard());
         assert_eq!(removals.len(), NAMES.len());
         commit(&store, &removals);
+        store.checkpoint().unwrap();
         assert_eq!(lacking(&store, nameless.shard()), []);
         let left = |sort_key| item_key(nameless, sort_key);
-        let view = store.view().unwrap();
+        let view = store.snapshot().unwrap();
         assert!(NAMES.iter().all(|name| view.row(Keyspace::Items, &left(name)).unwrap().is_none()));
     }
 }

@@ -10,7 +10,7 @@ use troupe_actors::causality::Item;
 use troupe_actors::store::journal::{JournalError, JournalHeader};
 use troupe_actors::store::journalled::{CheckpointStep, Durability, JournalledStore, NodeStore};
 use troupe_actors::store::lmdb::OpenError;
-use troupe_actors::store::memory::MemoryStore;
+use troupe_actors::store::memory::MemoryTree;
 use troupe_actors::store::tree::{SpaceNeed, Tree};
 use troupe_actors::store::{Epoch, Snapshot, Store};
 
@@ -80,8 +80,8 @@ fn a_group_larger_than_the_journal_goes_to_the_tree_after_all_before_it() {
 fn a_commit_whose_sync_failed_is_not_the_last_commit() {
     let header = JournalHeader { environment: 7, capacity: 32 << 10 };
     let file = RecordedFile::new(header);
-    let tree = MemoryStore::new(Epoch(1));
-    let store = JournalledStore::new(tree, file.clone(), header, Durability::Commit).unwrap();
+    let tree = MemoryTree::new(Epoch(1));
+    let store = JournalledStore::recover(tree, file.clone(), header, Durability::Commit).unwrap();
     let mut model = Model::default();
     commit(&store, &[model.put("p", "1", Some(b"stored"))]);
     file.breaks();

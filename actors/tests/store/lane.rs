@@ -1,7 +1,7 @@
 //! The lane as a running actor: its answers match what the store holds.
 
 use crate::gated::GatedStore;
-use crate::model::{Model, open};
+use crate::model::{JOURNAL, Model, open_journalled as open};
 use actix::{Arbiter, System};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,9 +9,10 @@ use tokio::sync::mpsc;
 use troupe_actors::causality::{Context, Dot, Item, Value};
 use troupe_actors::ids::{ActorId, ItemKey, Partition, ShardIndex, SortKey};
 use troupe_actors::limits::{LANE_BATCHES_MAX, LANE_BYTES_MAX};
+use troupe_actors::store::journalled::NodeStore;
 use troupe_actors::store::lane::actor::{Drain, LaneActor};
 use troupe_actors::store::lane::{BatchId, Fence, LaneHandle, Owner, Persist, PersistError, Persisted};
-use troupe_actors::store::lmdb::{LmdbOptions, LmdbStore};
+use troupe_actors::store::lmdb::LmdbOptions;
 use troupe_actors::store::memory::MemoryStore;
 use troupe_actors::store::{
     CommitError, Epoch, Failure, FailureCause, Position, ShardMeta, Snapshot, Store, Write,
@@ -126,11 +127,11 @@ fn a_batch_after_a_refused_one_is_refused_and_the_next_fence_is_accepted() {
         |_| (),
         async |lane| {
             let (sender, mut answers) = TestSender::new(&lane);
-            store.fail(Some(CommitError::MapFull));
+            store.tree().fail(Some(CommitError::MapFull));
             sender.send(1);
             let full = Err(PersistError::Full(CommitError::MapFull));
             assert_eq!(answers.next().await, Some((1, full)));
-            store.fail(None);
+            store.tree().fail(None);
             sender.send(2);
             assert_eq!(answers.next().await, Some((2, Err(PersistError::Fenced))));
             let shard = partition().shard();
@@ -173,11 +174,11 @@ fn a_broken_store_is_reported_and_takes_nothing_more() {
     let on_broken = move |failure: &CommitError| report.send(failure.clone()).unwrap();
     with_lane(&store, on_broken, async |lane| {
         let (sender, mut answers) = TestSender::new(&lane);
-        store.fail(Some(CommitError::Broken(eio.clone())));
+        store.tree().fail(Some(CommitError::Broken(eio.clone())));
         for batch in [1, 2] {
             sender.send(batch);
             assert_eq!(answers.next().await, Some((batch, Err(PersistError::Broken(eio.clone())))));
-            store.fail(None);
+            store.tree().fail(None);
         }
     });
     assert_eq!(reported.iter().collect::<Vec<_>>(), [CommitError::Broken(eio)]);
@@ -304,10 +305,10 @@ impl Node {
         kept
     }
 
-    /// Puts ten items into each of 200 partitions, and removes the refused ones from the model.
+    /// Puts two items into each of 200 partitions, and removes the refused ones from the model.
     async fn put(&mut self, model: &mut Model, round: usize) -> usize {
         let names: Vec<_> = (0..200).map(|number| format!("p{number}")).collect();
-        let sort_keys: Vec<_> = (0..10).map(|number| format!("{round}-{number}")).collect();
+        let sort_keys: Vec<_> = (0..2).map(|number| format!("{round}-{number}")).collect();
         let put = |name: &String, model: &mut Model| {
             sort_keys.iter().map(|sort_key| model.put(name, sort_key, Some(&[1; 900]))).collect()
         };
@@ -324,7 +325,7 @@ impl Node {
 fn a_lane_over_a_full_map_loses_nothing_and_recovers_by_deletions() {
     let dir = tempfile::tempdir().unwrap();
     let small = LmdbOptions { map_size: 4 << 20, ..crate::model::options(1) };
-    let store = Arc::new(LmdbStore::open(dir.path(), &small).unwrap());
+    let store = Arc::new(NodeStore::open(dir.path(), &small, JOURNAL).unwrap());
     let mut model = Model::default();
     with_lane(
         &store,
@@ -353,5 +354,5 @@ fn a_lane_over_a_full_map_loses_nothing_and_recovers_by_deletions() {
         },
     );
     drop(store);
-    model.check(&LmdbStore::open(dir.path(), &small).unwrap());
+    model.check(&NodeStore::open(dir.path(), &small, JOURNAL).unwrap());
 }

@@ -1,10 +1,10 @@
 //! A store whose files are lost is refused, and not recreated empty.
 
-use crate::model::{Model, commit, open, options};
+use crate::model::{Model, commit, open_journalled as open, options};
 use std::fs::{self, File};
 use std::path::Path;
 use troupe_actors::store::journalled::{Durability, LanesOptions};
-use troupe_actors::store::lmdb::{FileLoss, LmdbStore, OpenError};
+use troupe_actors::store::lmdb::{FileLoss, LmdbTree, OpenError};
 use troupe_actors::store::set::StoreSet;
 use troupe_actors::store::{Epoch, Store};
 
@@ -98,14 +98,15 @@ fn a_store_file_that_was_cut_short_is_refused_before_it_is_mapped() {
     let mut model = Model::default();
     let writes: Vec<_> = (0..300).map(|n| model.put("p", &format!("{n}"), Some(&[1; 9000]))).collect();
     commit(&store, &writes);
-    let needed_bytes = store.stats().unwrap().file_bytes;
+    store.checkpoint().unwrap();
+    let needed_bytes = store.stats().unwrap().tree.file_bytes;
     drop(store);
 
     let data = dir.path().join("data.mdb");
     let whole = fs::read(&data).unwrap();
     for bytes in [1, 151, 152, 4096, 8192, 100_000, needed_bytes / 2, needed_bytes - 1] {
         truncate(&data, bytes);
-        let error = LmdbStore::open(dir.path(), &options(2)).unwrap_err();
+        let error = LmdbTree::open(dir.path(), &options(2)).unwrap_err();
         let OpenError::Lost { loss: FileLoss::Short { bytes: found, needed_bytes: needed }, .. } = error
         else {
             panic!("{bytes}: {error}")

@@ -7,7 +7,7 @@ use troupe_actors::causality::{Context, Dot, Item, Value};
 use troupe_actors::ids::{ActorId, BucketId, ItemKey, Partition, PartitionKey, ShardIndex, SortKey};
 use troupe_actors::store::counters::PartitionCounters;
 use troupe_actors::store::journalled::{Durability, JournalOptions, NodeStore};
-use troupe_actors::store::lmdb::{LmdbOptions, LmdbStore};
+use troupe_actors::store::lmdb::LmdbOptions;
 use troupe_actors::store::partition::{PartitionState, StoredPartition};
 use troupe_actors::store::range::KeyRange;
 use troupe_actors::store::segments::Segment;
@@ -19,10 +19,6 @@ pub(crate) const BUCKET: BucketId = BucketId([1; 32]);
 
 pub(crate) fn options(fresh_epoch: u64) -> LmdbOptions {
     LmdbOptions { map_size: 64 << 20, fresh_epoch: Epoch(fresh_epoch), lane: LaneId { lane: 0, lanes: 1 } }
-}
-
-pub(crate) fn open(dir: &Path, fresh_epoch: u64) -> LmdbStore {
-    LmdbStore::open(dir, &options(fresh_epoch)).unwrap()
 }
 
 pub(crate) const JOURNAL: JournalOptions =

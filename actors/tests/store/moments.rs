@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use troupe_actors::mutation::{Mutation, turn_on};
 use troupe_actors::store::journal::JournalHeader;
 use troupe_actors::store::journalled::{Durability, JournalledStore};
-use troupe_actors::store::memory::{MemorySnapshot, MemoryStore};
+use troupe_actors::store::memory::{MemorySnapshot, MemoryTree};
 use troupe_actors::store::rows::RowChange;
 use troupe_actors::store::tree::{SpaceNeed, Tree};
 use troupe_actors::store::{CommitError, Epoch, StoreError, Write};
@@ -16,7 +16,7 @@ type Interrupted = JournalledStore<InterruptedTree, RecordedFile>;
 
 /// A tree that runs a callback before its next view.
 struct InterruptedTree {
-    tree: MemoryStore,
+    tree: MemoryTree,
     store: Arc<OnceLock<Arc<Interrupted>>>,
     meanwhile: Mutex<Option<Meanwhile>>,
 }
@@ -41,11 +41,11 @@ impl Tree for InterruptedTree {
     }
 
     fn epoch(&self) -> Epoch {
-        Tree::epoch(&self.tree)
+        self.tree.epoch()
     }
 
     fn end_epoch(&self) {
-        Tree::end_epoch(&self.tree);
+        self.tree.end_epoch();
     }
 }
 
@@ -55,12 +55,13 @@ fn check(rows_before: usize, steps_meanwhile: usize) {
     let header = JournalHeader { environment: 7, capacity: 64 << 10 };
     let place = Arc::new(OnceLock::new());
     let tree = InterruptedTree {
-        tree: MemoryStore::new(Epoch(1)),
+        tree: MemoryTree::new(Epoch(1)),
         store: Arc::clone(&place),
         meanwhile: Mutex::new(None),
     };
-    let store =
-        Arc::new(JournalledStore::new(tree, RecordedFile::new(header), header, Durability::Commit).unwrap());
+    let store = Arc::new(
+        JournalledStore::recover(tree, RecordedFile::new(header), header, Durability::Commit).unwrap(),
+    );
     place.set(Arc::clone(&store)).ok().unwrap();
     let mut model = Model::default();
     let mut group = |value: &[u8]| -> Vec<Write> {
@@ -90,7 +91,8 @@ fn a_relaxed_journal_is_synced_in_the_background() {
     let header = JournalHeader { environment: 7, capacity: 64 << 10 };
     let file = RecordedFile::new(header);
     let store =
-        JournalledStore::new(MemoryStore::new(Epoch(1)), file.clone(), header, Durability::Relaxed).unwrap();
+        JournalledStore::recover(MemoryTree::new(Epoch(1)), file.clone(), header, Durability::Relaxed)
+            .unwrap();
     let is_synced = || file.state().1.is_empty();
     commit(&store, &[Model::default().put("p", "s", Some(b"v"))]);
     assert!(!is_synced(), "a commit waits for no sync");
@@ -108,7 +110,8 @@ fn no_row_of_a_relaxed_journal_reaches_the_tree_before_its_record_is_synced() {
     let header = JournalHeader { environment: 7, capacity: 64 << 10 };
     let file = RecordedFile::new(header);
     let store =
-        JournalledStore::new(MemoryStore::new(Epoch(1)), file.clone(), header, Durability::Relaxed).unwrap();
+        JournalledStore::recover(MemoryTree::new(Epoch(1)), file.clone(), header, Durability::Relaxed)
+            .unwrap();
     commit(&store, &[Model::default().put("p", "s", Some(b"v"))]);
     store.checkpoint_step(1).unwrap();
     assert!(file.state().1.is_empty());

@@ -6,7 +6,7 @@ use crate::recorded::RecordedFile;
 use std::sync::atomic::{AtomicBool, Ordering};
 use troupe_actors::store::journal::JournalHeader;
 use troupe_actors::store::journalled::{Durability, JournalledStore};
-use troupe_actors::store::memory::{MemorySnapshot, MemoryStore};
+use troupe_actors::store::memory::{MemorySnapshot, MemoryTree};
 use troupe_actors::store::rows::RowChange;
 use troupe_actors::store::tree::{SpaceNeed, Tree};
 use troupe_actors::store::{CommitError, Epoch, FailureCause, Snapshot, Store, StoreError, Write};
@@ -14,7 +14,7 @@ use troupe_actors::store::{CommitError, Epoch, FailureCause, Snapshot, Store, St
 const HEADER: JournalHeader = JournalHeader { environment: 7, capacity: 32 << 10 };
 
 struct TroubledTree {
-    tree: MemoryStore,
+    tree: MemoryTree,
     is_full: AtomicBool,
     /// The next transaction fails once it is on the disk.
     fails_late: AtomicBool,
@@ -43,21 +43,21 @@ impl Tree for TroubledTree {
     }
 
     fn epoch(&self) -> Epoch {
-        Tree::epoch(&self.tree)
+        self.tree.epoch()
     }
 
     fn end_epoch(&self) {
-        Tree::end_epoch(&self.tree);
+        self.tree.end_epoch();
     }
 }
 
 fn store() -> JournalledStore<TroubledTree, RecordedFile> {
-    open(MemoryStore::new(Epoch(1)), RecordedFile::new(HEADER))
+    open(MemoryTree::new(Epoch(1)), RecordedFile::new(HEADER))
 }
 
-fn open(tree: MemoryStore, file: RecordedFile) -> JournalledStore<TroubledTree, RecordedFile> {
+fn open(tree: MemoryTree, file: RecordedFile) -> JournalledStore<TroubledTree, RecordedFile> {
     let tree = TroubledTree { tree, is_full: AtomicBool::new(false), fails_late: AtomicBool::new(false) };
-    JournalledStore::new(tree, file, HEADER, Durability::Commit).unwrap()
+    JournalledStore::recover(tree, file, HEADER, Durability::Commit).unwrap()
 }
 
 /// Deletes items, one group each, until a group is refused.
@@ -121,7 +121,7 @@ fn a_writer_that_waits_for_journal_space_fails_when_the_tree_is_full() {
 #[test]
 fn a_tree_that_failed_takes_nothing_more_before_the_next_start() {
     let file = RecordedFile::new(HEADER);
-    let store = open(MemoryStore::new(Epoch(1)), file.clone());
+    let store = open(MemoryTree::new(Epoch(1)), file.clone());
     let mut model = Model::default();
     (0..5).for_each(|n| commit(&store, &[model.put("p", &n.to_string(), Some(b"v"))]));
     store.tree().fails_late.store(true, Ordering::Release);
@@ -132,7 +132,7 @@ fn a_tree_that_failed_takes_nothing_more_before_the_next_start() {
     assert_eq!(store.checkpoint(), failed.clone().map(|_| ()));
     let refused = store.commit(&mut std::iter::once(&model.clone().put("p", "5", Some(b"v"))));
     assert_eq!(refused, failed.map(|_| ()));
-    let store = open(MemoryStore::from_image(store.tree().tree.image(), Epoch(2)), file);
+    let store = open(MemoryTree::from_image(store.tree().tree.image(), Epoch(2)), file);
     model.check(&store);
     let shard = key("p", "0").partition.shard();
     assert_eq!(store.snapshot().unwrap().shard_meta(shard), Ok(None), "nothing was lost of it");

@@ -62,17 +62,17 @@ async fn a_change_is_in_the_snapshot_once_it_is_answered_and_survives_a_restart(
 async fn a_full_disk_refuses_changes_and_keeps_the_epoch() {
     let disk = disk();
     let control = started(&disk).await;
-    disk.fail(Some(CommitError::DiskFull));
+    disk.tree().fail(Some(CommitError::DiskFull));
     let refused = control.change(create_bucket(BUCKET, "photos")).await;
     assert_eq!(refused, Err(ControlError::NotStored(CommitError::DiskFull)));
     assert!(control.snapshot().buckets().is_empty());
-    assert!(!disk.epoch_ends(), "no dot was minted for it");
+    assert!(!disk.tree().epoch_ends(), "no dot was minted for it");
 }
 
 #[actix::test]
 async fn a_node_whose_disk_is_full_at_its_first_start_says_so() {
     let disk = disk();
-    disk.fail(Some(CommitError::DiskFull));
+    disk.tree().fail(Some(CommitError::DiskFull));
     let error = start(&disk).await.0.unwrap_err();
     assert!(matches!(error, StartError::Persist(PersistError::Full(CommitError::DiskFull))), "{error}");
 }
@@ -95,12 +95,12 @@ async fn a_store_that_breaks_under_a_change_is_reported_as_under_an_item() {
     let (control, mut reported) = start(&disk).await;
     let control = founded(control.unwrap()).await;
     let eio = Failure::from(FailureCause::Io(std::io::Error::other("EIO")));
-    disk.fail(Some(CommitError::Broken(eio.clone())));
+    disk.tree().fail(Some(CommitError::Broken(eio.clone())));
     let unknown = control.change(create_bucket(BUCKET, "photos")).await;
     assert_eq!(unknown, Err(ControlError::Unknown(PersistError::Broken(eio.clone()))));
     assert_eq!(reported.recv().await, Some(CommitError::Broken(eio)));
 
-    disk.fail(None);
+    disk.tree().fail(None);
     let afterwards = control.change(create_bucket(BUCKET, "photos")).await;
     assert!(
         matches!(afterwards, Err(ControlError::Unknown(_))),

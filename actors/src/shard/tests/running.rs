@@ -4,8 +4,9 @@ use super::*;
 use crate::ids::ActorId;
 use crate::limits::{SHARD_BYTES_IN_FLIGHT_MAX, SHARD_YIELD_MESSAGES};
 use crate::shard::mail::Request;
+use crate::store::journalled::{Durability, JournalOptions, NodeStore};
 use crate::store::lane::{LaneHandle, Persist, PersistAll, Persisted};
-use crate::store::lmdb::{LmdbOptions, LmdbStore};
+use crate::store::lmdb::LmdbOptions;
 use crate::store::memory::MemoryStore;
 use crate::store::rows::{Keyspace, RowChange};
 use crate::store::tree::Tree;
@@ -76,15 +77,17 @@ fn enqueue(shards: &Shards, write: ItemWrite) -> oneshot::Receiver<Result<(), Wr
 #[test]
 fn a_shard_whose_row_is_damaged_starts_without_a_vote() {
     let dir = tempfile::tempdir().unwrap();
+    let journal = JournalOptions { bytes_max: 64 << 10, durability: Durability::Commit };
     let options =
         LmdbOptions { map_size: 8 << 20, fresh_epoch: Epoch(1), lane: LaneId { lane: 0, lanes: 1 } };
-    let store = LmdbStore::open(dir.path(), &options).unwrap();
+    let store = NodeStore::open(dir.path(), &options, journal).unwrap();
     let mut shards = ShardIndex::all();
     let (damaged, intact) = (shards.next().unwrap(), shards.next().unwrap());
     let actor = 0x7e57_7e57_7e57_7e57_u64;
     let put =
         |shard, actor| Write::PutShardMeta { shard, meta: ShardMeta::new(Epoch(1), vec![ActorId(actor)], 5) };
     store.commit(&mut [put(damaged, actor), put(intact, 1)].iter()).unwrap();
+    store.checkpoint().unwrap();
     drop(store);
     let path = dir.path().join("data.mdb");
     let mut data = std::fs::read(&path).unwrap();
@@ -95,7 +98,7 @@ fn a_shard_whose_row_is_damaged_starts_without_a_vote() {
     places.into_iter().for_each(|at| data[at] ^= 1);
     std::fs::write(&path, data).unwrap();
 
-    let store = LmdbStore::open(dir.path(), &options).unwrap();
+    let store = NodeStore::open(dir.path(), &options, journal).unwrap();
     assert!(matches!(store.snapshot().unwrap().shard_meta(damaged), Err(StoreError::Corrupt { .. })));
     System::new().block_on(async {
         let (shards, _batches) = start_over(store, ShardLimits::default());
@@ -217,7 +220,8 @@ fn hiding() -> (MemoryStore, ShardIndex) {
     let hash = write_to("p", "hidden", b"").partition.hash;
     let key = [&hash.0[..], b"hidden"].concat();
     let hidden = RowChange { keyspace: Keyspace::Items, key: &key, value: None };
-    Tree::apply(&store, &mut std::iter::once(hidden)).unwrap();
+    store.checkpoint().unwrap();
+    store.tree().apply(&mut std::iter::once(hidden)).unwrap();
     (store, hash.shard())
 }
 

@@ -114,7 +114,7 @@ fn decode(row: &[u8]) -> Option<[u64; GROUP_SHARDS]> {
 mod tests {
     use super::*;
     use crate::store::Epoch;
-    use crate::store::memory::MemoryStore;
+    use crate::store::memory::MemoryTree;
     use crate::store::tree::Tree;
     use proptest::prelude::*;
 
@@ -125,7 +125,7 @@ mod tests {
         sums
     }
 
-    fn write(tree: &MemoryStore, rows: &[(Vec<u8>, Vec<u8>)]) {
+    fn write(tree: &MemoryTree, rows: &[(Vec<u8>, Vec<u8>)]) {
         let change = |(key, row)| RowChange { keyspace: Keyspace::Environment, key, value: Some(row) };
         tree.apply(&mut rows.iter().map(|(key, row)| (&key[..], &row[..])).map(change)).unwrap();
     }
@@ -151,7 +151,7 @@ mod tests {
     proptest! {
         #[test]
         fn checksums_are_read_as_they_were_written_and_updated(rows: Vec<(u16, u8)>, more: Vec<(u16, u8)>) {
-            let tree = MemoryStore::new(Epoch(1));
+            let tree = MemoryTree::new(Epoch(1));
             let first = sums(&rows);
             write(&tree, &first.rows_since(None));
             prop_assert_eq!(&MetadataSums::read(&tree.view().unwrap()), &Ok(first.clone()));

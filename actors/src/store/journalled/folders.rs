@@ -3,7 +3,7 @@
 //! The number of lanes is fixed when the first one is created.
 
 use super::{Durability, JournalOptions, NodeStore};
-use crate::store::lmdb::{CopyError, LmdbOptions, LmdbStore, OpenError, loss, witness};
+use crate::store::lmdb::{CopyError, LmdbOptions, OpenError, copy_rows, loss, witness};
 use crate::store::set::StoreSet;
 use crate::store::{Epoch, LaneId};
 use std::fs::{self, File};
@@ -104,7 +104,7 @@ impl StoreSet<NodeStore> {
         let views = lanes_and_stores.into_iter().rev().map(|(lane, store)| Ok((lane, store.snapshot()?)));
         for (lane, view) in views.collect::<Result<Vec<_>, CopyError>>()? {
             let folder = dir.join(format!("lane-{lane}-of-{lanes}"));
-            LmdbStore::copy(&view, &folder, LaneId { lane, lanes }, on_progress)?;
+            copy_rows(&view, &folder, LaneId { lane, lanes }, on_progress)?;
         }
         witness::sync_dir(&dir).map_err(failed)
     }

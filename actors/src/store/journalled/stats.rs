@@ -1,12 +1,6 @@
 //! Statistics of a journalled store.
 
-use super::{JournalledStore, NodeStore};
-use crate::clock::monotonic_now;
-use crate::store::StoreError;
-use crate::store::journal::JournalFile;
 use crate::store::lmdb::StoreStats;
-use crate::store::rows::Keyspace;
-use crate::store::tree::Tree;
 use std::time::Duration;
 
 /// How far the tree is behind the journal.
@@ -48,36 +42,4 @@ pub struct NodeStats {
     pub tree: StoreStats,
     /// The journal's state.
     pub journal: JournalStats,
-}
-
-impl NodeStore {
-    /// Collects statistics. Looks up each memtable row in the tree, so the cost grows with the checkpoint lag.
-    ///
-    /// # Errors
-    /// [`StoreError::Unreadable`].
-    pub fn stats(&self) -> Result<NodeStats, StoreError> {
-        let snapshot = self.snapshot()?;
-        let mut tree = self.tree.stats()?;
-        tree.items = snapshot.rows(Keyspace::Items)?;
-        tree.partitions = snapshot.rows(Keyspace::Partitions)?;
-        Ok(NodeStats { tree, journal: self.journal_stats() })
-    }
-}
-
-impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
-    /// How far the tree is behind.
-    pub fn journal_stats(&self) -> JournalStats {
-        let writer = self.writer();
-        let (since, tables) = (writer.active_since, self.tables.load());
-        JournalStats {
-            journal_bytes: writer.journal.used_bytes(),
-            journal_bytes_max: writer.journal.capacity(),
-            memtable_bytes: tables.bytes(),
-            last_checkpoint: writer.last_checkpoint,
-            lag_groups: writer.journal.last().sequence - writer.applied.sequence,
-            lag: since.map_or(Duration::ZERO, |since| monotonic_now().saturating_duration_since(since)),
-            commits: writer.commits,
-            is_checkpointing: tables.frozen.is_some(),
-        }
-    }
 }

@@ -124,7 +124,7 @@ pub enum PersistError {
     #[error(transparent)]
     Full(CommitError),
     /// Not stored: a batch that it depends on was refused.
-    #[error("a write that this one builds on found no room: try again")]
+    #[error("a write that this one depends on was refused for lack of space: try again")]
     Fenced,
     /// The store failed while the batch was under way: it may or may not be stored.
     #[error("the store failed: {0}")]

@@ -1,117 +1,142 @@
-//! Giving room back to the disk. LMDB uses freed pages again, and its file never becomes shorter.
+//! Compaction: returns free space to the disk. LMDB reuses free pages but never shrinks its file.
 //!
-//! The rows are written into a new file while the store goes on, in the order of their keys, some at a time:
+//! The rows are copied to a new file in key order, step by step, while the store keeps running:
 //!
 //! ```text
-//! data.mdb             what is read and written
-//! compact/data.mdb     the same rows, up to the last one that was copied
-//!                      a later change of one of these goes to both files, the old one first
+//! data.mdb             serves reads and writes
+//! compact/data.mdb     the same rows, up to the last one copied;
+//!                      a later change to one of them goes to both files, the old one first
 //! ```
 //!
-//! Once all rows were copied the two hold the same. The new file takes the old one's place when the store is closed cleanly:
-//! nobody reads or writes then. After anything else it is thrown away.
+//! Once all rows are copied, both files have the same content. The new file replaces the old one at a clean close, when
+//! there are no readers or writers. After any other stop it is discarded.
 
 use super::copy::CopyError;
 use super::destination::Destination;
-use super::{LmdbStore, OpenError, witness};
+use super::reserve::DiskReserve;
+use super::{OpenError, witness};
 use crate::limits::{CHECKPOINT_STEP_BYTES_MAX, COPY_FREE_BYTES_MIN};
 use crate::store::keys::environment::{self, CLEAN_KEY};
-use crate::store::memtable::ordered_key;
 use crate::store::rows::{Keyspace, RowChange, RowView};
 use std::fs;
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::ops::Bound;
-use std::path::Path;
-use std::sync::{MutexGuard, PoisonError};
+use std::path::{Path, PathBuf};
 
 const FOLDER: &str = "compact";
 
-/// The new file.
+/// The result of one step of a compaction.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct CompactionStep {
+    /// Bytes of rows copied.
+    pub bytes: usize,
+    /// Whether the new file holds every row.
+    pub is_complete: bool,
+}
+
+/// The steps of replacing the old file with the new one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum InstallStep {
+    /// The new file has the mark of a clean close. The witness that confirms it is written after all steps.
+    Marked,
+    /// The new file is closed.
+    Closed,
+    /// The new file has the old one's name.
+    Renamed,
+    /// The compaction's folder is removed.
+    CleanedUp,
+}
+
+/// Runs the compactions of one environment.
 #[derive(Debug)]
-pub(super) struct Compaction {
+pub(super) struct Compactor {
+    /// The environment's folder.
+    dir: PathBuf,
+    running: Option<Compaction>,
+}
+
+/// A compaction in progress.
+#[derive(Debug)]
+struct Compaction {
     file: Destination,
     /// The last row that was copied.
     last: Option<(Keyspace, Vec<u8>)>,
     is_complete: bool,
 }
 
-/// The steps of putting the new file in the place of the old one.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum InstallStep {
-    /// The new file says, as the old one does, that it was closed cleanly. The witness that proves it comes last of all.
-    Marked,
-    /// It is closed.
-    Closed,
-    /// It has the old one's name.
-    Renamed,
-    /// Its folder is gone.
-    CleanedUp,
-}
-
-/// What a step copied.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct CompactionStep {
-    /// Bytes of rows.
-    pub bytes: usize,
-    /// Whether the new file holds everything.
-    pub is_complete: bool,
-}
-
-impl LmdbStore {
-    /// Copies some more rows into a new file, which is begun if there is none.
-    ///
-    /// # Errors
-    /// [`CopyError`]; then there is no new file any more, and nothing else is lost.
-    pub fn compact_step(&self) -> Result<CompactionStep, CopyError> {
-        let mut compaction = self.compaction();
-        let (advanced, bytes) = self.step(compaction.take()).inspect_err(|_| discard(&self.dir))?;
-        Ok(CompactionStep { bytes, is_complete: compaction.insert(advanced).is_complete })
+impl Compactor {
+    /// An idle compactor for the environment in `dir`. Removes the files of an interrupted compaction.
+    pub(super) fn new(dir: &Path) -> io::Result<Compactor> {
+        remove_leftover(dir)?;
+        Ok(Compactor { dir: dir.to_path_buf(), running: None })
     }
 
-    /// Throws the new file away.
-    pub fn stop_compaction(&self) {
-        let mut compaction = self.compaction();
-        if compaction.take().is_some() {
+    /// Copies more rows of `view`, which takes `used_bytes`. Starts a compaction if none runs, and cancels it on an error.
+    pub(super) fn step(
+        &mut self,
+        view: &impl RowView,
+        used_bytes: u64,
+        disk: &DiskReserve,
+    ) -> Result<CompactionStep, CopyError> {
+        let check_space = |bytes: u64| {
+            let needed = bytes.saturating_add(COPY_FREE_BYTES_MIN);
+            if disk.has_left(needed) { Ok(()) } else { Err(CopyError::NoSpace { needed }) }
+        };
+        let advance = |running| {
+            let compaction = match running {
+                Some(compaction) => compaction,
+                None => {
+                    check_space(used_bytes)?;
+                    Compaction::begin(&self.dir)?
+                }
+            };
+            check_space(CHECKPOINT_STEP_BYTES_MAX as u64)?;
+            if compaction.is_complete { Ok((compaction, 0)) } else { compaction.copy(view) }
+        };
+        let (advanced, bytes) = advance(self.running.take()).inspect_err(|_| discard(&self.dir))?;
+        Ok(CompactionStep { bytes, is_complete: self.running.insert(advanced).is_complete })
+    }
+
+    /// Cancels the running compaction, if there is one.
+    pub(super) fn cancel(&mut self) {
+        if self.running.take().is_some() {
             discard(&self.dir);
         }
     }
 
-    /// Nothing is applied to the tree while this is held.
-    pub(super) fn compaction(&self) -> MutexGuard<'_, Option<Compaction>> {
-        self.compaction.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Whether the copy has passed this row's key, so that a change to it must be mirrored.
+    pub(super) fn has_passed(&self, row: &RowChange<'_>) -> bool {
+        let is_before =
+            |(keyspace, key): &(Keyspace, Vec<u8>)| (row.keyspace, row.key) <= (*keyspace, key.as_slice());
+        self.running
+            .as_ref()
+            .is_some_and(|copy| copy.is_complete || copy.last.as_ref().is_some_and(is_before))
     }
 
-    /// The compaction after one more step, and the bytes that it copied.
-    fn step(&self, compaction: Option<Compaction>) -> Result<(Compaction, usize), CopyError> {
-        let compaction = match compaction {
-            Some(compaction) => compaction,
-            None => {
-                self.has_space_for(self.stats()?.used_bytes)?;
-                Compaction::begin(&self.dir)?
+    /// Applies committed changes to the new file too. Cancels the compaction if that fails.
+    pub(super) fn mirror(&mut self, changed: &[RowChange<'_>]) {
+        let Some(before) = self.running.take_if(|_| !changed.is_empty()) else { return };
+        match before.file.apply(changed) {
+            Ok(file) => self.running = Some(Compaction { file, ..before }),
+            Err(error) => {
+                log::warn!("the compaction is cancelled because its file cannot be written: {error}");
+                discard(&self.dir);
             }
-        };
-        self.has_space_for(CHECKPOINT_STEP_BYTES_MAX as u64)?;
-        if compaction.is_complete { Ok((compaction, 0)) } else { compaction.copy(&self.snapshot()?) }
+        }
     }
 
-    fn has_space_for(&self, bytes: u64) -> Result<(), CopyError> {
-        let needed = bytes.saturating_add(COPY_FREE_BYTES_MIN);
-        if self.reserve.has_left(needed) { Ok(()) } else { Err(CopyError::NoSpace { needed }) }
-    }
-
-    /// Puts a new file that holds everything in the place of the old one, which nobody uses any more but to close it.
-    /// The process may end behind each step; all of them are taken unless a test ends it there.
-    pub(super) fn place_compacted(&self, last: InstallStep) -> Result<(), OpenError> {
-        let mut compaction = self.compaction();
-        let Some(whole) = compaction.take().filter(|compaction| compaction.is_complete) else {
+    /// Replaces the old file with a complete new one, marked as closed with `nonce`. The old file must have no readers
+    /// or writers. Stops after the step `last`, so that tests can simulate a kill.
+    pub(super) fn install(&mut self, nonce: u64, last: InstallStep) -> Result<(), OpenError> {
+        let Some(complete) = self.running.take().filter(|compaction| compaction.is_complete) else {
             discard(&self.dir);
             return Ok(());
         };
-        let clean = environment::encode_u64(self.nonce);
+        let clean = environment::encode_u64(nonce);
         let clean = RowChange { keyspace: Keyspace::Environment, key: CLEAN_KEY, value: Some(&clean) };
         let dir = self.dir.join(FOLDER);
         let io = |error| OpenError::io(&dir, error);
-        let file = whole.file.apply(&[clean])?;
+        let file = complete.file.apply(&[clean])?;
         if last == InstallStep::Marked {
             return Ok(());
         }
@@ -134,7 +159,7 @@ impl Compaction {
         let dir = store.join(FOLDER);
         remove_leftover(store).map_err(|error| OpenError::io(&dir, error))?;
         fs::create_dir_all(&dir).map_err(|error| OpenError::io(&dir, error))?;
-        // Every row comes from the store, those that it knows of itself by included.
+        // Unlike a backup, a compaction also copies the store's own metadata.
         Ok(Compaction { file: Destination::create(&dir)?, last: None, is_complete: false })
     }
 
@@ -159,26 +184,6 @@ impl Compaction {
         let last = rows.last().map(|(keyspace, key, _)| (*keyspace, key.to_vec())).or(self.last);
         Ok((Compaction { file, last, is_complete: bytes < CHECKPOINT_STEP_BYTES_MAX }, bytes))
     }
-
-    /// Whether the place of this row was copied already.
-    pub(super) fn has_passed(&self, row: &RowChange<'_>) -> bool {
-        let is_before = |(keyspace, key): &(Keyspace, Vec<u8>)| {
-            ordered_key(row.keyspace, row.key) <= ordered_key(*keyspace, key)
-        };
-        self.is_complete || self.last.as_ref().is_some_and(is_before)
-    }
-}
-
-/// Has the new file follow the old one, or throws it away.
-pub(super) fn follow(store: &Path, compaction: &mut Option<Compaction>, changed: &[RowChange<'_>]) {
-    let Some(before) = compaction.take_if(|_| !changed.is_empty()) else { return };
-    match before.file.apply(changed) {
-        Ok(file) => *compaction = Some(Compaction { file, ..before }),
-        Err(error) => {
-            log::warn!("the compaction is given up, as its file cannot be written: {error}");
-            discard(store);
-        }
-    }
 }
 
 /// Removes the new file, which must be closed.
@@ -188,13 +193,9 @@ fn discard(store: &Path) {
     }
 }
 
-/// Removes what an earlier run of the node left.
-pub(super) fn remove_leftover(store: &Path) -> std::io::Result<()> {
+fn remove_leftover(store: &Path) -> io::Result<()> {
     match fs::remove_dir_all(store.join(FOLDER)) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
         Ok(()) | Err(_) => Ok(()),
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -5,7 +5,7 @@
 
 use super::destination::Destination;
 use super::env::lock;
-use super::{LmdbStore, OpenError, witness};
+use super::{OpenError, witness};
 use crate::limits::CHECKPOINT_STEP_BYTES_MAX;
 use crate::store::StoreError;
 use crate::store::keys::environment::{self, FORMAT, FORMAT_KEY, LANE_KEY, LaneId};
@@ -21,10 +21,10 @@ const UNFINISHED: u32 = 0;
 #[derive(Debug, thiserror::Error)]
 pub enum CopyError {
     /// The caller cancelled it.
-    #[error("it was given up")]
+    #[error("it was cancelled")]
     Cancelled,
     /// The disk has too little free space.
-    #[error("the disk has no room for it: it takes up to {needed} bytes")]
+    #[error("the disk has too little free space: it takes up to {needed} bytes")]
     NoSpace {
         /// Its size plus the space that must stay free.
         needed: u64,
@@ -37,46 +37,44 @@ pub enum CopyError {
     Unwritten(#[from] OpenError),
 }
 
-impl LmdbStore {
-    /// Writes the rows of `view` into a new environment in `dir`. The store's own metadata is omitted, so the copy
-    /// opens with a new epoch and a new journal.
-    pub(in crate::store) fn copy(
-        view: &impl RowView,
-        dir: &Path,
-        lane: LaneId,
-        on_progress: &mut dyn FnMut(usize) -> ControlFlow<()>,
-    ) -> Result<(), CopyError> {
-        let io = |source| OpenError::io(dir, source);
-        fs::create_dir_all(dir).map_err(io)?;
-        let in_use = lock(dir)?;
-        let mut copy = Destination::create(dir)?.apply(&[
-            environment_row(FORMAT_KEY, &environment::encode_format(UNFINISHED)),
-            environment_row(LANE_KEY, &environment::encode_lane(lane)),
-        ])?;
+/// Writes the rows of `view` into a new environment in `dir`. The store's own metadata is omitted, so the copy
+/// opens with a new epoch and a new journal.
+pub(in crate::store) fn copy_rows(
+    view: &impl RowView,
+    dir: &Path,
+    lane: LaneId,
+    on_progress: &mut dyn FnMut(usize) -> ControlFlow<()>,
+) -> Result<(), CopyError> {
+    let io = |source| OpenError::io(dir, source);
+    fs::create_dir_all(dir).map_err(io)?;
+    let in_use = lock(dir)?;
+    let mut copy = Destination::create(dir)?.apply(&[
+        environment_row(FORMAT_KEY, &environment::encode_format(UNFINISHED)),
+        environment_row(LANE_KEY, &environment::encode_lane(lane)),
+    ])?;
 
-        let (mut rows, mut bytes) = (Vec::new(), 0);
-        for keyspace in Keyspace::ALL.into_iter().filter(|keyspace| *keyspace != Keyspace::Environment) {
-            for row in view.range(keyspace, (Bound::Unbounded, Bound::Unbounded), false)? {
-                let (key, value) = row?;
-                rows.push((keyspace, key, value));
-                bytes += key.len() + value.len();
-                if bytes >= CHECKPOINT_STEP_BYTES_MAX {
-                    copy = copy.append(&rows)?;
-                    rows.clear();
-                    if on_progress(std::mem::take(&mut bytes)).is_break() {
-                        return Err(CopyError::Cancelled);
-                    }
+    let (mut rows, mut bytes) = (Vec::new(), 0);
+    for keyspace in Keyspace::ALL.into_iter().filter(|keyspace| *keyspace != Keyspace::Environment) {
+        for row in view.range(keyspace, (Bound::Unbounded, Bound::Unbounded), false)? {
+            let (key, value) = row?;
+            rows.push((keyspace, key, value));
+            bytes += key.len() + value.len();
+            if bytes >= CHECKPOINT_STEP_BYTES_MAX {
+                copy = copy.append(&rows)?;
+                rows.clear();
+                if on_progress(std::mem::take(&mut bytes)).is_break() {
+                    return Err(CopyError::Cancelled);
                 }
             }
         }
-        let format = environment::encode_format(FORMAT);
-        copy.append(&rows)?.apply(&[environment_row(FORMAT_KEY, &format)])?.close()?;
-        // The lock files belong to this process. Opening the copy creates new ones.
-        drop(in_use);
-        ["lock.mdb", "in-use"].iter().try_for_each(|name| fs::remove_file(dir.join(name))).map_err(io)?;
-        witness::sync_dir(dir).map_err(io)?;
-        Ok(())
     }
+    let format = environment::encode_format(FORMAT);
+    copy.append(&rows)?.apply(&[environment_row(FORMAT_KEY, &format)])?.close()?;
+    // The lock files belong to this process. Opening the copy creates new ones.
+    drop(in_use);
+    ["lock.mdb", "in-use"].iter().try_for_each(|name| fs::remove_file(dir.join(name))).map_err(io)?;
+    witness::sync_dir(dir).map_err(io)?;
+    Ok(())
 }
 
 fn environment_row<'r>(key: &'r [u8], value: &'r [u8]) -> RowChange<'r> {

@@ -1,10 +1,11 @@
 //! The environment that a snapshot or a compaction writes. Its map grows with its data: on a small machine a second map
 //! of the store's size does not fit into the address space.
 
-use super::env::{make_tables, open_environment};
-use super::growth::DataFile;
+use super::OpenError;
+use super::data_file::DataFile;
+use super::databases::Databases;
+use super::env::open_environment;
 use super::stats::PageUse;
-use super::{Databases, OpenError};
 use crate::limits::{COPY_MAP_GROWTH_PARTS, COPY_MAP_STEP_BYTES};
 use crate::store::rows::{Keyspace, RowChange};
 use heed::{Env, MdbError, PutFlags, RwTxn, WithoutTls};
@@ -42,14 +43,14 @@ impl Destination {
     /// Closes the file at the length that its root page states.
     pub(super) fn close(self) -> Result<(), OpenError> {
         let covered =
-            DataFile::open(&self.dir).and_then(|file| file.cover(PageUse::of(&self.env).file_bytes));
+            DataFile::open(&self.dir).and_then(|file| file.extend_to(PageUse::of(&self.env).file_bytes));
         self.env.prepare_for_closing().wait();
         covered.map_err(|error| OpenError::io(&self.dir, error))
     }
 
     fn open(dir: PathBuf, map_size: usize) -> Result<Destination, OpenError> {
-        let env = open_environment(&dir, map_size).map_err(|refusal| refusal.at(&dir))?;
-        let tables = make_tables(&env, |_, _| Ok(())).map_err(|refusal| refusal.at(&dir))?;
+        let env = open_environment(&dir, map_size).map_err(|abort| abort.at(&dir))?;
+        let tables = Databases::open(&env, |_, _| Ok(())).map_err(|abort| abort.at(&dir))?;
         Ok(Destination { env, tables, dir, map_size })
     }
 

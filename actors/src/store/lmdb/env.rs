@@ -1,18 +1,14 @@
-//! LMDB's part of an environment: its lock, its memory map and its tables.
+//! The environment itself: its options, its folder lock, its memory map and its readers.
 
-use super::Databases;
 use super::error::{OpenAbort, OpenError};
 use crate::limits::STORE_READERS_MAX;
 use crate::store::Epoch;
-use crate::store::keys::environment::{self, LaneId};
-use crate::store::keys::{items, names, partitions, shards, values};
-use heed::types::Bytes;
-use heed::{CommitOrAbort, Database, Env, EnvOpenOptions, RwTxn, WithoutTls};
+use crate::store::keys::environment::LaneId;
+use crate::store::rows::Keyspace;
+use heed::{Env, EnvOpenOptions, WithoutTls};
 use std::fs::{File, TryLockError};
 use std::io::ErrorKind;
 use std::path::Path;
-
-pub(super) type RowTable<'e> = Database<'e, Bytes, Bytes>;
 
 /// Options for opening an environment.
 #[derive(Clone, Debug)]
@@ -54,7 +50,7 @@ pub(super) fn open_environment(dir: &Path, map_size: usize) -> Result<Env<Withou
     let page_bytes = 1 << 16; // A multiple of every page size in use.
     let mut open = EnvOpenOptions::new().read_txn_without_tls();
     open.map_size(map_size.div_ceil(page_bytes).max(1).saturating_mul(page_bytes));
-    open.max_dbs(Databases::COUNT).max_readers(STORE_READERS_MAX);
+    open.max_dbs(Keyspace::ALL.len() as u32).max_readers(STORE_READERS_MAX);
     // SAFETY: A memory map is sound as long as no other process changes the file behind it. This process holds the folder's lock
     // (`lock`, taken before), so that no other Troupe maps or writes `data.mdb`, and LMDB itself writes only pages that
     // no reader's root reaches, ordered by its own lock file, which is in use (`NO_LOCK` is never set). Within this
@@ -68,30 +64,12 @@ pub(super) fn open_environment(dir: &Path, map_size: usize) -> Result<Env<Withou
     })
 }
 
-/// Opens the tables, or makes them, in one transaction with what `prepare` does to that of the environment.
-pub(super) fn make_tables(
-    env: &Env<WithoutTls>,
-    prepare: impl FnOnce(&mut RwTxn<'_>, RowTable<'_>) -> Result<(), OpenAbort>,
-) -> Result<Databases, OpenAbort> {
-    let tables = env
-        .create_databases_and_commit(env.write_txn()?, |opener, txn| {
-            let mut table = |name| opener.create_database::<Bytes, Bytes>(txn, Some(name));
-            let [items, partitions, shards] =
-                [table(items::NAME)?, table(partitions::NAME)?, table(shards::NAME)?];
-            let [control, environment] = [table(environment::CONTROL)?, table(environment::NAME)?];
-            let [names, values] = [table(names::NAME)?, table(values::NAME)?];
-            prepare(txn, environment)?;
-            Ok::<_, OpenAbort>(CommitOrAbort::<_, ()>::Commit([
-                items,
-                partitions,
-                shards,
-                control,
-                environment,
-                names,
-                values,
-            ]))
-        })?
-        .unwrap_commit();
-    let [items, partitions, shards, control, environment, names, values] = tables;
-    Ok(Databases { items, partitions, shards, control, environment, names, values })
+/// Releases the snapshots of dead processes, such as a killed `mdb_copy`. They keep replaced pages from being reused
+/// until the map is full.
+pub(super) fn clear_stale_readers(env: &Env<WithoutTls>, dir: &Path) {
+    match env.clear_stale_readers() {
+        Ok(0) => {}
+        Ok(count) => log::info!("{}: released {count} snapshots of dead processes", dir.display()),
+        Err(error) => log::warn!("{}: cannot check for snapshots of dead processes: {error}", dir.display()),
+    }
 }

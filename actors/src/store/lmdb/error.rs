@@ -1,9 +1,10 @@
 //! Errors of opening a store.
 
 use super::loss::FileLoss;
-use crate::store::StoreError;
 use crate::store::journal::JournalError;
 use crate::store::keys::environment::LaneId;
+use crate::store::{CommitError, FailureCause, StoreError};
+use heed::MdbError;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -137,5 +138,27 @@ impl OpenError {
 
     pub(super) fn lmdb(dir: &Path, source: heed::Error) -> OpenError {
         OpenError::Lmdb { dir: dir.to_path_buf(), source }
+    }
+}
+
+/// Classifies a failed step of a transaction. LMDB aborts the transaction, so nothing of it is stored.
+impl From<heed::Error> for CommitError {
+    fn from(error: heed::Error) -> CommitError {
+        match error {
+            heed::Error::Mdb(MdbError::MapFull) => CommitError::MapFull,
+            other => FailureCause::from(other).into(),
+        }
+    }
+}
+
+impl From<heed::Error> for StoreError {
+    fn from(error: heed::Error) -> StoreError {
+        StoreError::Unreadable(FailureCause::from(error).into())
+    }
+}
+
+impl From<heed::Error> for FailureCause {
+    fn from(error: heed::Error) -> FailureCause {
+        FailureCause::Lmdb(Box::new(error))
     }
 }

@@ -1,6 +1,6 @@
-//! Reading: a view of the tree as of one commit. Rows are borrowed from the map's pages.
+//! A read transaction. Rows are borrowed from the memory map.
 
-use super::Databases;
+use super::databases::Databases;
 use crate::ids::{ItemKey, SortKey};
 use crate::store::StoreError;
 use crate::store::integrity::damage::DamagedRows;
@@ -33,27 +33,6 @@ impl<'s> LmdbSnapshot<'s> {
     }
 }
 
-/// A view of what a transaction sees.
-pub(super) struct TxnView<'t> {
-    pub(super) txn: &'t RoTxn<'t>,
-    pub(super) tables: &'t Databases,
-}
-
-impl RowView for TxnView<'_> {
-    fn row(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<&[u8]>, StoreError> {
-        Ok(self.tables.of(keyspace).get(self.txn, key)?)
-    }
-
-    fn range(
-        &self,
-        keyspace: Keyspace,
-        bounds: RowBounds,
-        descending: bool,
-    ) -> Result<RowIter<'_>, StoreError> {
-        self.tables.range(self.txn, keyspace, bounds, descending)
-    }
-}
-
 impl RowView for LmdbSnapshot<'_> {
     fn row(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<&[u8]>, StoreError> {
         Ok(self.tables.of(keyspace).get(&self.txn, key)?)
@@ -65,7 +44,13 @@ impl RowView for LmdbSnapshot<'_> {
         bounds: RowBounds,
         descending: bool,
     ) -> Result<RowIter<'_>, StoreError> {
-        self.tables.range(&self.txn, keyspace, bounds, descending)
+        let table = self.tables.of(keyspace);
+        let bounds = (bounds.0.as_ref().map(Vec::as_slice), bounds.1.as_ref().map(Vec::as_slice));
+        Ok(if descending {
+            Box::new(table.rev_range(&self.txn, &bounds)?.map(|row| Ok(row?)))
+        } else {
+            Box::new(table.range(&self.txn, &bounds)?.map(|row| Ok(row?)))
+        })
     }
 
     fn report_damage(&self, key: &[u8]) {
@@ -73,23 +58,5 @@ impl RowView for LmdbSnapshot<'_> {
         if let Some((partition, sort_key)) = items::hash_of(key).zip(sort_key) {
             self.damage.note(ItemKey { partition, sort_key });
         }
-    }
-}
-
-impl Databases {
-    fn range<'v>(
-        &self,
-        txn: &'v RoTxn<'_>,
-        keyspace: Keyspace,
-        bounds: RowBounds,
-        descending: bool,
-    ) -> Result<RowIter<'v>, StoreError> {
-        let table = self.of(keyspace);
-        let bounds = (bounds.0.as_ref().map(Vec::as_slice), bounds.1.as_ref().map(Vec::as_slice));
-        Ok(if descending {
-            Box::new(table.rev_range(txn, &bounds)?.map(|row| Ok(row?)))
-        } else {
-            Box::new(table.range(txn, &bounds)?.map(|row| Ok(row?)))
-        })
     }
 }

@@ -1,7 +1,7 @@
 //! Page usage of an environment.
 
-use super::{Databases, LmdbStore, Table};
-use crate::store::StoreError;
+use super::databases::Databases;
+use crate::store::rows::Keyspace;
 use heed::{DatabaseStat, Env, RoTxn, WithoutTls};
 
 /// How full an environment is.
@@ -17,24 +17,6 @@ pub struct StoreStats {
     pub items: u64,
     /// Partitions that the index lists.
     pub partitions: u64,
-}
-
-impl LmdbStore {
-    /// How full the environment is.
-    ///
-    /// # Errors
-    /// [`StoreError::Unreadable`].
-    pub fn stats(&self) -> Result<StoreStats, StoreError> {
-        let txn = self.env.read_txn()?;
-        let owned = PageUse::of(&self.env);
-        Ok(StoreStats {
-            used_bytes: owned.used_bytes(&self.tables, &txn)?,
-            map_bytes: owned.map_bytes,
-            file_bytes: owned.file_bytes,
-            items: self.tables.items.len(&txn)?,
-            partitions: self.tables.partitions.len(&txn)?,
-        })
-    }
 }
 
 /// An environment's size as of its last commit.
@@ -60,11 +42,9 @@ impl PageUse {
 
     /// Bytes of pages in use in `txn`. The size of the free list is estimated, because LMDB does not report it.
     pub(super) fn used_bytes(&self, tables: &Databases, txn: &RoTxn<'_>) -> heed::Result<u64> {
-        let Databases { items, partitions, shards, control, environment, names, values } = tables;
         let mut used = self.root_pages;
-        for table in [items, partitions, shards, control, environment, names, values] {
-            let table: &Table = table;
-            used += pages(&table.stat(txn)?);
+        for keyspace in Keyspace::ALL {
+            used += pages(&tables.of(keyspace).stat(txn)?);
         }
         let free = (self.file_bytes / self.page_bytes).saturating_sub(used);
         Ok((used + free / 256) * self.page_bytes)

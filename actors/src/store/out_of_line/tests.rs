@@ -38,7 +38,7 @@ fn stored(store: &MemoryStore) -> Option<Item<'static>> {
 }
 
 fn value_rows(store: &MemoryStore) -> Vec<Vec<u8>> {
-    let view = store.view().unwrap();
+    let view = store.snapshot().unwrap();
     let rows = view.range(Keyspace::Values, (Bound::Unbounded, Bound::Unbounded), false).unwrap();
     rows.map(|row| row.unwrap().0.to_vec()).collect()
 }
@@ -78,7 +78,7 @@ fn adding_a_small_sibling_rewrites_no_large_value() {
     store.commit(&mut [put(&Item::empty(), &full)].iter()).unwrap();
     let write = put(&full, &with(&full, 17, 1, false));
     let group = Group::of(&mut std::iter::once(&write)).unwrap();
-    let rows = WriteSet::of(&group, &store.view().unwrap()).unwrap();
+    let rows = WriteSet::of(&group, &store.snapshot().unwrap()).unwrap();
     let bytes: usize = rows.iter().map(|row| row.key.len() + row.value.map_or(0, <[u8]>::len)).sum();
     assert!(bytes < 1000, "{bytes} bytes are written");
 }
@@ -87,12 +87,13 @@ fn adding_a_small_sibling_rewrites_no_large_value() {
 fn an_item_whose_long_value_was_damaged_or_lost_is_corrupt() {
     let store = MemoryStore::new(Epoch(1));
     store.commit(&mut [put(&Item::empty(), &with(&Item::empty(), 1, 5000, false))].iter()).unwrap();
+    store.checkpoint().unwrap();
     let key = value_rows(&store).remove(0);
     let mut damaged = vec![1; 5000];
     damaged[4999] ^= 1;
     for value in [Some(damaged.as_slice()), None] {
         let change = RowChange { keyspace: Keyspace::Values, key: &key, value };
-        store.apply(&mut std::iter::once(change)).unwrap();
+        store.tree().apply(&mut std::iter::once(change)).unwrap();
         let key = ItemKey { partition: partition().hash, sort_key: sort_key() };
         let read = store.snapshot().unwrap().item(&key).map(|item| item.is_some());
         assert!(matches!(read, Err(StoreError::Corrupt { .. })), "{read:?}");

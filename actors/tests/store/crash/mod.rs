@@ -23,7 +23,7 @@ use tree::{CrashTree, TreeState};
 use troupe_actors::mutation::{Mutation, turn_on};
 use troupe_actors::store::journal::JournalHeader;
 use troupe_actors::store::journalled::{Durability, JournalledStore};
-use troupe_actors::store::lmdb::{LmdbStore, OpenError};
+use troupe_actors::store::lmdb::{LmdbTree, OpenError};
 use troupe_actors::store::{Store, Write};
 
 /// For optimised and unoptimised builds.
@@ -120,7 +120,7 @@ impl CrashScenario {
         fs::write(dir.join("data.mdb"), tree).unwrap();
         // A process forked by another test holds the inherited lock until it calls `exec`.
         let tree = loop {
-            match LmdbStore::open(dir, &options(1)) {
+            match LmdbTree::open(dir, &options(1)) {
                 Err(OpenError::InUse { .. }) => std::thread::yield_now(),
                 opened => break opened.unwrap(),
             }
@@ -129,7 +129,7 @@ impl CrashScenario {
         let moments = Arc::new(Moments::new(now));
         let tree = CrashTree::new(tree, dir, Arc::clone(&moments));
         let file = CrashFile::new(journal.clone(), Arc::clone(&moments));
-        let store = JournalledStore::new(tree, file, HEADER, self.durability)?;
+        let store = JournalledStore::recover(tree, file, HEADER, self.durability)?;
         // A group that was visible once must survive.
         moments.promise(store.last_commit().sequence as usize);
         Ok((store, moments))
@@ -184,7 +184,7 @@ fn folder() -> tempfile::TempDir {
 /// Runs scenarios until `images_max` images are checked.
 fn run_scenarios(first_seed: u64, images_max: usize) {
     let dir = folder();
-    drop(LmdbStore::open(dir.path(), &options(1)).unwrap());
+    drop(LmdbTree::open(dir.path(), &options(1)).unwrap());
     let new_tree = TreeState::of(dir.path()).after_crash(|| true);
     let (mut images, mut seed) = (0, first_seed);
     while images < images_max {

@@ -7,7 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use troupe_actors::store::journal::SECTOR_BYTES;
-use troupe_actors::store::lmdb::{LmdbSnapshot, LmdbStore};
+use troupe_actors::store::lmdb::{LmdbSnapshot, LmdbTree};
 use troupe_actors::store::rows::RowChange;
 use troupe_actors::store::tree::{SpaceNeed, Tree};
 use troupe_actors::store::{CommitError, Epoch, StoreError};
@@ -51,13 +51,13 @@ fn read(dir: &Path) -> Vec<u8> {
 
 /// An LMDB tree that records crash points for each transaction.
 pub(crate) struct CrashTree {
-    tree: LmdbStore,
+    tree: LmdbTree,
     dir: PathBuf,
     moments: Arc<Moments>,
 }
 
 impl CrashTree {
-    pub(crate) fn new(tree: LmdbStore, dir: &Path, moments: Arc<Moments>) -> CrashTree {
+    pub(crate) fn new(tree: LmdbTree, dir: &Path, moments: Arc<Moments>) -> CrashTree {
         CrashTree { tree, dir: dir.to_path_buf(), moments }
     }
 }
@@ -88,10 +88,10 @@ impl Tree for CrashTree {
     }
 
     fn epoch(&self) -> Epoch {
-        Tree::epoch(&self.tree)
+        self.tree.epoch()
     }
 
     fn end_epoch(&self) {
-        Tree::end_epoch(&self.tree);
+        self.tree.end_epoch();
     }
 }

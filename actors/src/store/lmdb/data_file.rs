@@ -74,7 +74,7 @@ impl DataFile {
             Err(error) => {
                 if self.can_reserve.swap(false, Ordering::Relaxed) {
                     log::warn!(
-                        "the file system reserves no room for the store's tree, it is only looked for: {error}"
+                        "the file system cannot preallocate, so space for the store's tree is checked but not reserved: {error}"
                     );
                 }
                 Reservation::Unsupported
@@ -87,10 +87,10 @@ impl DataFile {
     ///
     /// # Errors
     /// The I/O error.
-    pub(super) fn give_back(&self) -> io::Result<()> {
+    pub(super) fn release(&self) -> io::Result<()> {
         let found = self.file.metadata()?;
-        let behind = found.blocks().saturating_mul(512).saturating_sub(found.len());
-        if behind > 2 * STORE_RESERVATION_BYTES {
+        let past_end = found.blocks().saturating_mul(512).saturating_sub(found.len());
+        if past_end > 2 * STORE_RESERVATION_BYTES {
             // Truncating to the same length frees only the blocks past the end.
             self.file.set_len(found.len())?;
             self.reserved_bytes.store(found.len(), Ordering::Relaxed);
@@ -103,7 +103,7 @@ impl DataFile {
     ///
     /// # Errors
     /// The disk may be full. The step is only an optimisation.
-    pub(super) fn ahead_of(&self, used_bytes: u64, map_bytes: u64) -> io::Result<()> {
+    pub(super) fn grow_ahead(&self, used_bytes: u64, map_bytes: u64) -> io::Result<()> {
         let length = self.file.metadata()?.len();
         let longer = (length + STORE_GROWTH_BYTES).min(map_bytes);
         if used_bytes + STORE_GROWTH_BYTES / 2 <= length || longer <= length {
@@ -120,7 +120,7 @@ impl DataFile {
     ///
     /// # Errors
     /// The I/O error.
-    pub(super) fn cover(&self, used_bytes: u64) -> io::Result<()> {
+    pub(super) fn extend_to(&self, used_bytes: u64) -> io::Result<()> {
         if self.file.metadata()?.len() >= used_bytes {
             return Ok(());
         }
@@ -140,9 +140,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("data.mdb");
         std::fs::write(&path, [1; 10]).unwrap();
-        let growth = DataFile::open(dir.path()).unwrap();
+        let file = DataFile::open(dir.path()).unwrap();
         for (used_bytes, length) in [(10, 10), (4, 10), (25, 25)] {
-            growth.cover(used_bytes).unwrap();
+            file.extend_to(used_bytes).unwrap();
             assert_eq!(std::fs::metadata(&path).unwrap().len(), length);
         }
         assert_eq!(&std::fs::read(&path).unwrap()[..11], &[1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 0]);
@@ -153,8 +153,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("data.mdb");
         std::fs::write(&path, [1; 10]).unwrap();
-        let growth = DataFile::open(dir.path()).unwrap();
-        match growth.reserve(100_000) {
+        let file = DataFile::open(dir.path()).unwrap();
+        match file.reserve(100_000) {
             Reservation::Made => {}
             Reservation::Unsupported => return,
             Reservation::NoSpace => panic!("the disk is full"),
@@ -162,7 +162,7 @@ mod tests {
         let found = std::fs::metadata(&path).unwrap();
         assert_eq!(found.len(), 10);
         assert!(found.blocks() * 512 >= 100_000, "{} blocks", found.blocks());
-        assert_eq!(growth.reserve(u64::MAX >> 1), Reservation::NoSpace, "more than any disk has");
+        assert_eq!(file.reserve(u64::MAX >> 1), Reservation::NoSpace, "more than any disk has");
     }
 
     #[test]
@@ -170,19 +170,19 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("data.mdb");
         std::fs::write(&path, [1; 10]).unwrap();
-        let growth = DataFile::open(dir.path()).unwrap();
+        let file = DataFile::open(dir.path()).unwrap();
         let blocks_bytes = || std::fs::metadata(&path).unwrap().blocks() * 512;
         for _ in 0..2 {
-            if growth.reserve(3 * STORE_RESERVATION_BYTES) != Reservation::Made {
+            if file.reserve(3 * STORE_RESERVATION_BYTES) != Reservation::Made {
                 return;
             }
             assert!(blocks_bytes() >= 3 * STORE_RESERVATION_BYTES);
-            growth.give_back().unwrap();
+            file.release().unwrap();
             assert!(blocks_bytes() < STORE_RESERVATION_BYTES, "{} bytes", blocks_bytes());
             assert_eq!(std::fs::read(&path).unwrap(), [1; 10]);
         }
-        growth.reserve(STORE_RESERVATION_BYTES);
-        growth.give_back().unwrap();
+        file.reserve(STORE_RESERVATION_BYTES);
+        file.release().unwrap();
         assert!(blocks_bytes() >= STORE_RESERVATION_BYTES, "a little is kept");
     }
 }

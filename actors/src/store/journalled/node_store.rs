@@ -1,11 +1,16 @@
-//! Opening and closing the store of one lane on disk.
+//! The store of one lane on disk: opening, closing and statistics.
 
 use super::marks;
-use super::{Durability, JournalledStore, NodeStore};
+use super::{Durability, JournalledStore, NodeStats};
+use crate::store::StoreError;
 use crate::store::journal::disk::{self, DiskFile};
 use crate::store::journal::{JournalError, JournalHeader};
-use crate::store::lmdb::{LmdbOptions, LmdbStore, OpenError};
+use crate::store::lmdb::{LmdbOptions, LmdbTree, OpenError};
+use crate::store::rows::Keyspace;
 use std::path::Path;
+
+/// The store of a node: a journal file in front of LMDB.
+pub type NodeStore = JournalledStore<LmdbTree, DiskFile>;
 
 /// Options for a store's journal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -22,10 +27,10 @@ impl NodeStore {
     /// # Errors
     /// [`OpenError`]; stored data is unchanged.
     pub fn open(dir: &Path, options: &LmdbOptions, journal: JournalOptions) -> Result<NodeStore, OpenError> {
-        let tree = LmdbStore::open_tree(dir, options)?;
+        let tree = LmdbTree::open(dir, options)?;
         let failed = |source| OpenError::Journal { path: dir.join(disk::NAME), source };
         let (file, header) = open_file(dir, &tree, options, journal.bytes_max).map_err(failed)?;
-        JournalledStore::new(tree, file, header, journal.durability).map_err(failed)
+        JournalledStore::recover(tree, file, header, journal.durability).map_err(failed)
     }
 
     /// Checkpoints and marks the store as closed cleanly, so that the next opening resumes the epoch. All writers must
@@ -35,17 +40,29 @@ impl NodeStore {
     /// The store is not marked, and the next opening begins a new epoch. No data is lost.
     pub fn close_clean(&self) -> Result<(), OpenError> {
         if let Err(error) = self.checkpoint() {
-            log::warn!("the journal keeps what the tree cannot take: {error}");
+            log::warn!("the last checkpoint failed, so its rows stay in the journal: {error}");
             return Ok(());
         }
-        self.tree.close_clean()
+        self.tree().close_clean()
+    }
+
+    /// Collects statistics. Looks up each memtable row in the tree, so the cost grows with the checkpoint lag.
+    ///
+    /// # Errors
+    /// [`StoreError::Unreadable`].
+    pub fn stats(&self) -> Result<NodeStats, StoreError> {
+        let snapshot = self.snapshot()?;
+        let mut tree = self.tree().stats()?;
+        tree.items = snapshot.rows(Keyspace::Items)?;
+        tree.partitions = snapshot.rows(Keyspace::Partitions)?;
+        Ok(NodeStats { tree, journal: self.journal_stats() })
     }
 }
 
 /// Opens the tree's journal. If the tree has no record of one, any existing file is replaced.
 fn open_file(
     dir: &Path,
-    tree: &LmdbStore,
+    tree: &LmdbTree,
     options: &LmdbOptions,
     journal_bytes_max: u64,
 ) -> Result<(DiskFile, JournalHeader), JournalError> {
