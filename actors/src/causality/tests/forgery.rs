@@ -155,7 +155,7 @@ fn an_item_whose_order_is_broken_is_not_an_item() {
         row
     };
     let item = |branches: &[Vec<u8>]| [vec![branches.len() as u8], branches.concat()].concat();
-    assert!(Item::decode(&item(&[branch(1, 0, &[1, 2]), branch(2, 5, &[6])])).is_some());
+    assert!(Item::decode(&item(&[branch(1, 0, &[1, 2]), branch(2, 7, &[6])])).is_some());
     assert_eq!(Item::decode(&item(&[branch(2, 0, &[1]), branch(1, 0, &[1])])), None, "actors descend");
     assert_eq!(Item::decode(&item(&[branch(1, 0, &[1]), branch(1, 0, &[2])])), None, "an actor twice");
     assert_eq!(Item::decode(&item(&[branch(1, 0, &[2, 1])])), None, "times descend");
