@@ -75,7 +75,7 @@ async fn small_writes(shards: &Shards, partition: &str) -> Vec<u128> {
     waits
 }
 
-fn show(what: &str, waits: &[u128]) {
+fn print_row(what: &str, waits: &[u128]) {
     let at = |share: f64| waits[((waits.len() - 1) as f64 * share) as usize] as f64 / 1000.0;
     println!("{what:>16} {:>10.1} {:>10.1} {:>10.1}", at(0.5), at(0.99), at(1.0));
 }
@@ -113,7 +113,7 @@ fn main() {
 async fn measure(store: &Arc<NodeStore>) {
     let (lane, shard) = (Arbiter::new(), Arbiter::new());
     let shards = start(Arc::clone(store), &lane, &shard);
-    show("alone", &small_writes(&shards, "alone").await);
+    print_row("alone", &small_writes(&shards, "alone").await);
     let is_over = Rc::new(Cell::new(false));
     for partition in 0..HAMMERED_PARTITIONS {
         for writer in 0..WRITERS_PER_PARTITION {
@@ -121,7 +121,7 @@ async fn measure(store: &Arc<NodeStore>) {
         }
     }
     tokio::time::sleep(Duration::from_secs(1)).await;
-    show("beside a hammer", &small_writes(&shards, "beside").await);
+    print_row("beside a hammer", &small_writes(&shards, "beside").await);
     is_over.set(true);
     lane.stop();
     shard.stop();

@@ -105,13 +105,13 @@ fn check(lose: impl FnOnce(&mut Cluster) -> (Disk, u64)) {
     let refused = cluster.apply(second, 3);
     assert!(
         matches!(refused, Err(ControlError::NoMajority { .. })),
-        "it votes by an empty memory: {refused:?}"
+        "it votes although it lost its promises: {refused:?}"
     );
 
     cluster.start(first, 1);
     cluster.run(20);
     cluster.stop(first);
-    assert_eq!(cluster.apply(second, 3), Ok(()), "the others told it what they know");
+    assert_eq!(cluster.apply(second, 3), Ok(()), "it has recovered from its peers");
 }
 
 #[test]

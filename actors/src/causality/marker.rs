@@ -1,6 +1,6 @@
 //! Seen markers: a range poller's position in a shard's history.
 
-use super::seal::{Binding, Purpose, SealError, TokenKey};
+use super::seal::{Binding, SealError, SealPurpose, TokenKey};
 use crate::ids::{ActorId, PartitionHash};
 use crate::limits::MARKER_BYTES_MAX;
 
@@ -43,7 +43,7 @@ impl From<SealError> for MarkerError {
 impl TokenKey {
     /// Seals a marker. It is valid for any range of `partition` and for no other partition.
     pub fn seal_marker(&self, partition: PartitionHash, marker: &SeenMarker) -> String {
-        self.seal(Purpose::Marker, Binding { partition, sort_key: None }, &marker.seen)
+        self.seal(SealPurpose::Marker, Binding { partition, sort_key: None }, &marker.seen)
     }
 
     /// Verifies and decodes a marker of `partition`.
@@ -52,7 +52,7 @@ impl TokenKey {
     /// [`MarkerError`] if this cluster did not issue it for this partition.
     pub fn open_marker(&self, partition: PartitionHash, text: &str) -> Result<SeenMarker, MarkerError> {
         let binding = Binding { partition, sort_key: None };
-        let seen = self.open(Purpose::Marker, binding, MARKER_BYTES_MAX, text)?;
+        let seen = self.open(SealPurpose::Marker, binding, MARKER_BYTES_MAX, text)?;
         Ok(SeenMarker { seen })
     }
 }

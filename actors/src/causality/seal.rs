@@ -25,7 +25,7 @@ pub struct TokenKey {
 
 /// Domain separator, so that a token is never accepted as a marker or the reverse.
 #[derive(Clone, Copy)]
-pub(super) enum Purpose {
+pub(super) enum SealPurpose {
     Token,
     Marker,
 }
@@ -66,7 +66,12 @@ impl TokenKey {
         TokenKey { others: others.map(keyed).collect(), ..self }
     }
 
-    pub(super) fn seal(&self, purpose: Purpose, binding: Binding<'_>, pairs: &[(ActorId, u64)]) -> String {
+    pub(super) fn seal(
+        &self,
+        purpose: SealPurpose,
+        binding: Binding<'_>,
+        pairs: &[(ActorId, u64)],
+    ) -> String {
         let mut bytes = Vec::with_capacity(MAC_BYTES + pairs.len() * PAIR_BYTES);
         bytes.extend_from_slice(&[0; MAC_BYTES]);
         for (actor, time) in pairs {
@@ -80,7 +85,7 @@ impl TokenKey {
 
     pub(super) fn open(
         &self,
-        purpose: Purpose,
+        purpose: SealPurpose,
         binding: Binding<'_>,
         bytes_max: usize,
         text: &str,
@@ -110,13 +115,13 @@ fn keyed(key: &[u8; 32]) -> SipHasher24 {
     SipHasher24::new_with_key(&half)
 }
 
-fn mac(key: &SipHasher24, purpose: Purpose, binding: Binding<'_>, body: &[u8]) -> [u8; MAC_BYTES] {
+fn mac(key: &SipHasher24, purpose: SealPurpose, binding: Binding<'_>, body: &[u8]) -> [u8; MAC_BYTES] {
     let mut mac = *key;
     mac.write(match purpose {
-        Purpose::Token => b"t",
-        Purpose::Marker => b"m",
+        SealPurpose::Token => b"t",
+        SealPurpose::Marker => b"m",
     });
-    let is_unbound = is_on(Mutation::TokenOfAnotherItemAccepted) && matches!(purpose, Purpose::Token);
+    let is_unbound = is_on(Mutation::TokenOfAnotherItemAccepted) && matches!(purpose, SealPurpose::Token);
     let binding =
         if is_unbound { Binding { partition: PartitionHash([0; 16]), sort_key: None } } else { binding };
     mac.write(&binding.partition.0);

@@ -1,7 +1,7 @@
 //! Causality tokens: the context of an item, sealed for that item.
 
 use super::Context;
-use super::seal::{Binding, Purpose, SealError, TokenKey};
+use super::seal::{Binding, SealError, SealPurpose, TokenKey};
 use crate::ids::PartitionHash;
 use crate::limits::TOKEN_BYTES_MAX;
 
@@ -35,7 +35,7 @@ impl TokenKey {
     /// The causality token of an item with this context: `mac u64, (actor u64, time u64)*` in base64url.
     pub fn seal_token(&self, partition: PartitionHash, sort_key: &str, context: &Context) -> String {
         let binding = Binding { partition, sort_key: Some(sort_key) };
-        self.seal(Purpose::Token, binding, context.pairs())
+        self.seal(SealPurpose::Token, binding, context.pairs())
     }
 
     /// Verifies and decodes an item's causality token.
@@ -49,7 +49,7 @@ impl TokenKey {
         token: &str,
     ) -> Result<Context, TokenError> {
         let binding = Binding { partition, sort_key: Some(sort_key) };
-        let pairs = self.open(Purpose::Token, binding, TOKEN_BYTES_MAX, token)?;
+        let pairs = self.open(SealPurpose::Token, binding, TOKEN_BYTES_MAX, token)?;
         Context::from_ascending(pairs).ok_or(TokenError::Malformed)
     }
 }

@@ -136,7 +136,7 @@ mod tests {
         Write::RemoveItem { partition, sort_key, delta, replaces_out_of_line: false }
     }
 
-    fn shows(change: &ItemChange<'_>, value: &[u8]) -> bool {
+    fn holds(change: &ItemChange<'_>, value: &[u8]) -> bool {
         change.row.is_some_and(|row| row.ends_with(value))
     }
 
@@ -150,7 +150,7 @@ mod tests {
             group.partitions.iter().map(|(at, delta)| (at.key.as_str(), delta.counters.bytes)).collect();
         assert!(group.items.is_sorted_by(|a, b| (a.partition, a.sort_key) < (b.partition, b.sort_key)));
         assert_eq!(group.items.len(), 3);
-        assert!(group.items.iter().find(of_y).is_some_and(|change| shows(change, b"4")));
+        assert!(group.items.iter().find(of_y).is_some_and(|change| holds(change, b"4")));
         assert_eq!(sums, [("a", 1), ("b", 3)]);
         assert!(group.grows);
     }

@@ -60,9 +60,9 @@ impl JournalFile for MemoryFile {
 
 /// The rows of a [`MemoryTree`] at one time. Clones share them until the tree changes.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Image(Arc<[Rows; Keyspace::ALL.len()]>);
+pub struct Image(Arc<[RowMap; Keyspace::ALL.len()]>);
 
-type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
+type RowMap = BTreeMap<Vec<u8>, Vec<u8>>;
 
 impl Image {
     /// Bytes of all keys and values.

@@ -5,7 +5,7 @@ use super::group::Group;
 use super::integrity::metadata_sums::MetadataSums;
 use super::keys::{names, partitions};
 use super::rows::{Keyspace, RowView};
-use super::totals::{BucketTotals, IndexChange, Totals};
+use super::totals::{BucketTotals, IndexChange, TotalsByBucket};
 use crate::ids::{PartitionHash, ShardIndex};
 use crate::limits::SHARD_SEGMENTS;
 use crate::mutation::{Mutation, is_on};
@@ -112,7 +112,7 @@ impl SegmentDigests {
     /// [`StoreError::Unreadable`].
     pub(super) fn rebuild_from(&self, view: &impl RowView) -> Result<MetadataScan, StoreError> {
         let mut scan = MetadataScan::default();
-        let (mut shards, mut buckets) = (BTreeMap::new(), Totals::default());
+        let (mut shards, mut buckets) = (BTreeMap::new(), TotalsByBucket::default());
         let everything = || (Bound::Unbounded, Bound::Unbounded);
         // A listed partition has its digest in its index row, whose key determines its hash.
         for row in view.range(Keyspace::Partitions, everything(), false)? {

@@ -1,4 +1,4 @@
-//! The stores of a node, one per lane, as one.
+//! A node's stores, one for each lane.
 
 use super::Store;
 use crate::ids::ShardIndex;
@@ -53,7 +53,7 @@ impl<S: Store> StoreSet<S> {
     }
 }
 
-/// Which of so many lanes a shard's items lie in: contiguous runs of shards, so that a lane is one range of the ring.
+/// The lane of a shard. Each lane holds a contiguous run of shards, and so one range of the ring.
 pub(crate) fn lane_of(shard: ShardIndex, lanes: usize) -> usize {
     shard.index() * lanes / SHARD_COUNT
 }

@@ -60,7 +60,7 @@ struct BucketEntry {
 
 /// By bucket.
 #[derive(Debug, Default)]
-pub(super) struct Totals(BTreeMap<BucketId, BucketEntry>);
+pub(super) struct TotalsByBucket(BTreeMap<BucketId, BucketEntry>);
 
 /// Whether a commit adds a partition to the index or removes it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -72,7 +72,7 @@ pub(crate) enum IndexChange {
 
 /// The sums, as of the store's last commit.
 #[derive(Debug, Default)]
-pub struct BucketTotals(RwLock<Totals>);
+pub struct BucketTotals(RwLock<TotalsByBucket>);
 
 impl BucketTotals {
     /// A bucket's total.
@@ -93,7 +93,7 @@ impl BucketTotals {
         self.read().0.iter().map(|(bucket, of_bucket)| (*bucket, of_bucket.sum)).collect()
     }
 
-    pub(super) fn replace(&self, totals: Totals) {
+    pub(super) fn replace(&self, totals: TotalsByBucket) {
         *self.write() = totals;
     }
 
@@ -108,16 +108,16 @@ impl BucketTotals {
         }
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, Totals> {
+    fn read(&self) -> RwLockReadGuard<'_, TotalsByBucket> {
         self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, Totals> {
+    fn write(&self) -> RwLockWriteGuard<'_, TotalsByBucket> {
         self.0.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Totals {
+impl TotalsByBucket {
     /// Counts a partition that has rows.
     pub(super) fn add(&mut self, partition: &Partition, state: PartitionState) {
         self.change(

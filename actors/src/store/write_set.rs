@@ -13,22 +13,22 @@ use std::ops::Range;
 
 /// Rows, ascending by keyspace and key.
 pub(crate) struct WriteSet<'w> {
-    rows: Vec<FinalRow<'w>>,
+    rows: Vec<PendingRow<'w>>,
     /// The buffer for all keys, and for values that are encoded here.
-    made: Vec<u8>,
+    buffer: Vec<u8>,
     /// One for each partition of the group, in the group's order.
     listings: Vec<IndexChange>,
 }
 
-struct FinalRow<'w> {
+struct PendingRow<'w> {
     keyspace: Keyspace,
     key: Range<usize>,
-    value: Value<'w>,
+    value: PendingValue<'w>,
 }
 
-enum Value<'w> {
-    Given(&'w [u8]),
-    Made(Range<usize>),
+enum PendingValue<'w> {
+    Borrowed(&'w [u8]),
+    Buffered(Range<usize>),
     Removed,
 }
 
@@ -40,17 +40,17 @@ impl<'w> WriteSet<'w> {
     pub(crate) fn of(group: &Group<'w>, view: &impl RowView) -> Result<WriteSet<'w>, CommitError> {
         let count = group.items.len() + group.partitions.len() + group.shards.len() + group.control.len();
         let listings = Vec::with_capacity(group.partitions.len());
-        let (rows, made) = (Vec::with_capacity(count), Vec::with_capacity(count * 64));
-        let mut rows = WriteSet { rows, made, listings };
+        let (rows, buffer) = (Vec::with_capacity(count), Vec::with_capacity(count * 64));
+        let mut rows = WriteSet { rows, buffer, listings };
         let mut key = Vec::with_capacity(64);
         let mut values = Vec::new();
         for change in &group.items {
             items::write_key(&mut key, change.partition, change.sort_key);
             let split = out_of_line::split(view, &key, change.row, change.replaces_out_of_line)?;
             let value = match (split.row, change.row) {
-                (Some(row), _) => rows.make(|made| made.extend_from_slice(&row)),
-                (None, Some(row)) => Value::Given(row),
-                (None, None) => Value::Removed,
+                (Some(row), _) => rows.encode(|buffer| buffer.extend_from_slice(&row)),
+                (None, Some(row)) => PendingValue::Borrowed(row),
+                (None, None) => PendingValue::Removed,
             };
             rows.push(Keyspace::Items, &key, value);
             values.extend(split.values);
@@ -67,23 +67,25 @@ impl<'w> WriteSet<'w> {
             }
         }
         for (shard, meta) in &group.shards {
-            let value = rows.make(|made| made.extend_from_slice(&shards::encode(*shard, meta)));
+            let value = rows.encode(|buffer| buffer.extend_from_slice(&shards::encode(*shard, meta)));
             rows.push(Keyspace::Shards, &shards::key(*shard), value);
         }
         for (key, value) in &group.control {
-            rows.push(Keyspace::Control, key, Value::Given(value));
+            rows.push(Keyspace::Control, key, PendingValue::Borrowed(value));
         }
         named.sort_unstable_by_key(|(partition, _)| partition.hash);
         for (partition, change) in named {
             let value = match change {
-                NamesChange::Put(unlisted) => rows.make(|made| names::encode(partition, unlisted, made)),
-                NamesChange::Remove => Value::Removed,
+                NamesChange::Put(unlisted) => {
+                    rows.encode(|buffer| names::encode(partition, unlisted, buffer))
+                }
+                NamesChange::Remove => PendingValue::Removed,
             };
             rows.push(Keyspace::Names, &partition.hash.0, value);
         }
         values.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
         for (key, value) in values {
-            rows.push(Keyspace::Values, &key, value.map_or(Value::Removed, Value::Given));
+            rows.push(Keyspace::Values, &key, value.map_or(PendingValue::Removed, PendingValue::Borrowed));
         }
         Ok(rows)
     }
@@ -98,9 +100,9 @@ impl<'w> WriteSet<'w> {
     ) {
         let value = if after.is_listed() {
             let mut row = [0; partitions::ROW_BYTES_MAX];
-            self.make(|made| made.extend_from_slice(partitions::encode(after, &mut row)))
+            self.encode(|buffer| buffer.extend_from_slice(partitions::encode(after, &mut row)))
         } else if before.is_some_and(|state| state.is_listed()) {
-            Value::Removed
+            PendingValue::Removed
         } else {
             return;
         };
@@ -108,16 +110,16 @@ impl<'w> WriteSet<'w> {
         self.push(Keyspace::Partitions, key, value);
     }
 
-    fn make(&mut self, write: impl FnOnce(&mut Vec<u8>)) -> Value<'w> {
-        let start = self.made.len();
-        write(&mut self.made);
-        Value::Made(start..self.made.len())
+    fn encode(&mut self, write: impl FnOnce(&mut Vec<u8>)) -> PendingValue<'w> {
+        let start = self.buffer.len();
+        write(&mut self.buffer);
+        PendingValue::Buffered(start..self.buffer.len())
     }
 
-    fn push(&mut self, keyspace: Keyspace, key: &[u8], value: Value<'w>) {
-        let start = self.made.len();
-        self.made.extend_from_slice(key);
-        self.rows.push(FinalRow { keyspace, key: start..self.made.len(), value });
+    fn push(&mut self, keyspace: Keyspace, key: &[u8], value: PendingValue<'w>) {
+        let start = self.buffer.len();
+        self.buffer.extend_from_slice(key);
+        self.rows.push(PendingRow { keyspace, key: start..self.buffer.len(), value });
     }
 
     /// Whether each partition of the group enters or leaves the index, in the group's order.
@@ -129,11 +131,11 @@ impl<'w> WriteSet<'w> {
     pub(crate) fn iter(&self) -> impl Iterator<Item = RowChange<'_>> {
         self.rows.iter().map(|row| RowChange {
             keyspace: row.keyspace,
-            key: &self.made[row.key.clone()],
+            key: &self.buffer[row.key.clone()],
             value: match &row.value {
-                Value::Given(value) => Some(*value),
-                Value::Made(range) => Some(&self.made[range.clone()]),
-                Value::Removed => None,
+                PendingValue::Borrowed(value) => Some(*value),
+                PendingValue::Buffered(range) => Some(&self.buffer[range.clone()]),
+                PendingValue::Removed => None,
             },
         })
     }

@@ -56,7 +56,7 @@ fn check(open: impl Fn() -> NodeStore, expected: &CommitError) {
         store = open();
         model.check(&store);
         let deleted = empty(&store, &mut model);
-        assert!(deleted > 500, "round {round} had room for {deleted} items");
+        assert!(deleted > 500, "round {round} had space for {deleted} items");
         model.check(&store);
     }
 }
@@ -198,7 +198,7 @@ fn a_store_opens_on_a_disk_that_others_filled() {
     let filler = disk.0.path().join("stranger");
     assert!(std::fs::write(&filler, vec![1; 8 << 20]).is_err());
     let store = JournalledStore::over(LmdbTree::open(&dir, &options(2)).unwrap()).unwrap();
-    assert!(!dir.join("reserve").exists(), "opening took no room");
+    assert!(!dir.join("reserve").exists(), "opening did not use the reserve");
     assert_eq!(fill(&store, &mut Model::default(), 0), CommitError::DiskFull);
     std::fs::remove_file(&filler).unwrap();
     let mut model = Model::default();

@@ -26,14 +26,14 @@ fn index_key(partition: &Partition) -> Vec<u8> {
 }
 
 /// Runs the row check of a shard in small steps, and returns its corrections.
-fn lacking(store: &impl Store, shard: ShardIndex) -> Vec<Write> {
-    let (mut lacking, mut after) = (Vec::new(), None);
+fn corrections(store: &impl Store, shard: ShardIndex) -> Vec<Write> {
+    let (mut corrections, mut after) = (Vec::new(), None);
     loop {
-        let looked = store.snapshot().unwrap().verify_rows(shard, after, 2).unwrap();
-        lacking.extend(looked.corrections);
-        match looked.next {
+        let verified = store.snapshot().unwrap().verify_rows(shard, after, 2).unwrap();
+        corrections.extend(verified.corrections);
+        match verified.next {
             Some(next) => after = Some(next),
-            None => return lacking,
+            None => return corrections,
         }
     }
 }
@@ -58,15 +58,15 @@ fn the_row_check_finds_any_hidden_item_and_corrects_its_partition() {
     let partitions = of_one_shard().1;
     for (hidden, sort_key) in partitions.iter().flat_map(|partition| NAMES.map(|name| (partition, name))) {
         let (store, _) = of_one_shard();
-        assert_eq!(lacking(&store, hidden.shard()), []);
+        assert_eq!(corrections(&store, hidden.shard()), []);
         change(store.tree(), Keyspace::Items, &item_key(hidden, sort_key), None);
-        let recounts = lacking(&store, hidden.shard());
+        let recounts = corrections(&store, hidden.shard());
         assert!(
             matches!(&recounts[..], [Write::Recount { partition, .. }] if partition == hidden),
             "{recounts:?}"
         );
         commit(&store, &recounts);
-        assert_eq!(lacking(&store, hidden.shard()), []);
+        assert_eq!(corrections(&store, hidden.shard()), []);
         assert_eq!(store.snapshot().unwrap().partition(hidden.hash).unwrap().unwrap().state.rows, 2);
     }
 }
@@ -79,11 +79,11 @@ fn a_row_whose_content_is_damaged_is_not_missing_and_one_under_another_key_is() 
     let mut damaged = row.clone();
     *damaged.last_mut().unwrap() ^= 4;
     change(store.tree(), Keyspace::Items, &place, Some(&damaged));
-    assert_eq!(lacking(&store, shard), []);
+    assert_eq!(corrections(&store, shard), []);
     for other in [item_key(&partitions[1], "c2"), item_key(&partition("never written"), "b")] {
         change(store.tree(), Keyspace::Items, &place, None);
         change(store.tree(), Keyspace::Items, &other, Some(&row));
-        assert_eq!(lacking(&store, shard).len(), 1);
+        assert_eq!(corrections(&store, shard).len(), 1);
         change(store.tree(), Keyspace::Items, &other, None);
     }
 }
@@ -94,11 +94,11 @@ fn an_item_whose_partition_key_is_lost_is_removed() {
     for nameless in [&partitions[0], &partitions[3]] {
         change(store.tree(), Keyspace::Names, &nameless.hash.0, None);
         change(store.tree(), Keyspace::Partitions, &index_key(nameless), None);
-        let removals = lacking(&store, nameless.shard());
+        let removals = corrections(&store, nameless.shard());
         assert_eq!(removals.len(), NAMES.len());
         commit(&store, &removals);
         store.checkpoint().unwrap();
-        assert_eq!(lacking(&store, nameless.shard()), []);
+        assert_eq!(corrections(&store, nameless.shard()), []);
         let left = |sort_key| item_key(nameless, sort_key);
         let view = store.snapshot().unwrap();
         assert!(NAMES.iter().all(|name| view.row(Keyspace::Items, &left(name)).unwrap().is_none()));
@@ -194,7 +194,7 @@ fn losing_an_item_and_its_index_row_marks_the_shard_as_incomplete() {
     for _ in 0..2 {
         let store = open_journalled(dir.path(), 1);
         assert!(is_unknown(&store, "r") && !is_unknown(&store, "p"));
-        assert_eq!(lacking(&store, lost.shard()), [], "what is left is in order");
+        assert_eq!(corrections(&store, lost.shard()), [], "what is left is in order");
         assert_eq!(store.snapshot().unwrap().partition(lost.hash).unwrap().unwrap().state.rows, 2);
     }
 }

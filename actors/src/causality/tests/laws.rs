@@ -251,7 +251,7 @@ fn a_value_that_a_replica_has_dropped_dies_where_its_filled_state_arrives() {
     late.write(dot(1, 3), &Context::empty(), bytes("old"));
     let clock = context(&[(1, 5)]);
     assert!(live(&merged(&late, &filled(&Item::empty(), &clock))).is_empty());
-    assert_eq!(live(&merged(&late, &Item::empty())).len(), 1, "a state that is sent stripped says nothing");
+    assert_eq!(live(&merged(&late, &Item::empty())).len(), 1, "a stripped state does not discard the value");
 }
 
 /// Riak's bug kv679, the reason for epochs. A node accepts two writes and loses the second with its disk. It continues
@@ -275,7 +275,7 @@ fn an_actor_that_forgets_its_dots_and_keeps_its_name_loses_acknowledged_writes()
     };
     assert!(
         !live(&overwritten_after_data_loss(1)).contains(&dot(1, 15)),
-        "an old name covers what nobody saw"
+        "a reused actor id covers an unseen write"
     );
     assert!(live(&overwritten_after_data_loss(2)).contains(&dot(2, 15)), "a new name does not");
 }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! names ◀── each names the partition ──▶ its row in the index
-//!     └──────── items say what it holds ────────┘
+//!     └───── the items determine its state ─────┘
 //! ```
 //!
 //! Items, names and the index are separate B-trees, so one damaged page rarely affects two of them. Without the
@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, ControlFlow};
 
 /// Final states of rows.
-type Rows = BTreeMap<(Keyspace, Vec<u8>), Option<Vec<u8>>>;
+type RebuiltRows = BTreeMap<(Keyspace, Vec<u8>), Option<Vec<u8>>>;
 
 /// Rebuilds the partition rows of these shards. The tree must hold everything in the journal. After a crash the next
 /// opening starts over.
@@ -59,8 +59,8 @@ pub(in crate::store) fn mark_lost(tree: &impl Tree, lost: &BTreeSet<ShardIndex>)
     tree.apply(&mut keys.iter().map(|key| row(&key[..])))
 }
 
-fn rows(view: &impl RowView, lost: &BTreeSet<ShardIndex>) -> Result<Rows, StoreError> {
-    let (mut rows, mut known) = (Rows::new(), BTreeMap::new());
+fn rows(view: &impl RowView, lost: &BTreeSet<ShardIndex>) -> Result<RebuiltRows, StoreError> {
+    let (mut rows, mut known) = (RebuiltRows::new(), BTreeMap::new());
     // Every existing row is removed, unless it is rebuilt below.
     for &shard in lost {
         let (first, last) = (Segment { shard, index: 0 }, Segment { shard, index: u8::MAX });
@@ -114,7 +114,7 @@ fn held(
     Ok(held)
 }
 
-fn put(rows: &mut Rows, partition: &Partition, state: PartitionState) {
+fn put(rows: &mut RebuiltRows, partition: &Partition, state: PartitionState) {
     let mut named = Vec::new();
     names::encode(partition, (!state.is_listed()).then_some(state), &mut named);
     rows.insert((Keyspace::Names, partition.hash.0.to_vec()), Some(named));

@@ -1,7 +1,7 @@
 //! Errors of opening a journal.
 
 use super::log::ReplayError;
-use super::recovery::Gap;
+use super::recovery::JournalGap;
 use crate::store::{CommitError, StoreError};
 use std::io;
 
@@ -13,7 +13,7 @@ pub enum JournalError {
     Io(#[from] io::Error),
     /// Durable records are missing.
     #[error("{0}: restore it and `data.mdb` together, from one copy")]
-    Gap(#[from] Gap),
+    Gap(#[from] JournalGap),
     /// The tree belongs to another journal.
     #[error("it is not the journal that belongs to `data.mdb`: restore both together, from one copy")]
     Foreign,

@@ -4,7 +4,7 @@
 //!  0  "TRPJ"
 //!  4  format      u32   of this page and of the records
 //!  8  environment u64   the number that the environment's records carry
-//! 16  capacity    u64   bytes of records that fit behind this page
+//! 16  capacity    u64   bytes of records that fit after this page
 //! 24  CRC32C      u32   of the bytes before it
 //! ```
 

@@ -2,7 +2,7 @@
 
 use super::header::{HEADER_BYTES, JournalHeader};
 use super::record::{RecordBuilder, padded_bytes};
-use super::recovery::{self, Gap, IntactRecord};
+use super::recovery::{self, IntactRecord, JournalGap};
 use super::ring::Ring;
 use super::{JournalFile, RecordStamp};
 use crate::mutation::{Mutation, is_on};
@@ -27,7 +27,7 @@ pub(crate) enum ReplayError {
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error(transparent)]
-    Gap(#[from] Gap),
+    Gap(#[from] JournalGap),
 }
 
 /// The tree's record of its journal, where replay starts.
@@ -88,7 +88,7 @@ impl<F: JournalFile> Journal<F> {
         self.environment
     }
 
-    /// Appends a record, and returns it with its stamp. It is durable after the next sync. `None` if there is no room.
+    /// Appends a record, and returns it with its stamp. It is durable after the next sync. `None` if it does not fit.
     ///
     /// # Errors
     /// The I/O error. The record does not count, and the next one overwrites it.

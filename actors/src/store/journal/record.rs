@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  0  "TRPR"
-//!  4  CRC32C      u32   of everything behind it, up to the end of the rows
+//!  4  CRC32C      u32   of everything after it, up to the end of the rows
 //!  8  length      u32   of the rows, in bytes
 //! 12  0           u32
 //! 16  environment u64

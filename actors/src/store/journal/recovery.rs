@@ -29,7 +29,7 @@ impl IntactRecord {
 
 /// Records that were durable are missing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Gap {
+pub enum JournalGap {
     /// A later record proves the loss.
     #[error(
         "record {missing} should begin at byte {expected_at} and is missing or damaged, yet record {later} at byte \
@@ -40,7 +40,7 @@ pub enum Gap {
         missing: u64,
         /// Where it should be; 0 if the record before it is not in the journal either.
         expected_at: u64,
-        /// The sequence of an intact record behind it.
+        /// The sequence of an intact record after it.
         later: u64,
         /// Where that one begins.
         later_at: u64,
@@ -96,12 +96,12 @@ pub(crate) fn scan<F: JournalFile>(
 /// Returns the unbroken chain of records after `applied`. The tree may hold some rows of records up to `written`.
 ///
 /// # Errors
-/// [`Gap`] if durable records are missing.
+/// [`JournalGap`] if durable records are missing.
 pub(crate) fn follow(
     mut found: Vec<IntactRecord>,
     applied: RecordStamp,
     written: u64,
-) -> Result<Vec<IntactRecord>, Gap> {
+) -> Result<Vec<IntactRecord>, JournalGap> {
     // Of two records with the same sequence, the one from the later opening counts.
     found.sort_unstable_by_key(|found| (found.head.stamp.sequence, found.head.stamp.opening));
     let mut chain: Vec<IntactRecord> = Vec::new();
@@ -127,10 +127,10 @@ pub(crate) fn follow(
         .find(|record| record.head.durable >= missing && record.head.stamp.opening >= last.opening);
     if let Some(later) = proof {
         let (later, later_at) = (later.head.stamp.sequence, later.offset);
-        return Err(Gap::Damaged { missing, expected_at, later, later_at });
+        return Err(JournalGap::Damaged { missing, expected_at, later, later_at });
     }
     if last.sequence < written {
-        return Err(Gap::Older { missing, expected_at, written });
+        return Err(JournalGap::Older { missing, expected_at, written });
     }
     Ok(chain)
 }

@@ -1,4 +1,4 @@
-//! What an answered write may be taken back by.
+//! The durability of an acknowledged write.
 
 /// When a commit returns.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

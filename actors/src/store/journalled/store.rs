@@ -461,7 +461,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     /// Releases the tree's reserved space if no row waits for it.
     fn release_space(&self) {
         // A running commit has reserved space for rows that are not in a memtable yet.
-        let Ok(_nobody_commits) = self.committing.try_lock() else { return };
+        let Ok(_no_commit_runs) = self.committing.try_lock() else { return };
         if self.tables.load().are_empty() {
             self.tree.release_space();
         }
@@ -640,7 +640,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     fn load_metadata(&self) -> Result<(), JournalError> {
         let (found, known) =
             (self.digests.rebuild_from(&self.snapshot()?)?, marks::sums(&self.tree.view()?)?);
-        let in_the_tree = self.without_tables(found.sums)?;
+        let in_the_tree = self.without_memtables(found.sums)?;
         let lost = known.as_ref().map(|known| known.differing(&in_the_tree)).unwrap_or_default();
         if lost.is_empty() {
             if let Some(error) = found.unreadable {
@@ -675,7 +675,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     }
 
     /// Turns the checksums of a snapshot into those of the tree alone.
-    fn without_tables(&self, mut sums: MetadataSums) -> Result<MetadataSums, StoreError> {
+    fn without_memtables(&self, mut sums: MetadataSums) -> Result<MetadataSums, StoreError> {
         let (tables, view) = (self.tables.load(), self.tree.view()?);
         let everything = (Bound::Unbounded, Bound::Unbounded);
         for keyspace in [Keyspace::Partitions, Keyspace::Shards, Keyspace::Names] {

@@ -138,7 +138,7 @@ fn a_damaged_record_followed_by_others_is_refused_with_its_offset() {
         let disk = filled(5);
         disk.damage(offset_of(damaged) + 60);
         let error = replay(&disk, known(RecordStamp::default(), 1)).unwrap_err();
-        let ReplayError::Gap(Gap::Damaged { missing, expected_at, later, later_at }) = error else {
+        let ReplayError::Gap(JournalGap::Damaged { missing, expected_at, later, later_at }) = error else {
             panic!("{error}")
         };
         assert_eq!((missing, later, later_at), (damaged, damaged + 1, offset_of(damaged + 1)));
@@ -178,7 +178,7 @@ fn a_tree_that_is_older_than_its_journal_is_refused() {
         journal.release(journal.head());
     });
     let error = replay(&disk, known(stamp(1, 2), 1)).unwrap_err();
-    assert!(matches!(error, ReplayError::Gap(Gap::Damaged { missing: 3, .. })), "{error}");
+    assert!(matches!(error, ReplayError::Gap(JournalGap::Damaged { missing: 3, .. })), "{error}");
 }
 
 #[test]
@@ -186,7 +186,7 @@ fn a_journal_that_is_older_than_its_tree_is_refused() {
     let disk = filled(3);
     let known = ReplayStart { applied: stamp(1, 2), written: 5, openings: 1 };
     let error = replay(&disk, known).unwrap_err();
-    let expected = Gap::Older { missing: 4, expected_at: offset_of(4), written: 5 };
+    let expected = JournalGap::Older { missing: 4, expected_at: offset_of(4), written: 5 };
     assert!(matches!(error, ReplayError::Gap(gap) if gap == expected), "{error}");
 }
 
