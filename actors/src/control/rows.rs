@@ -2,7 +2,6 @@
 //!
 //! ```text
 //! key                                value: format (1) ‖ postcard of
-//! 01                                 ClusterSecret: the only one of a store that an earlier version made
 //! 02 ‖ bucket id[32]                 Lifetime<BucketState>
 //! 03 ‖ alias                         Latest<Option<BucketId>>
 //! 04 ‖ key id[12]                    Lifetime<KeyState>
@@ -66,7 +65,6 @@ pub enum RowError {
 /// The format of every row's value so far.
 const FORMAT: u8 = 1;
 
-const FIRST_SECRET: u8 = 1;
 const BUCKET: u8 = 2;
 const GLOBAL_ALIAS: u8 = 3;
 const KEY: u8 = 4;
@@ -111,7 +109,7 @@ pub(super) fn is_local(key: &[u8]) -> bool {
 
 /// Whether only decrees write a row. Nodes write the other rows themselves and spread them by gossip.
 pub(super) fn is_decreed(key: &[u8]) -> bool {
-    !matches!(key.first(), None | Some(&(FIRST_SECRET | CLUSTER_SECRET | INCARNATION | TRACKER | LOCAL..)))
+    !matches!(key.first(), None | Some(&(CLUSTER_SECRET | INCARNATION | TRACKER | LOCAL..)))
 }
 
 /// Whether nodes without a role may see a row: the layout and the progress of its changes.
@@ -235,7 +233,6 @@ impl ControlState {
 
     fn read_entity(&mut self, kind: u8, id: &[u8], body: &[u8]) -> Option<()> {
         match kind {
-            FIRST_SECRET if id.is_empty() => self.read_secret(body)?,
             CLUSTER_SECRET if id.len() == SECRET_NAME_BYTES => self.read_secret(body)?,
             CLOSING => _ = self.closing.insert(BucketId(fixed(id)?), read(body)?),
             QUOTAS => _ = self.quotas.insert(BucketId(fixed(id)?), read(body)?),

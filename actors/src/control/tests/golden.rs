@@ -31,11 +31,7 @@ fn with(change: impl FnOnce(&mut ControlState)) -> ControlState {
 fn the_clusters_secret() {
     let secrets = Secrets::from_iter([ClusterSecret { drawn: AT, token_key: [9; 32] }]);
     let value = format!("01 S {}", "09".repeat(32));
-    check(with(|d| d.secrets = secrets.clone()), "0e e3d9121c416d5f39", &value);
-    // As an earlier version wrote it.
-    let value = format!("01e807{}{}", "aa".repeat(32), "09".repeat(32));
-    let first = ControlState::from_rows(&[(vec![1], hex::decode(value).unwrap())]).unwrap();
-    assert_eq!(first.secrets, secrets);
+    check(with(|d| d.secrets = secrets), "0e e3d9121c416d5f39", &value);
 }
 
 #[test]
