@@ -15,6 +15,7 @@ use std::cell::Cell;
 use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 use troupe_actors::causality::{Context, Value};
 use troupe_actors::ids::{BucketId, NodeId, Partition, PartitionKey, SortKey};
@@ -26,6 +27,9 @@ use troupe_actors::store::lane::actor::LaneActor;
 use troupe_actors::store::lmdb::LmdbOptions;
 use troupe_actors::store::{CommitError, Epoch, LaneId};
 use troupe_actors::transport::NoPeers;
+
+/// Computed once, because a plan holds a whole layout.
+static PLAN: LazyLock<WritePlan> = LazyLock::new(|| WritePlan::sole_replica(NODE));
 
 const NODE: NodeId = NodeId([1; 32]);
 
@@ -45,7 +49,7 @@ async fn put(shards: &Shards, partition: &str, key: &str, bytes: usize) -> Resul
         context: Context::empty(),
         value: Value::Bytes(vec![7; bytes].into()),
     };
-    shards.write(write.partition.shard(), Arc::new(vec![write]), WritePlan::sole_replica(NODE)).await
+    shards.write(write.partition.shard(), Arc::new(vec![write]), PLAN.clone()).await
 }
 
 /// Adds siblings of 1 MiB until the item is full, then continues with the next item.

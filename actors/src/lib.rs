@@ -6,7 +6,7 @@
 //! antientropy   replicas that drifted apart become equal again
 //! replication   who stores a write, and how the pages of several sources become one
 //! control     buckets, keys, permissions, the applied layout
-//! shard       who may write an item, and when the writer is told
+//! shard       who may write an item, and when a write is acknowledged by the replicas that the layout names
 //!   layout    which node holds which shard, while versions of it follow each other
 //!   store     one durable transaction per group of writes
 //!     causality   what a write means: dots, siblings, tokens

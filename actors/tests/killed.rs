@@ -110,8 +110,9 @@ fn run_until_killed(dir: &Path) {
         let shards = Shards::start(NODE, &NoPeers::peers(), limits, &mut rng, &lanes, &arbiters).unwrap();
         let shard = partition().shard();
         let one = |value| Arc::new(vec![write(value)]);
-        shards.write(shard, one(b"acknowledged"), WritePlan::sole_replica(NODE)).await.unwrap();
-        shards.write(shard, one(b"sent"), WritePlan::sole_replica(NODE)).await.unwrap();
+        let plan = WritePlan::sole_replica(NODE);
+        shards.write(shard, one(b"acknowledged"), plan.clone()).await.unwrap();
+        shards.write(shard, one(b"sent"), plan).await.unwrap();
     });
 }
 
@@ -161,7 +162,7 @@ fn a_process_killed_between_send_and_commit_mints_under_a_new_actor_afterwards()
     let (request, plan) = (RequestId(1), WritePlan::sole_replica(NODE));
     let staged =
         shard.stage(wall_now(), &[write(b"afterwards")], plan, &mut |_| Ok(Some(stored.clone()))).unwrap();
-    let effects = shard.step(Event::Write { request, staged });
+    let effects = shard.step(Event::Submit { request, staged });
     let [Effect::Persist { writes, .. }] = effects.as_slice() else { panic!("{effects:?}") };
     let [Write::PutItem { row, .. }, ..] = writes.as_slice() else { panic!("{writes:?}") };
     let mut afterwards = Item::decode(&row.item()).unwrap().into_owned();

@@ -12,8 +12,6 @@ use actix_web::http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use troupe_actors::causality::{MarkerError, TokenError};
 use troupe_actors::ids::KeyError;
 use troupe_actors::replication::ReadError;
-use troupe_actors::replication::write::core::CoordinateError;
-use troupe_actors::replication::write::plan::PlanError;
 use troupe_actors::shard::{PollError, WriteError};
 
 /// Why a request was not served. 4xx: nothing happened. 503: it says whether anything may have happened.
@@ -128,15 +126,9 @@ pub(crate) enum ApiError {
     /// The bucket was closed between the last check and the commit.
     #[error("the deletion of the bucket began during the write: the write may or may not be kept")]
     BucketClosedMeanwhile,
-    /// The shard is not stored here.
-    #[error(transparent)]
-    Plan(#[from] PlanError),
     /// The write was not acknowledged.
-    #[error("{}", write_message(.0))]
-    Write(#[from] WriteError),
-    /// The replicas of the item did not acknowledge the write.
     #[error(transparent)]
-    Coordinate(CoordinateError),
+    Write(#[from] WriteError),
     /// A read or a poll failed.
     #[error("{}", read_message(.0))]
     Read(#[from] ReadError),
@@ -197,12 +189,6 @@ impl ApiError {
             E::ContentEncoding => (StatusCode::UNSUPPORTED_MEDIA_TYPE, "UnsupportedMediaType"),
             E::BodyTimeout => (StatusCode::REQUEST_TIMEOUT, "RequestTimeout"),
             E::Write(error) => write_status(error),
-            E::Coordinate(error) => match error {
-                CoordinateError::Write(error) => write_status(error),
-                CoordinateError::NoRoom => (StatusCode::INSUFFICIENT_STORAGE, "InsufficientStorage"),
-                CoordinateError::NotRead => (StatusCode::INTERNAL_SERVER_ERROR, "InternalError"),
-                CoordinateError::NoReplica | CoordinateError::Unknown => UNAVAILABLE,
-            },
             E::BucketClosing => (StatusCode::CONFLICT, "OperationAborted"),
             E::Read(error) => read_status(error),
             E::CutOff
@@ -211,7 +197,6 @@ impl ApiError {
             | E::UnprovenBodiesBusy
             | E::ShareUsedUp
             | E::AnswersBusy
-            | E::Plan(PlanError::NoLayout | PlanError::NotHere)
             | E::PartlyWritten
             | E::PartlyDeleted => UNAVAILABLE,
         }
@@ -229,14 +214,11 @@ impl ApiError {
 
     /// What only the log may know of it.
     fn inner_cause(&self) -> Option<String> {
-        if let ApiError::Read(ReadError::Store(error)) | ApiError::Write(WriteError::NotRead(error)) = self {
+        if let ApiError::Read(ReadError::Store(error)) = self {
             return Some(error.to_string());
         }
-        if let ApiError::Write(WriteError::InsufficientStorage(cause)) = self {
-            return Some(cause.to_string());
-        }
-        if let ApiError::Write(WriteError::Unknown(cause)) = self {
-            return Some(cause.to_string());
+        if let ApiError::Write(error) = self {
+            return std::error::Error::source(error).map(ToString::to_string);
         }
         None
     }
@@ -268,18 +250,6 @@ impl ApiError {
     }
 }
 
-impl From<CoordinateError> for ApiError {
-    fn from(error: CoordinateError) -> ApiError {
-        match error {
-            CoordinateError::Write(error) => ApiError::Write(error),
-            error @ (CoordinateError::NoRoom
-            | CoordinateError::NotRead
-            | CoordinateError::NoReplica
-            | CoordinateError::Unknown) => ApiError::Coordinate(error),
-        }
-    }
-}
-
 fn read_status(error: &ReadError) -> (StatusCode, &'static str) {
     match error {
         ReadError::Poll(PollError::MarkerExpired) => (StatusCode::BAD_REQUEST, "SeenMarkerExpired"),
@@ -308,10 +278,13 @@ fn write_status(error: &WriteError) -> (StatusCode, &'static str) {
         WriteError::QuotaExceeded(_) => (StatusCode::FORBIDDEN, "QuotaExceeded"),
         WriteError::BatchTooLarge { .. } => (StatusCode::PAYLOAD_TOO_LARGE, "EntityTooLarge"),
         WriteError::InsufficientStorage(_) => (StatusCode::INSUFFICIENT_STORAGE, "InsufficientStorage"),
-        WriteError::NotRead(_) => (StatusCode::INTERNAL_SERVER_ERROR, "InternalError"),
-        WriteError::Overloaded | WriteError::NotHere | WriteError::Stopping | WriteError::Unknown(_) => {
-            (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable")
-        }
+        WriteError::Unreadable(_) => (StatusCode::INTERNAL_SERVER_ERROR, "InternalError"),
+        WriteError::Overloaded
+        | WriteError::NotHere
+        | WriteError::Stopping
+        | WriteError::NoLayout
+        | WriteError::NoCoordinator
+        | WriteError::Unknown(_) => (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable"),
     }
 }
 
@@ -352,25 +325,5 @@ fn access_verb(access: Access) -> &'static str {
     match access {
         Access::Read => "read",
         Access::Write => "write to",
-    }
-}
-
-/// Causes that come from storage stay in the log.
-fn write_message(error: &WriteError) -> String {
-    match error {
-        WriteError::TooManyConcurrentValues { .. }
-        | WriteError::TooManyConcurrentBytes { .. }
-        | WriteError::BatchTooLarge { .. }
-        | WriteError::QuotaExceeded(_)
-        | WriteError::Overloaded
-        | WriteError::NotHere
-        | WriteError::Stopping => error.to_string(),
-        WriteError::InsufficientStorage(_) => {
-            "the node has no room left, nothing was stored: deletions still work".to_owned()
-        }
-        WriteError::NotRead(_) => "the node cannot read its store, nothing was stored".to_owned(),
-        WriteError::Unknown(_) => {
-            "the write may or may not be kept: read the item, or write again".to_owned()
-        }
     }
 }

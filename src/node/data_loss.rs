@@ -46,7 +46,7 @@ impl DataLossStatus {
             let shares_shards = self.shards.other_replicas().iter().any(|others| !others.is_empty());
             return shares_shards.then(|| format!("this node {data}; until then it votes in no read"));
         }
-        let recovering = ShardIndex::all().filter(|shard| self.shards.shards.is_amnesiac(*shard)).count();
+        let recovering = ShardIndex::all().filter(|shard| self.shards.shards.is_recovering(*shard)).count();
         (recovering > 0).then(|| {
             format!(
                 "this node's disk lost rows of {recovering} of its shards; it votes in no read of them until they were compared with \
@@ -83,7 +83,7 @@ impl DataLossWatch {
         let may_vote = move |shard| votes.may_vote() || of.holds_alone(shard);
         shards.shards.hold_votes(Arc::new(may_vote));
         let of = shards.clone();
-        shards.shards.look_through_first(Arc::new(move |shard| !of.holds_alone(shard)));
+        shards.shards.require_row_checks(Arc::new(move |shard| !of.holds_alone(shard)));
         // The control plane must know this before it contacts any peer.
         let forwarded = Forwarded::of(&shards, &incarnation, None);
         shards.control.set_data_intact(forwarded.remembers).await;
@@ -190,7 +190,7 @@ impl LocalShards for ShardsOfNode {
         let shared = held(self.node, &layout).filter(|(_, others)| others.contains(&peer));
         notify_each(shared.map(|(shard, _)| shard).collect(), move |shard| {
             let all = all.clone();
-            async move { all.peer_is_reborn(shard, peer).await }
+            async move { all.peer_lost_data(shard, peer).await }
         })
     }
 
@@ -201,12 +201,12 @@ impl LocalShards for ShardsOfNode {
     }
 
     fn accept_loss(&self) -> BoxFuture<'static, ()> {
-        let amnesiac = ShardIndex::all().filter(|shard| self.shards.is_amnesiac(*shard));
+        let amnesiac = ShardIndex::all().filter(|shard| self.shards.is_recovering(*shard));
         self.set_states(amnesiac.collect(), ShardState::Live)
     }
 
     fn is_complete(&self) -> bool {
         let knows_the_cluster = self.control.status().readiness != control::Readiness::Joining;
-        knows_the_cluster && !ShardIndex::all().any(|shard| self.shards.is_amnesiac(shard))
+        knows_the_cluster && !ShardIndex::all().any(|shard| self.shards.is_recovering(shard))
     }
 }

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use troupe_actors::control::{self, ControlSnapshot};
 use troupe_actors::ids::{BucketId, ShardIndex};
 use troupe_actors::limits::SHARD_COUNT;
-use troupe_actors::shard::BucketRoom;
+use troupe_actors::shard::BucketQuota;
 use troupe_actors::store::totals::BucketTotal;
 
 /// The interval between refreshes. For this long, a node may not know of writes that other nodes accepted.
@@ -53,7 +53,7 @@ pub(super) fn hold_to(totals: Totals) {
     let shards = totals.shards.clone();
     let quotas = Quotas { totals, last_refresh: Arc::new(ArcSwap::from_pointee(last_refresh)) };
     let held_to = quotas.clone();
-    shards.hold_to_quotas(Arc::new(move |bucket| held_to.room(bucket)));
+    shards.enforce_quotas(Arc::new(move |bucket| held_to.room(bucket)));
     // The task ends with the runtime.
     actix_rt::spawn(quotas.keep_refreshing());
 }
@@ -65,13 +65,13 @@ impl Quotas {
         usage(sum.fold(BucketTotal::default(), BucketTotal::and)).into()
     }
 
-    fn room(&self, bucket: BucketId) -> Option<BucketRoom> {
+    fn room(&self, bucket: BucketId) -> Option<BucketQuota> {
         let control::Quotas { bytes_max, items_max } = self.totals.control.snapshot().bucket(bucket)?.quotas;
         if bytes_max.is_none() && items_max.is_none() {
             return None;
         }
         let QuotaUsage { items, bytes } = self.last_refresh.load().estimate(bucket, self.own(bucket));
-        Some(BucketRoom { items_max, bytes_max, items, bytes })
+        Some(BucketQuota { items_max, bytes_max, items, bytes })
     }
 
     async fn keep_refreshing(self) {

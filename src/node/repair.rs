@@ -304,7 +304,7 @@ impl RepairRun<'_> {
     ) -> Result<ControlFlow<()>, String> {
         let RepairsInner { partition_lock, parts: RepairParts { runtime, shards, .. }, .. } = self.shared;
         let _guard = partition_lock.lock().unwrap_or_else(PoisonError::into_inner);
-        runtime.block_on(shards.look_through(partition.shard()));
+        runtime.block_on(shards.verify_rows(partition.shard()));
         let mut is_replaced = false;
         loop {
             let audit = match self.audit(store, partition)? {

@@ -19,7 +19,7 @@ pub(super) fn verify_all_shards(shards: Shards) {
         loop {
             for shard in ShardIndex::all() {
                 let began = monotonic_now();
-                shards.look_through(shard).await;
+                shards.verify_rows(shard).await;
                 let took = began.elapsed();
                 if took > SHORT {
                     sleep(took).await;

@@ -7,7 +7,6 @@ use super::version::LayoutVersion;
 use crate::ids::{NodeId, ShardIndex};
 use crate::limits::SHARD_COUNT;
 use crate::mutation::{Mutation, is_on};
-use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 
@@ -322,11 +321,6 @@ impl Layout {
             if is_on(Mutation::LayoutAckBeforeOlderWritesEnded) { newest } else { newest.min(held.newest) };
         let released = self.shared.live.reads_by().min(held.reads_by);
         Tracker { acked, released, retired: self.oldest_live(), synced: BTreeMap::new() }
-    }
-
-    /// Holds this layout behind an opaque type.
-    pub fn hold(&self) -> Arc<dyn Any + Send + Sync> {
-        Arc::clone(&self.shared) as Arc<dyn Any + Send + Sync>
     }
 
     /// Returns a weak reference that detects whether this layout is still held.

@@ -6,18 +6,17 @@ use super::local_replica::{self, PageReply, PageRequest, Vote};
 use super::message::{
     ChangedKeysAnswer, ChangesAnswer, DigestAnswer, Message, MessageError, PageAnswer, PageRows,
     PartitionRow, PartitionsAnswer, StateAnswer, SubscribeAnswer, WireClock, WireHash, WireItem, WireSince,
-    WireState, WireWrite, WriteAnswer, WriteRefusal,
+    WireState, WireWrite, WriteAnswer,
 };
 use super::range_read::cursor::PageLimits;
 use super::router::Router;
-use super::write::plan::{can_be_acknowledged, write_plan};
+use super::write::shell::{WriteMode, Writer};
 use crate::causality::SeenMarker;
 use crate::ids::{ItemKey, NodeId, PartitionHash, SortKey};
 use crate::limits::SIGNAL_RETRY_MS;
-use crate::shard::{Changes, PollError, Since, Subscription, Watched};
+use crate::shard::{BatchPart, Changes, PollError, Since, Subscription, Watched, WriteError};
 use crate::store::StoreError;
 use crate::store::range::KeyRange;
-use crate::store::totals::Growth;
 use crate::transport::{NotSent, PeerService, Refusal, Subsystem};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -78,13 +77,15 @@ impl Inner {
         let message = Message::decode(body).map_err(malformed)?;
         let shards = self.router.shards();
         if let Some(shard) = message.shard_of_rows()
-            && !shards.is_soon_looked_through(shard).await
+            && !shards.is_soon_verified(shard).await
         {
             return Err(Refusal::Busy);
         }
         match message {
-            Message::Coordinate { version, writes } => self.write(from, version, writes, false).await,
-            Message::Check { version, writes } => self.write(from, version, writes, true).await,
+            Message::Coordinate { version, writes } => {
+                self.write(from, version, writes, WriteMode::Commit).await
+            }
+            Message::Check { version, writes } => self.write(from, version, writes, WriteMode::DryRun).await,
             Message::ItemDigest { partition, sort_key } => {
                 let key = item_key(partition, sort_key).map_err(malformed)?;
                 let vote = local_replica::item_hash(shards, &key).map_err(failed)?;
@@ -143,36 +144,19 @@ impl Inner {
         from: NodeId,
         version: u64,
         writes: Vec<WireWrite<'_>>,
-        is_check: bool,
+        mode: WriteMode,
     ) -> Result<Vec<u8>, Refusal> {
         let (shard, writes) = WireWrite::open_all(writes).map_err(|error| malformed(from, error))?;
-        let writes = Arc::new(writes);
-        // Held until the write has ended: the layout knows by it that the write may be under way.
+        let part = BatchPart { shard, writes: Arc::new(writes) };
         let layout = self.router.layout();
-        let plan = write_plan(&layout, self.router.node(), shard).ok();
-        let plan =
-            plan.filter(|plan| can_be_acknowledged(plan, self.router.node(), &self.router.peers().links()));
-        let (true, Some(plan)) = (layout.version().number >= version, plan) else {
-            return Ok(WriteAnswer::Refused(WriteRefusal::NotCoordinator).encode());
+        let outcome = match layout.version().number >= version {
+            true => Writer::new(&self.router).write_here(&layout, part, mode).await,
+            false => Err(WriteError::NoCoordinator),
         };
-        let outcome = if is_check {
-            self.router.shards().check(shard, writes, plan).await
-        } else {
-            self.router.shards().write(shard, writes, plan).await.map(|()| Growth::default())
-        };
-        drop(layout);
-        Ok(match outcome {
-            Ok(Growth { items: 0, bytes: 0 }) => WriteAnswer::Stored,
-            Ok(growth) => WriteAnswer::Fits(growth),
-            Err(error) => {
-                let refusal = WriteRefusal::of(&error);
-                if matches!(refusal, WriteRefusal::NotRead) {
-                    log::error!("a write of {from} was refused: {error}");
-                }
-                WriteAnswer::Refused(refusal)
-            }
+        if let Err(error @ WriteError::Unreadable(_)) = &outcome {
+            log::error!("a write of {from} was refused: {}", error.with_source());
         }
-        .encode())
+        Ok(WriteAnswer(outcome).encode())
     }
 
     async fn changes(

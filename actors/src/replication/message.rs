@@ -23,7 +23,7 @@ pub use answer::{
     StateAnswer, SubscribeAnswer, WireClock, WireHash, WireItem, WireSince, WireState,
 };
 pub use range::{WireRange, WireSelection};
-pub use write::{WireWrite, WriteAnswer, WriteRefusal};
+pub use write::{WireWrite, WriteAnswer};
 
 use crate::ids::{ActorId, BucketId, ItemKey, PartitionHash, ShardIndex, SortKey};
 use crate::limits::{MARKER_PAIRS_MAX, PAGE_BYTES_MAX, PAGE_ITEMS_MAX, REPLICATION_BATCH_ITEMS_MAX};

@@ -10,13 +10,12 @@ use super::range_read::cursor::{PageBudget, PageLimits};
 use super::repair::damaged_row::{self, ReplaceRowError};
 use super::router::{Layouts, Router};
 use super::stats::ReplicaCounts;
-use super::write::core::CoordinateError;
 use super::write::shell::Writer;
 use super::{item_read, range_read};
 use crate::causality::{Item, SeenMarker};
 use crate::ids::{BucketId, ItemKey, NodeId, Partition, ShardIndex, SortKey};
 use crate::layout::Layout;
-use crate::shard::{BatchPart, ItemWrite, Shards, Watched};
+use crate::shard::{BatchPart, ItemWrite, Shards, Watched, WriteError};
 use crate::store::range::KeyRange;
 use crate::transport::Peers;
 use std::sync::Arc;
@@ -47,22 +46,18 @@ impl Replicas {
     /// Writes items of one shard in one transaction, at the nearest replica that can coordinate them.
     ///
     /// # Errors
-    /// [`CoordinateError`] says whether the write may have been stored.
+    /// [`WriteError`] says whether the write may have been stored.
     pub async fn write(
         &self,
         layout: &Layout,
         shard: ShardIndex,
         writes: Arc<Vec<ItemWrite>>,
-    ) -> Result<(), CoordinateError> {
+    ) -> Result<(), WriteError> {
         Writer::new(&self.router).write(layout, shard, writes).await
     }
 
     /// Writes each part of a batch as [`Replicas::write`] does. Returns the outcomes in no particular order.
-    pub async fn write_all(
-        &self,
-        layout: &Layout,
-        parts: Vec<BatchPart>,
-    ) -> Vec<Result<(), CoordinateError>> {
+    pub async fn write_all(&self, layout: &Layout, parts: Vec<BatchPart>) -> Vec<Result<(), WriteError>> {
         Writer::new(&self.router).write_all(layout, parts).await
     }
 
@@ -70,7 +65,7 @@ impl Replicas {
     ///
     /// # Errors
     /// The error that [`Replicas::write`] would return.
-    pub async fn check_all(&self, layout: &Layout, parts: &[BatchPart]) -> Result<(), CoordinateError> {
+    pub async fn check_all(&self, layout: &Layout, parts: &[BatchPart]) -> Result<(), WriteError> {
         Writer::new(&self.router).check_all(layout, parts).await
     }
 

@@ -97,7 +97,7 @@ impl Router {
     /// Waits briefly for the row check of this node's replica, if this node is among `nodes`.
     pub(super) async fn await_row_check(&self, nodes: &[NodeId], shard: ShardIndex) {
         if nodes.contains(&self.node) {
-            self.shards.is_soon_looked_through(shard).await;
+            self.shards.is_soon_verified(shard).await;
         }
     }
 

@@ -1,6 +1,5 @@
 //! Counters of replicated reads and writes, for metrics.
 
-use crate::replication::write::core::CoordinateError;
 use crate::shard::{UnknownCause, WriteError};
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -36,14 +35,12 @@ impl Counts {
         self.quorum_failures.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(super) fn written(&self, outcome: &Result<(), CoordinateError>) {
-        match outcome {
-            Err(
-                CoordinateError::NoReplica
-                | CoordinateError::Unknown
-                | CoordinateError::Write(WriteError::Unknown(UnknownCause::Replicas)),
-            ) => self.no_quorum(),
-            Ok(()) | Err(CoordinateError::Write(_) | CoordinateError::NoRoom | CoordinateError::NotRead) => {}
+    pub(super) fn written(&self, outcome: &Result<(), WriteError>) {
+        if let Err(
+            WriteError::NoCoordinator | WriteError::Unknown(UnknownCause::Replicas | UnknownCause::Remote),
+        ) = outcome
+        {
+            self.no_quorum();
         }
     }
 
@@ -65,9 +62,9 @@ mod tests {
     fn a_refusal_of_one_replica_is_no_failure_of_the_quorum() {
         let counts = Counts::default();
         counts.written(&Ok(()));
-        counts.written(&Err(CoordinateError::NoRoom));
-        counts.written(&Err(CoordinateError::NoReplica));
-        counts.written(&Err(CoordinateError::Write(WriteError::Unknown(UnknownCause::Replicas))));
+        counts.written(&Err(WriteError::InsufficientStorage(None)));
+        counts.written(&Err(WriteError::NoCoordinator));
+        counts.written(&Err(WriteError::Unknown(UnknownCause::Replicas)));
         counts.hedged();
         counts.repaired(2);
         assert_eq!(counts.now(), ReplicaCounts { hedges: 1, repairs: 2, quorum_failures: 2 });

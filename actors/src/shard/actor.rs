@@ -1,25 +1,21 @@
-//! The shell of a shard: turns messages into events and carries effects out.
+//! The shell of a shard: turns messages into events, and carries out effects.
 
-use super::courier::Courier;
-use super::inbox::{Gate, Inbox, Turn};
-use super::looks::Looks;
-use super::lookup::Lookup;
-use super::mail::{ChangesSince, Input, Mail, PeerAnswered, Request, Subscribe};
-use super::shown::Shown;
-use super::tally::Answer;
-use super::{
-    BatchId, Effect, Event, Fence, ItemWrite, PollId, RequestId, ShardCore, Staged, StagedMerge, States,
-    WriteError, WritePlan,
+use super::batch_sender::BatchSender;
+use super::lookup::BatchLookup;
+use super::mailbox::{
+    ChangesRequest, Inbox, InboxControl, Mailbox, PeerAnswered, ShardInput, ShardRequest, SubscribeRequest,
 };
+use super::published::PublishedShard;
+use super::reply::ReplyTo;
+use super::row_check::RowChecker;
+use super::{BatchId, Effect, Event, Fence, PollId, ReadRow, RequestId, ShardCore, Staged, WriteError};
 use crate::clock::wall_now;
 use crate::ids::{NodeId, ShardIndex};
 use crate::limits::PEER_TICK_MS;
 use crate::request_timing::TimedWrite;
 use crate::store::lane::{LaneHandle, LanePermit, Owner, Persist, PersistError, Persisted};
-use crate::store::totals::Growth;
-use crate::store::{Snapshot, Store, Write};
+use crate::store::{Store, Write};
 use actix::prelude::*;
-use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -27,96 +23,163 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 
-/// One shard at work.
+/// The actor of one shard.
 pub(super) struct ShardActor {
     shard: ShardIndex,
     core: ShardCore,
-    parts: ShardParts,
-    /// The way to the lane and the other replicas.
-    courier: Rc<Courier>,
-    requests: BTreeMap<RequestId, (Answer, Option<TimedWrite>)>,
+    services: ShardServices,
+    sender: Rc<BatchSender>,
+    mailbox: Arc<Mailbox>,
+    inbox: Rc<InboxControl>,
+    published: Arc<PublishedShard>,
+    requests: BTreeMap<RequestId, (ReplyTo, Option<TimedWrite>)>,
     next_request: RequestId,
     polls: BTreeMap<PollId, Arc<Notify>>,
-    /// In the lane, for the batch that is about to be made: a batch that was merged is never turned away.
+    /// Lane capacity for the next batch. It is reserved before the batch takes effect, so that the lane never turns one away.
     permit: Option<LanePermit>,
-    /// To be scheduled once the event was handled.
+    /// Whether to start the tick timer once the current event is handled.
     wants_tick: bool,
-    mail: Arc<Mail>,
-    shown: Arc<Shown>,
-    turn: Turn,
-    gate: Gate,
-    /// Whether what other replicas answer has to be heard of at once.
-    awaited: Rc<Cell<bool>>,
-    /// Taken when the actor starts.
-    inbox: Option<Inbox>,
 }
 
-/// What a shard is plugged into.
+/// What the shards of one lane share.
 #[derive(Clone)]
-pub(super) struct ShardParts {
-    /// The store that its snapshots come from.
+pub(super) struct ShardServices {
     pub(super) store: Arc<dyn Store>,
-    /// The lane that commits to that store.
+    /// The lane that commits to `store`.
     pub(super) lane: LaneHandle,
-    /// The node's gauge of pollers.
+    /// The number of pollers on this node.
     pub(super) poller_gauge: Arc<AtomicUsize>,
-    /// Looks for rows that the disk lost.
-    pub(super) looks: Arc<Looks>,
+    pub(super) row_checker: Arc<RowChecker>,
 }
 
 impl ShardActor {
-    /// A shard around `core`, ready to start.
     pub(super) fn new(
         shard: ShardIndex,
         core: ShardCore,
-        parts: ShardParts,
-        courier: Rc<Courier>,
-        shown: Arc<Shown>,
-        mail: Arc<Mail>,
+        services: ShardServices,
+        sender: Rc<BatchSender>,
+        published: Arc<PublishedShard>,
+        mailbox: Arc<Mailbox>,
     ) -> ShardActor {
-        let (turn, gate, awaited) = (Turn::default(), Gate::default(), Rc::default());
         ShardActor {
             shard,
             core,
-            parts,
-            courier,
+            services,
+            sender,
+            mailbox,
+            inbox: Rc::default(),
+            published,
             requests: BTreeMap::new(),
             next_request: RequestId(0),
             polls: BTreeMap::new(),
             permit: None,
             wants_tick: false,
-            mail: Arc::clone(&mail),
-            shown,
-            turn: turn.clone(),
-            gate: gate.clone(),
-            awaited: Rc::clone(&awaited),
-            inbox: Some(Inbox { mail, awaited, turn, gate }),
         }
+    }
+
+    fn handle_request(&mut self, request: ShardRequest) {
+        match request {
+            ShardRequest::Write { writes, plan, timing, answer } => {
+                let staged = self.with_rows(writes.len(), |core, read| {
+                    core.stage(wall_now(), &writes, plan, &mut |key| Ok(read(key)?.map(|row| row.item)))
+                });
+                self.submit(staged, answer, timing);
+            }
+            ShardRequest::Check { writes, plan, answer } => {
+                let growth = self.with_rows(writes.len(), |core, read| {
+                    core.check(wall_now(), &writes, &plan, &mut |key| Ok(read(key)?.map(|row| row.item)))
+                });
+                send(answer, growth);
+            }
+            ShardRequest::Merge { states, answer } => {
+                let items = states.items.len();
+                let staged = self.with_rows(items, |core, read| core.stage_merge(wall_now(), &states, read));
+                self.submit(staged, answer, None);
+            }
+            ShardRequest::Replace { states, answer } => {
+                let staged =
+                    self.with_rows(0, |core, read| core.stage_replacement(wall_now(), &states, read));
+                self.submit(staged, answer, None);
+            }
+            ShardRequest::Remove { why, rows, answer } => {
+                let staged = self.with_rows(0, |core, read| core.stage_removal(wall_now(), why, &rows, read));
+                self.submit(staged, answer, None);
+            }
+            ShardRequest::Replica(event) => {
+                let (event, answer) = *event;
+                self.step(event);
+                self.store_row();
+                send(answer, ());
+            }
+            ShardRequest::Subscribe(subscribe) => self.subscribe(*subscribe),
+            ShardRequest::Unsubscribe(poll) => self.unsubscribe(poll),
+            ShardRequest::Changes(request) => {
+                let ChangesRequest { partition, range, marker, answer } = *request;
+                send(answer, self.core.changes(wall_now(), partition, &range, &marker));
+            }
+            ShardRequest::VerifyRows(answer) => send(answer, ()),
+        }
+    }
+
+    /// Runs `stage` on a snapshot that is taken now, after every earlier event. Up to `new_items` of the rows that it reads may not
+    /// exist yet.
+    fn with_rows<T>(
+        &mut self,
+        new_items: usize,
+        stage: impl FnOnce(&mut ShardCore, ReadRow<'_, '_>) -> Result<T, WriteError>,
+    ) -> Result<T, WriteError> {
+        let snapshot = self.services.store.snapshot()?;
+        let mut lookup = BatchLookup::new(&snapshot, new_items);
+        stage(&mut self.core, &mut |key| lookup.row(key))
+    }
+
+    /// Reserves lane capacity for what was staged and submits it, or answers with the refusal.
+    fn submit(&mut self, staged: Result<Staged, WriteError>, answer: ReplyTo, timing: Option<TimedWrite>) {
+        let staged = match staged {
+            Ok(staged) => staged,
+            Err(error) => return answer.send(Err(error)),
+        };
+        self.inbox.spend(staged.bytes());
+        if staged.needs_lane() {
+            let Some(permit) = self.services.lane.reserve(staged.bytes()) else {
+                return answer.send(Err(WriteError::Overloaded));
+            };
+            self.permit = Some(permit.for_write(timing.clone()));
+        }
+        let request = self.register(answer, timing);
+        self.step(Event::Submit { request, staged });
+    }
+
+    fn register(&mut self, answer: ReplyTo, timing: Option<TimedWrite>) -> RequestId {
+        let request = self.next_request;
+        self.next_request = RequestId(request.0 + 1);
+        self.requests.insert(request, (answer, timing));
+        request
     }
 
     fn step(&mut self, event: Event) {
         let answered_by = if let Event::PeerAnswered { peer, .. } = event { Some(peer) } else { None };
         let effects = self.core.step(event);
-        self.awaited.set(self.core.awaits_answers());
-        self.shown.publish(&self.core);
+        self.inbox.set_awaits_answers(self.core.awaits_answers());
+        self.published.publish(&self.core);
         for effect in effects {
             self.run(effect, answered_by);
         }
     }
 
-    /// `answered_by`: the replica whose answer caused the effect.
+    /// `answered_by` is the replica whose answer caused the effect.
     fn run(&mut self, effect: Effect, answered_by: Option<NodeId>) {
         match effect {
             Effect::Persist { batch, fence, writes } => self.persist(batch, fence, writes),
             Effect::SendMerge { batch, peers, states } => {
-                self.courier.send(self.shard, states, batch, peers, &self.mail);
+                self.sender.send(self.shard, states, batch, peers, &self.mailbox);
             }
             Effect::Answer { request, outcome } => {
-                if let Some((client, followed)) = self.requests.remove(&request) {
-                    if let Some((followed, peer)) = followed.zip(answered_by) {
-                        followed.decided_by(peer);
+                if let Some((answer, timing)) = self.requests.remove(&request) {
+                    if let Some((timing, peer)) = timing.zip(answered_by) {
+                        timing.decided_by(peer);
                     }
-                    client.send(outcome);
+                    answer.send(outcome);
                 }
             }
             Effect::ScheduleTick => self.wants_tick = true,
@@ -129,28 +192,30 @@ impl ShardActor {
     }
 
     fn persist(&mut self, batch: BatchId, fence: Fence, writes: Vec<Write>) {
-        let Some(permit) = self.permit.take() else { return self.lane_is_gone(batch) };
-        let (owner, done) = (Owner::Shard(self.shard), Arc::<Mail>::clone(&self.mail));
-        self.courier.persist(&self.parts.lane, Persist { owner, fence, batch, writes, permit, done });
-    }
-
-    fn lane_is_gone(&mut self, batch: BatchId) {
-        self.persisted(batch, Err(PersistError::Stopping));
+        // A permit is missing only if the lane has stopped.
+        let Some(permit) = self.permit.take() else {
+            return self.persisted(batch, Err(PersistError::Stopping));
+        };
+        let (owner, done) = (Owner::Shard(self.shard), Arc::<Mailbox>::clone(&self.mailbox));
+        self.sender.persist(&self.services.lane, Persist { owner, fence, batch, writes, permit, done });
     }
 
     fn persisted(&mut self, batch: BatchId, outcome: Result<(), PersistError>) {
         if outcome == Err(PersistError::Stopping) {
-            // Dots were minted that no disk will remember.
-            self.parts.store.end_epoch();
+            // The disk will not remember the dots of this batch, so the actor ids of this epoch must not be resumed.
+            self.services.store.end_epoch();
         }
         self.step(Event::Persisted { batch, outcome });
     }
 
-    /// Stages writes on what a snapshot shows that is taken now, after every earlier event.
-    fn stage(&mut self, writes: &[ItemWrite], plan: WritePlan) -> Result<Staged, WriteError> {
-        let snapshot = self.parts.store.snapshot().map_err(WriteError::NotRead)?;
-        let mut lookup = Lookup::new(&snapshot, writes.len());
-        self.core.stage(wall_now(), writes, plan, &mut |key| lookup.item(key))
+    /// Stores the shard's row now if the lane has capacity. Otherwise the next batch carries it.
+    fn store_row(&mut self) {
+        if self.core.has_row_to_store() {
+            self.permit = self.services.lane.reserve(0);
+            if self.permit.is_some() {
+                self.step(Event::StoreRow);
+            }
+        }
     }
 
     fn schedule_tick(&mut self, ctx: &mut Context<Self>) {
@@ -162,162 +227,54 @@ impl ShardActor {
         }
     }
 
-    /// Looks whether rows are gone before the request goes by what is not there. Whatever comes after it waits, too.
-    fn look_first(&mut self, request: Request, ctx: &mut Context<Self>) {
-        self.gate.close();
-        let (parts, shard) = (self.parts.clone(), self.shard);
-        let look = async move {
-            let recounts = parts.looks.look(parts.store, shard).await?;
-            let permit = parts.lane.reserve_next(recounts.iter().map(Write::bytes).sum()).await;
+    /// Runs the row check before `request` relies on absent rows. Later requests wait as well.
+    fn verify_rows_first(&mut self, request: ShardRequest, ctx: &mut Context<Self>) {
+        self.inbox.pause_requests();
+        let (services, shard) = (self.services.clone(), self.shard);
+        let check = async move {
+            let recounts = services.row_checker.check(services.store, shard).await?;
+            let permit = services.lane.reserve_next(recounts.iter().map(Write::bytes).sum()).await;
             Some((recounts, permit.ok()))
         };
-        ctx.spawn(look.into_actor(self).map(|lacking, shard, ctx| match lacking {
-            None => shard.is_looked_through(request, ctx),
-            Some((recounts, permit)) => shard.lacks(recounts, permit, request, ctx),
+        ctx.spawn(check.into_actor(self).map(|missing, shard, ctx| match missing {
+            None => shard.resume(request, ctx),
+            Some((recounts, permit)) => {
+                shard.permit = permit;
+                shard.record_missing_rows(recounts, request, ctx);
+            }
         }));
     }
 
-    /// Once it is stored that the shard lacks something, it may be used again.
-    fn lacks(
-        &mut self,
-        recounts: Vec<Write>,
-        permit: Option<LanePermit>,
-        held: Request,
-        ctx: &mut Context<Self>,
-    ) {
+    /// The shard may be used again once the loss is recorded on disk.
+    fn record_missing_rows(&mut self, recounts: Vec<Write>, paused: ShardRequest, ctx: &mut Context<Self>) {
         let partitions = recounts.len();
         log::error!(
             "shard {} lacks rows of {partitions} partitions: it is compared with its other replicas",
             self.shard
         );
-        self.permit = permit;
         let (answer, stored) = oneshot::channel();
         let request = self.register(answer.into(), None);
-        self.step(Event::Lacking { request, recounts });
+        self.step(Event::RowsMissing { request, recounts });
         ctx.spawn(stored.into_actor(self).map(|stored, shard, ctx| match stored {
-            Ok(Ok(())) => shard.is_looked_through(held, ctx),
-            // The next request has it looked through again; who asked for this one hears that it came to nothing.
-            Ok(Err(_)) | Err(_) => shard.gate.open(),
+            Ok(Ok(())) => shard.resume(paused, ctx),
+            // Dropping the paused request fails it. The next request starts a new check.
+            Ok(Err(_)) | Err(_) => shard.inbox.resume_requests(),
         }));
     }
 
-    fn is_looked_through(&mut self, held: Request, ctx: &mut Context<Self>) {
-        self.shown.looked_through();
-        self.gate.open();
-        self.handle_request(held);
+    fn resume(&mut self, paused: ShardRequest, ctx: &mut Context<Self>) {
+        self.published.set_verified();
+        self.inbox.resume_requests();
+        self.handle_request(paused);
         self.schedule_tick(ctx);
     }
 
-    fn handle_request(&mut self, request: Request) {
-        match request {
-            Request::Write { writes, plan, followed, answer } => self.write(&writes, plan, followed, answer),
-            Request::Check { writes, plan, answer } => send(answer, self.check(&writes, &plan)),
-            Request::Merge { states, answer } => self.merge(&states, answer),
-            Request::Heal { states, answer } => {
-                let staged = match self.parts.store.snapshot() {
-                    Ok(snapshot) => {
-                        self.core.stage_healing(wall_now(), &states, &mut |key| snapshot.stored_item(key))
-                    }
-                    Err(error) => Err(WriteError::NotRead(error)),
-                };
-                self.take_effect(staged, answer);
-            }
-            Request::Remove { why, rows, answer } => {
-                let staged = match self.parts.store.snapshot() {
-                    Ok(snapshot) => {
-                        self.core.stage_removal(wall_now(), why, &rows, &mut |key| snapshot.stored_item(key))
-                    }
-                    Err(error) => Err(WriteError::NotRead(error)),
-                };
-                self.take_effect(staged, answer);
-            }
-            Request::Replica(event) => {
-                let (event, answer) = *event;
-                self.step(event);
-                self.store_row();
-                send(answer, ());
-            }
-            Request::Subscribe(subscribe) => self.subscribe(*subscribe),
-            Request::Unsubscribe(poll) => self.unsubscribe(poll),
-            Request::Changes(question) => {
-                let ChangesSince { partition, range, marker, answer } = *question;
-                send(answer, self.core.changes(wall_now(), partition, &range, &marker));
-            }
-            Request::LookThrough(answer) => send(answer, ()),
-        }
-    }
-
-    fn write(&mut self, writes: &[ItemWrite], plan: WritePlan, followed: Option<TimedWrite>, answer: Answer) {
-        let staged = match self.stage(writes, plan) {
-            Ok(staged) => staged,
-            Err(error) => return answer.send(Err(error)),
-        };
-        self.turn.spend(staged.bytes());
-        self.permit =
-            self.parts.lane.reserve(staged.bytes()).map(|permit| permit.for_write(followed.clone()));
-        if self.permit.is_none() {
-            return answer.send(Err(WriteError::Overloaded));
-        }
-        let request = self.register(answer, followed);
-        self.step(Event::Write { request, staged });
-    }
-
-    fn merge(&mut self, states: &States, answer: Answer) {
-        let staged = match self.parts.store.snapshot() {
-            Ok(snapshot) => {
-                let mut lookup = Lookup::new(&snapshot, states.items.len());
-                self.core.stage_merge(wall_now(), states, &mut |key| lookup.row(key))
-            }
-            Err(error) => Err(WriteError::NotRead(error)),
-        };
-        self.take_effect(staged, answer);
-    }
-
-    fn take_effect(&mut self, staged: Result<StagedMerge, WriteError>, answer: Answer) {
-        let staged = match staged {
-            Ok(staged) => staged,
-            Err(error) => return answer.send(Err(error)),
-        };
-        self.turn.spend(staged.bytes());
-        if staged.is_batch() {
-            self.permit = self.parts.lane.reserve(staged.bytes());
-            if self.permit.is_none() {
-                return answer.send(Err(WriteError::Overloaded));
-            }
-        }
-        let request = self.register(answer, None);
-        self.step(Event::Merge { request, staged });
-    }
-
-    /// What was learned of other replicas goes to the disk by itself if there is room in the lane, or with the next batch.
-    fn store_row(&mut self) {
-        if self.core.has_row_to_store() {
-            self.permit = self.parts.lane.reserve(0);
-            if self.permit.is_some() {
-                self.step(Event::StoreRow);
-            }
-        }
-    }
-
-    fn register(&mut self, answer: Answer, followed: Option<TimedWrite>) -> RequestId {
-        let request = self.next_request;
-        self.next_request = RequestId(request.0 + 1);
-        self.requests.insert(request, (answer, followed));
-        request
-    }
-
-    fn check(&mut self, writes: &[ItemWrite], plan: &WritePlan) -> Result<Growth, WriteError> {
-        let snapshot = self.parts.store.snapshot().map_err(WriteError::NotRead)?;
-        let mut lookup = Lookup::new(&snapshot, writes.len());
-        self.core.check(wall_now(), writes, plan, &mut |key| lookup.item(key))
-    }
-
-    fn subscribe(&mut self, subscribe: Subscribe) {
-        let Subscribe { poll, watched, signal, answer } = subscribe;
+    fn subscribe(&mut self, subscribe: SubscribeRequest) {
+        let SubscribeRequest { poll, watched, signal, answer } = subscribe;
         let admitted = self.core.admit_poller();
         if admitted.is_ok() {
             self.polls.insert(poll, signal);
-            self.parts.poller_gauge.fetch_add(1, Ordering::Relaxed);
+            self.services.poller_gauge.fetch_add(1, Ordering::Relaxed);
             self.step(Event::Subscribe { poll, watched });
         }
         send(answer, admitted);
@@ -325,13 +282,13 @@ impl ShardActor {
 
     fn unsubscribe(&mut self, poll: PollId) {
         if self.polls.remove(&poll).is_some() {
-            self.parts.poller_gauge.fetch_sub(1, Ordering::Relaxed);
+            self.services.poller_gauge.fetch_sub(1, Ordering::Relaxed);
             self.step(Event::Unsubscribe { poll });
         }
     }
 }
 
-/// Whoever asked may have hung up; a write stands all the same.
+/// The caller may have hung up, which changes nothing for the shard.
 fn send<T>(answer: oneshot::Sender<T>, outcome: T) {
     let _ = answer.send(outcome);
 }
@@ -340,33 +297,32 @@ impl Actor for ShardActor {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Context<Self>) {
-        if let Some(inbox) = self.inbox.take() {
-            ctx.add_stream(inbox);
-        }
+        ctx.add_stream(Inbox::new(Arc::clone(&self.mailbox), Rc::clone(&self.inbox)));
     }
 }
 
-impl StreamHandler<Input> for ShardActor {
-    fn handle(&mut self, input: Input, ctx: &mut Context<Self>) {
+impl StreamHandler<ShardInput> for ShardActor {
+    fn handle(&mut self, input: ShardInput, ctx: &mut Context<Self>) {
         match input {
-            Input::Persisted(Persisted { batch, outcome, permit }) => {
+            ShardInput::Persisted(Persisted { batch, outcome, permit }) => {
                 self.persisted(batch, outcome);
                 drop(permit);
             }
-            Input::PeerAnswered(PeerAnswered { batch, peer, durable }) => {
+            ShardInput::PeerAnswered(PeerAnswered { batch, peer, durable }) => {
                 self.step(Event::PeerAnswered { batch, peer, durable });
             }
-            Input::Request(request)
-                if request.goes_by_rows() && self.parts.looks.are_due(self.shard, &self.shown) =>
+            ShardInput::Request(request)
+                if request.relies_on_rows()
+                    && self.services.row_checker.is_due(self.shard, &self.published) =>
             {
-                self.look_first(request, ctx);
+                self.verify_rows_first(request, ctx);
             }
-            Input::Request(request) => self.handle_request(request),
+            ShardInput::Request(request) => self.handle_request(request),
         }
         self.schedule_tick(ctx);
     }
 
     fn finished(&mut self, _: &mut Context<Self>) {
-        // The actor holds a sender itself: the stream ends with the actor.
+        // The inbox never ends before the actor does.
     }
 }

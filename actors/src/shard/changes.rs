@@ -1,4 +1,4 @@
-//! What changed since a reader last looked.
+//! What changed in a range since a seen marker.
 
 use crate::causality::{Dot, SeenMarker};
 use crate::ids::{ActorId, ItemKey, PartitionHash, SortKey};
@@ -10,35 +10,35 @@ use std::collections::{BTreeSet, VecDeque};
 /// The answer to "what changed since this marker?".
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Changes {
-    /// Everything that it covers is in any snapshot taken from now on.
+    /// The new marker. Any snapshot taken from now on contains everything that it covers.
     pub marker: SeenMarker,
     /// Where the changes are.
     pub since: Since,
-    /// Tells the rows that changed since from the others; `None` if nothing of the shard was seen.
+    /// Selects the rows that changed since the old marker; `None` if that marker covers nothing of this replica.
     pub unseen: Option<Unseen>,
 }
 
 /// Where the changes since a marker are.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Since {
-    /// Everywhere: the reader has seen nothing that this shard knows of.
+    /// Everywhere: the marker covers nothing that this replica knows of.
     Everything,
     /// In these items of the range, and no other.
     Recent(Vec<SortKey>),
-    /// In the items of the range that [`Changes::unseen`] tells apart.
+    /// In the items of the range that [`Changes::unseen`] selects.
     Unseen,
 }
 
-/// Tells what a reader has not seen of this replica's rows. Its live dots do not tell that of an item: what another
-/// replica sent may bring dots that are older than what was seen, or none and only remove values.
+/// Selects the rows of this replica that a reader has not seen. An item's live dots cannot do that: a merge may bring
+/// dots that are older than the marker, or bring none and only remove values.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Unseen {
-    /// Everything up to here was seen.
+    /// The reader has seen everything up to this position.
     after: Position,
 }
 
 impl Unseen {
-    /// A reader has seen everything up to there.
+    /// For a reader that has seen everything up to `after`.
     #[cfg(test)]
     pub(super) fn after(after: Position) -> Unseen {
         Unseen { after }
@@ -50,7 +50,7 @@ impl Unseen {
     }
 }
 
-/// The latest commits of a shard, so that a reader who keeps up costs no scan.
+/// The latest commits of a shard. They spare a reader that keeps up a scan of its range.
 ///
 /// Positions ascend as long as the shard is open, whichever of its actors mints.
 #[derive(Clone, Debug)]
@@ -59,11 +59,11 @@ pub(super) struct RecentChanges {
     floor: u64,
     /// Ascending by position.
     changes: VecDeque<(u64, ItemKey)>,
-    /// How far the committed history reaches.
+    /// The newest committed position.
     committed: Option<Dot>,
-    /// The actor that minted when the shard was opened.
+    /// The actor that was minting when the shard was opened.
     first: Option<ActorId>,
-    /// The last actor before it, of another epoch, and the last of its positions that the rows may show.
+    /// The last actor of the previous epoch, and the highest of its positions that the rows may have.
     previous: Option<Dot>,
     changes_max: usize,
 }
@@ -82,7 +82,8 @@ impl RecentChanges {
         }
     }
 
-    /// Takes note of a commit, and of the item if something of it is left to be shown; commits come in the order of minting.
+    /// Records a commit, with its item unless nothing of the item is left to return. Commits come in the order of
+    /// minting.
     pub(super) fn committed(&mut self, dot: Dot, key: Option<ItemKey>) {
         self.committed = Some(dot);
         let Some(key) = key else { return };
@@ -103,7 +104,8 @@ impl RecentChanges {
         range: &KeyRange,
         marker: &SeenMarker,
     ) -> Changes {
-        // An actor that was retired and forgotten since could not be placed again; positions go on under the next one.
+        // A marker that names an actor no longer in the history would not be recognised. Positions continue under the
+        // newest actor.
         let named = |dot: &Dot| match actors.last() {
             Some(newest) if !actors.contains(&dot.actor) => (*newest, dot.time),
             Some(_) | None => (dot.actor, dot.time),
@@ -122,10 +124,10 @@ impl RecentChanges {
 
     /// The position up to which the reader has seen everything; `None` if that is not known.
     ///
-    /// The rows that the previous epoch left are a beginning of its last actor's history, which an older image cuts off at
-    /// its watermark. Where the histories of still earlier actors were cut off is not known.
+    /// The rows of the previous epoch are a prefix of its last actor's history. A restored image cuts that prefix off
+    /// at its watermark. Where the histories of earlier actors were cut off is not known.
     fn seen_up_to(&self, actors: &[ActorId], marker: &SeenMarker) -> Option<u64> {
-        // If the first one is forgotten, all that are left came after it.
+        // If the first actor has left the history, all remaining actors are newer.
         let since_opened = actors.iter().position(|actor| self.first == Some(*actor)).unwrap_or(0);
         let position = |&(actor, time): &(ActorId, u64)| {
             if actors[since_opened..].contains(&actor) || is_on(Mutation::MarkerOfAnotherReplica) {
@@ -153,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_position_goes_on_under_the_newest_actor_once_its_own_is_forgotten() {
+    fn a_position_continues_under_the_newest_actor_once_its_own_has_left_the_history() {
         let recent = RecentChanges::new(Some(Dot { actor: ActorId(1), time: 5 }), None, 8);
         let since = |marker: &SeenMarker| {
             recent.since(&[ActorId(2)], PartitionHash([0; 16]), &KeyRange::all(), marker)

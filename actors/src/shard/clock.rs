@@ -1,22 +1,23 @@
-//! The shard clock: of each actor, up to which time every dot of the shard was taken in here.
+//! The shard clock: for each actor, the time up to which this replica has taken in all its dots.
 //!
 //! ```text
 //!                      own commits ──▶ committed ─┐
-//! rounds that are stored ──▶ taken_in ────────────┴─▶ shown to other nodes
-//!                               └─▶ strips the rows of every batch that takes it along, or comes later
+//! rounds that are stored ──▶ taken_in ────────────┴─▶ advertised to other nodes
+//!                               └─▶ strips the rows of the batch that stores it, and of later batches
 //! ```
 //!
-//! * The own entry is what is *committed*, not what is minted: a read would otherwise declare a peer's copy of a write
-//!   that is still under way dead.
-//! * Another actor's entry is raised by a *round* of anti-entropy with the actor's node, to what was committed there when the
-//!   round began, once everything that the round brought is stored here.
-//! * An actor that has *ended* mints no more. It is closed once this replica was compared with every other one, by rounds
-//!   that began after the end, each with a replica that lacked nothing.
-//! * What was *under way* when a round began is not in what it compared: the round says nothing of the end of those actors
-//!   (`under_way.rs`). An ended actor has no new values, so they run out however busy the shard is. From then on each value of it lies in a
-//!   store: whatever another replica may get, it gets from one that this replica is compared with.
-//! * Rows are stripped only by what is stored before them or in the same batch: a crash that takes the clock back and
-//!   leaves the rows would leave nowhere what they had overwritten.
+//! * The own entry is what is *committed*, not what is minted. Otherwise a read would declare a peer's copy of an
+//!   uncommitted write dead.
+//! * A *round* of anti-entropy with another actor's node raises that actor's entry to what was committed there when the
+//!   round began. This happens once everything that the round brought is stored here.
+//! * An actor that has *ended* mints no more. It is *closed* once this replica has been compared with every other one,
+//!   in rounds that began after the end, each with a complete replica.
+//! * A round does not compare values that were *under way* when it began, so it does not count towards closing their
+//!   actors (`in_flight.rs`). An ended actor has no new values, so those run out however busy the shard is. From then
+//!   on each of its values is in some store, and another replica can only get it from one that this replica is compared
+//!   with.
+//! * Rows are stripped only by a clock that is stored before them or in the same batch. Otherwise a crash could roll
+//!   back the clock and keep the rows, and nothing would record what they had overwritten.
 
 use super::RoundEnd;
 use crate::causality::{CLOSED, Context};
@@ -26,36 +27,37 @@ use crate::mutation::{Mutation, is_on};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A point in what a shard has learned. It only grows while the shard runs.
+/// A logical time of one shard clock. It orders what the shard learns, and only grows while the shard runs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct Moment(pub u64);
 
-/// What another replica said of itself when a round with it began.
+/// What another replica reported about itself when a round with it began.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PeerSide {
-    /// Which replica.
+    /// The replica.
     pub peer: NodeId,
-    /// Who mints its dots.
+    /// Its current actor.
     pub actor: ActorId,
     /// Every dot of `actor` up to this time was committed there.
     pub committed: u64,
-    /// Whether it lacked nothing that it ever acknowledged.
+    /// Whether it had everything that it ever acknowledged.
     pub is_complete: bool,
 }
 
-/// How far it is known of an actor that it has ended.
+/// The progress towards closing one actor.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-struct Open {
-    /// When it was first heard of.
-    sighted: Moment,
-    /// When it was known to mint no more.
+struct OpenActor {
+    /// When this replica first saw the actor.
+    first_seen: Moment,
+    /// When this replica learned that the actor mints no more.
     ended: Option<Moment>,
-    /// Until then: replicas known not to mint under it. From then on: complete replicas that this one was compared with. Ascending.
+    /// Before `ended`: replicas known not to own this actor. After it: complete replicas that this one was compared
+    /// with. Ascending.
     replicas: Vec<NodeId>,
 }
 
-impl Open {
-    /// Takes no more memory than it needs: every shard has an open actor for each recent crash.
+impl OpenActor {
+    /// Allocates no spare capacity, because every shard has an open actor for each recent crash.
     fn add(&mut self, replica: NodeId) {
         if let Err(at) = self.replicas.binary_search(&replica) {
             self.replicas.reserve_exact(1);
@@ -79,26 +81,26 @@ impl Open {
 pub struct ShardClock {
     actor: ActorId,
     committed: u64,
-    /// Of the own actor, what was committed when the shard's row was last made.
+    /// The own actor's entry is what was committed when the shard's row was last built.
     taken_in: Context,
-    /// Whether the shard's newest row, on the disk or on its way, lacks something of it.
-    is_raised: bool,
-    /// Actors that are not closed, the own one left out.
-    open: BTreeMap<ActorId, Open>,
+    /// Whether the shard's newest row, stored or in flight, has an older clock.
+    is_dirty: bool,
+    /// The actors that are not closed, except the own one.
+    open: BTreeMap<ActorId, OpenActor>,
     now: Moment,
-    /// Rounds that began before were with a copy that was removed.
+    /// Rounds that began before this moment were with a copy that has been removed.
     since: Moment,
 }
 
 impl ShardClock {
-    /// The clock of a shard whose row says `stored`. `actor` mints now, and has committed everything up to `committed`;
-    /// `earlier` minted on this node before.
+    /// The clock of a shard whose row holds `stored`. `actor` mints now, and has committed everything up to
+    /// `committed`. The `earlier` actors minted on this node before.
     pub fn open(stored: Context, actor: ActorId, committed: u64, earlier: &[ActorId]) -> ShardClock {
         let mut clock = ShardClock {
             actor,
             committed,
             taken_in: stored,
-            is_raised: false,
+            is_dirty: false,
             open: BTreeMap::new(),
             now: Moment(1),
             since: Moment(0),
@@ -107,103 +109,105 @@ impl ShardClock {
             clock.has_ended(earlier);
         }
         let known: Vec<ActorId> = clock.taken_in.pairs().iter().map(|pair| pair.0).collect();
-        known.into_iter().for_each(|actor| clock.sighted(actor));
+        known.into_iter().for_each(|actor| clock.observe(actor));
         clock
     }
 
-    /// The copy was removed, and `actor` mints in an empty one.
-    pub(super) fn begin_anew(&mut self, actor: ActorId) {
+    /// Starts over with an empty clock, in which `actor` mints.
+    pub(super) fn reset(&mut self, actor: ActorId) {
         let since = self.tick();
         *self = ShardClock { now: since, since, ..ShardClock::open(Context::empty(), actor, 0, &[]) };
     }
 
-    /// Whether a round that began at `began` was with this copy. One with a copy that was removed since would raise the clock
-    /// over what went with it.
+    /// Whether a round that began at `began` was with this copy. A round with a removed copy would raise the clock over
+    /// values that were removed with it.
     pub fn is_of_this_copy(&self, began: Moment) -> bool {
         began >= self.since
     }
 
-    /// Who mints now.
+    /// The actor that mints now.
     pub fn actor(&self) -> ActorId {
         self.actor
     }
 
-    /// Up to which time everything is committed that the present actor minted.
+    /// The time up to which all dots of the current actor are committed.
     pub fn committed(&self) -> u64 {
         self.committed
     }
 
-    /// What other nodes are shown, and what a state that leaves for them is filled with: of the own actor what is
-    /// committed, of others what was taken in.
-    pub fn shown(&self) -> Context {
+    /// The clock that other nodes receive, and fill this replica's states with. It holds what the own actor has
+    /// committed, and what was taken in of other actors.
+    pub fn advertised(&self) -> Context {
         self.known(self.committed)
     }
 
-    /// What every state of this replica is filled with before another one's is merged into it. `minted` is the newest time
-    /// of the present actor: whatever it minted is in a row or on its way to one.
+    /// The clock that fills this replica's state before another replica's state is merged into it. `minted` is the
+    /// newest time of the current actor: everything that it minted is in a row or in flight.
     pub fn known(&self, minted: u64) -> Context {
         let mut known = self.taken_in.clone();
         known.raise(self.actor, minted);
         known
     }
 
-    /// What the rows of the next batch are to be stripped by. If [`ShardClock::has_more_to_store`], the batch takes the
-    /// shard's row along.
+    /// The clock that strips the rows of the next batch. If [`ShardClock::is_dirty`], that batch also stores the
+    /// shard's row.
     pub fn strips_by(&self) -> &Context {
         &self.taken_in
     }
 
-    /// Of everything that was learned, the latest: a round that begins now began after it.
+    /// The current moment. A round that begins now begins after everything that was learned so far.
     pub fn moment(&self) -> Moment {
         self.now
     }
 
-    /// The present actor committed everything up to `time`.
+    /// Records that the current actor has committed everything up to `time`.
     pub fn committed_up_to(&mut self, time: u64) {
         self.committed = self.committed.max(time);
     }
 
-    /// The present actor is retired, and `actor` mints from now on.
+    /// Retires the current actor. `actor` mints from now on.
     pub fn actor_begins(&mut self, actor: ActorId) {
-        self.is_raised |= self.taken_in.raise(self.actor, self.committed);
+        self.is_dirty |= self.taken_in.raise(self.actor, self.committed);
         self.has_ended(self.actor);
         (self.actor, self.committed) = (actor, 0);
     }
 
-    /// A state or another node's clock named an actor. When it has ended, only rounds can tell. No more than
-    /// [`OPEN_ACTORS_MAX`] are looked after; of the others the items keep what they know until there is room.
-    pub fn sighted(&mut self, actor: ActorId) {
+    /// Records an actor that a state or another node's clock named. Only rounds can establish that it has ended. At
+    /// most [`OPEN_ACTORS_MAX`] actors are tracked; the items keep their own entries for the others until a slot is
+    /// free.
+    pub fn observe(&mut self, actor: ActorId) {
         let is_open = actor != self.actor && self.taken_in.time_of(actor) != CLOSED;
         if is_open && !self.open.contains_key(&actor) && self.open.len() < OPEN_ACTORS_MAX {
-            let sighted = self.tick();
-            self.open.insert(actor, Open { sighted, ..Open::default() });
+            let first_seen = self.tick();
+            self.open.insert(actor, OpenActor { first_seen, ..OpenActor::default() });
         }
     }
 
-    /// Everything that a round brought is stored here.
+    /// Records that everything that a round brought is stored here.
     pub fn round_is_stored(&mut self, end: &RoundEnd) {
         self.compared(end);
-        self.takes_over(&end.clock);
+        self.adopt(&end.clock);
     }
 
     fn compared(&mut self, end: &RoundEnd) {
         let &RoundEnd { began, side, ref others, ref under_way, is_answer, .. } = end;
-        // An actor of this node is known here by its own commits. One that has committed nothing is not tracked until a state names it: else
-        // each crash would leave a closed actor in every idle shard.
+        // This node's own actor is known by its own commits. An actor that has committed nothing is not tracked until a
+        // state names it. Otherwise each crash would leave a closed actor in every idle shard.
         if side.actor != self.actor && side.committed > 0 {
-            self.is_raised |= self.taken_in.raise(side.actor, side.committed);
-            self.sighted(side.actor);
+            self.is_dirty |= self.taken_in.raise(side.actor, side.committed);
+            self.observe(side.actor);
         }
         let now = self.tick();
-        let is_hasty = is_on(Mutation::ClosedOverWhatIsUnderWay);
-        if !is_answer && !is_hasty {
+        let closes_early = is_on(Mutation::ClosedOverWhatIsUnderWay);
+        if !is_answer && !closes_early {
             return;
         }
         let mut closed = Vec::new();
-        let is_at_rest = |actor: &ActorId| *actor != side.actor && (!under_way.contains(actor) || is_hasty);
+        let is_at_rest =
+            |actor: &ActorId| *actor != side.actor && (!under_way.contains(actor) || closes_early);
         for (&actor, open) in self.open.iter_mut().filter(|(actor, _)| is_at_rest(actor)) {
             let counts = side.is_complete || is_on(Mutation::IncompleteReplicaClosesActors);
-            if open.ended.map_or(open.sighted <= began, |ended| counts && ended <= began) {
+            if open.ended.map_or(open.first_seen <= began, |ended| counts && ended <= began) {
                 open.add(side.peer);
             }
             if open.has_all(others) {
@@ -216,9 +220,9 @@ impl ShardClock {
         closed.into_iter().for_each(|actor| self.close(actor));
     }
 
-    /// A round has brought everything that another replica had taken in when its clock was `theirs`. Of the own actor's dots this
-    /// replica knows best itself.
-    fn takes_over(&mut self, theirs: &Context) {
+    /// Adopts another replica's clock, after a round has brought everything that it covers. The own actor's entry is
+    /// left alone.
+    fn adopt(&mut self, theirs: &Context) {
         for &(actor, time) in theirs.pairs() {
             if actor == self.actor {
                 continue;
@@ -226,39 +230,39 @@ impl ShardClock {
             if time == CLOSED {
                 self.close(actor);
             } else {
-                self.is_raised |= self.taken_in.raise(actor, time);
-                self.sighted(actor);
+                self.is_dirty |= self.taken_in.raise(actor, time);
+                self.observe(actor);
             }
         }
     }
 
-    /// No other node holds the shard, as far as this one knows: whatever actor has ended is closed. The others may be those of
-    /// replicas in a layout version that this node has not heard of yet.
-    pub fn is_sole_replica(&mut self) {
+    /// Closes every actor that has ended. Valid only if no other node holds the shard, as far as this node knows. The
+    /// other open actors may belong to replicas in a layout version that this node has not received yet.
+    pub fn close_ended_actors(&mut self) {
         let ended = self.open.iter().filter(|(_, open)| open.ended.is_some()).map(|(actor, _)| *actor);
         ended.collect::<Vec<_>>().into_iter().for_each(|actor| self.close(actor));
     }
 
-    /// Whether the next batch has to take the shard's row along.
-    pub fn has_more_to_store(&self) -> bool {
-        self.is_raised && !is_on(Mutation::StrippedByAClockNotStored)
+    /// Whether the next batch has to store the shard's row.
+    pub fn is_dirty(&self) -> bool {
+        self.is_dirty && !is_on(Mutation::StrippedByAClockNotStored)
     }
 
-    /// What the shard's row says that the next batch takes along.
+    /// The clock for the shard's row that the next batch stores.
     pub fn for_row(&mut self) -> Context {
         self.taken_in.raise(self.actor, self.committed);
-        self.is_raised = false;
+        self.is_dirty = false;
         self.taken_in.clone()
     }
 
-    /// The next batch drops rows because the clock says what they said: it takes the shard's row along.
-    pub fn is_relied_on(&mut self) {
-        self.is_raised |= !is_on(Mutation::DroppedWithoutTheClock);
+    /// Has the next batch store the shard's row, because that batch removes tombstones and the clock takes their place.
+    pub fn require_stored(&mut self) {
+        self.is_dirty |= !is_on(Mutation::DroppedWithoutTheClock);
     }
 
-    /// A batch was refused, perhaps one that took the shard's row along, and with it every later one.
-    pub fn was_refused(&mut self) {
-        self.is_raised = true;
+    /// Has the next batch store the shard's row, for example because the batch that carried it may have been refused.
+    pub fn mark_dirty(&mut self) {
+        self.is_dirty = true;
     }
 
     fn has_ended(&mut self, actor: ActorId) {
@@ -270,7 +274,7 @@ impl ShardClock {
 
     fn close(&mut self, actor: ActorId) {
         self.open.remove(&actor);
-        self.is_raised |= self.taken_in.raise(actor, CLOSED);
+        self.is_dirty |= self.taken_in.raise(actor, CLOSED);
     }
 
     fn tick(&mut self) -> Moment {

@@ -1,23 +1,23 @@
-//! Whether a replica lacks something that it, or the disk that it had before, ever acknowledged.
+//! Whether a replica has everything that it ever acknowledged, on this disk or an earlier one.
 //!
-//! A replica that lost its memory, or is given the shard for the first time, stores and acknowledges what comes, but its
-//! reads count towards no quorum until it was compared with every other replica: a write may have been acknowledged by it
-//! and any one of them. Anti-entropy makes these comparisons and says when they are enough (`antientropy/catch_up/core.rs`); the shard
-//! stores it with its row, so that a restart does not forget what is missing.
+//! A replica that lost data, or is new to the shard, stores and acknowledges writes. But it counts towards no read
+//! quorum until it has been compared with every other replica, because a write may have been acknowledged by it and any
+//! one of them. Anti-entropy runs these comparisons and decides when they are enough. The shard stores the state in its
+//! row, so that it survives a restart.
 
 use crate::mutation::{Mutation, is_on};
 use crate::store::ShardState;
 
-/// How far a replica is from lacking nothing.
+/// The completeness of one replica.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Completeness {
     state: ShardState,
-    has_more_to_store: bool,
+    is_dirty: bool,
 }
 
 impl Completeness {
     pub(super) fn new(state: ShardState) -> Completeness {
-        Completeness { state, has_more_to_store: false }
+        Completeness { state, is_dirty: false }
     }
 
     pub(super) fn may_vote(&self) -> bool {
@@ -28,46 +28,46 @@ impl Completeness {
         }
     }
 
-    /// Whether it waits for comparisons after a loss.
-    pub(super) fn is_amnesiac(&self) -> bool {
+    /// Whether it lost data and waits to be compared with the others.
+    pub(super) fn is_recovering(&self) -> bool {
         matches!(self.state, ShardState::Recovering | ShardState::Clockless)
     }
 
-    /// Whether its rows do not say what they had overwritten.
+    /// Whether it also lost its clock, and with it the record of what its rows had overwritten.
     pub(super) fn is_clockless(&self) -> bool {
         self.state == ShardState::Clockless
     }
 
-    /// Whether the other replicas are still bringing it here.
+    /// Whether the other replicas are still handing the shard over.
     pub(super) fn is_receiving(&self) -> bool {
         self.state == ShardState::Receiving
     }
 
-    /// Whether its rows are on their way out: what would be added now would go with them.
+    /// Whether its rows are being removed. Anything added now would be removed with them.
     pub(super) fn is_dropping(&self) -> bool {
         self.state == ShardState::Dropping
     }
 
-    /// A replica that is on its way here, or on its way out, does not become one that was complete: what it lost it is compared
-    /// for in any case. One that lost its clock, too, is still without it.
+    /// A data loss does not change the state of a replica that is receiving or dropping the shard: a receiving one is
+    /// compared with the others anyway. A replica that lost its clock stays clockless.
     pub(super) fn set(&mut self, state: ShardState) {
-        let says_more =
+        let takes_precedence =
             matches!(self.state, ShardState::Receiving | ShardState::Dropping | ShardState::Clockless);
-        let state = if says_more && state == ShardState::Recovering { self.state } else { state };
-        self.has_more_to_store |= state != self.state;
+        let state = if takes_precedence && state == ShardState::Recovering { self.state } else { state };
+        self.is_dirty |= state != self.state;
         self.state = state;
     }
 
-    pub(super) fn has_more_to_store(&self) -> bool {
-        self.has_more_to_store
+    pub(super) fn is_dirty(&self) -> bool {
+        self.is_dirty
     }
 
     pub(super) fn for_row(&mut self) -> ShardState {
-        self.has_more_to_store = false;
+        self.is_dirty = false;
         self.state
     }
 
-    pub(super) fn was_refused(&mut self) {
-        self.has_more_to_store = true;
+    pub(super) fn mark_dirty(&mut self) {
+        self.is_dirty = true;
     }
 }

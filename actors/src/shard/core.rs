@@ -1,46 +1,56 @@
-mod batches;
-mod removal;
-
-pub use removal::Removal;
+//! The state machine of one shard.
+//!
+//! Every change of rows takes the same three steps, whether it is a client's write, a merge of another replica's states or a
+//! removal:
+//!
+//! 1. **Stage** ([`ShardCore::stage`] and its siblings). The core computes the new states, or refuses. A refusal leaves no trace.
+//! 2. **Submit** ([`Event::Submit`]). The new states enter the overlay and go to the lane. A client's write also goes to the
+//!    other replicas.
+//! 3. **Settle** ([`Event::Persisted`], [`Event::PeerAnswered`]). The request is answered once its quorum is durable or can no
+//!    longer be reached.
 
 use super::changes::{Changes, RecentChanges};
 use super::completeness::Completeness;
 use super::dots::Dots;
-use super::forgotten::Forgotten;
-use super::in_flight::Batches;
-use super::merge::StageMerge;
+use super::in_flight::{InFlightBatch, InFlightBatches};
 use super::overlay::Overlay;
 use super::pollers::Pollers;
-use super::stage::{Applied, ReadItem, ReadRow, Stage, Staged, Step};
+use super::quorum::{Quorum, QuorumStatus};
+use super::tombstones::{CollectionHorizon, may_collect};
+use super::write::quota_charge;
 use super::{
-    BatchId, Effect, Event, Fence, ItemState, ItemWrite, PollError, ShardClock, StagedMerge, States,
-    UnknownCause, WriteError, WritePlan,
+    BatchId, BucketQuota, Effect, Event, Fence, ItemState, ItemWrite, PollError, RequestId, ShardClock,
+    States, UnknownCause, WriteError, WritePlan,
 };
-use crate::causality::{Context, Item, SeenMarker};
+use crate::causality::{Context, Dot, Item, SeenMarker};
 use crate::clock::WallMs;
-use crate::ids::{ActorId, NodeId, PartitionHash, ShardIndex};
+use crate::ids::{ActorId, ItemKey, NodeId, Partition, PartitionHash, ShardIndex, SortKey};
+use crate::layout::Layout;
 use crate::limits::{
-    ACTOR_HISTORY_MAX, CONCURRENT_VALUES_MAX_DEFAULT, ITEM_BYTES_MAX_DEFAULT, RECENT_CHANGES_MAX,
-    SHARD_POLLERS_MAX, SHARD_WRITES_IN_FLIGHT_MAX, TOMBSTONE_DELAY_MS_DEFAULT,
+    ACTOR_HISTORY_MAX, BATCH_BYTES_MAX, CONCURRENT_VALUES_MAX_DEFAULT, ITEM_BYTES_MAX_DEFAULT,
+    RECENT_CHANGES_MAX, SHARD_BYTES_IN_FLIGHT_MAX, SHARD_POLLERS_MAX, SHARD_WRITES_IN_FLIGHT_MAX,
+    TOKEN_ACTORS_MAX, TOMBSTONE_DELAY_MS_DEFAULT,
 };
 use crate::mutation::{Mutation, is_on};
 use crate::store::lane::PersistError;
 use crate::store::range::KeyRange;
 use crate::store::totals::Growth;
-use crate::store::{Epoch, Position, ShardMeta, ShardState, Write};
+use crate::store::{Epoch, Position, ShardMeta, ShardState, StoreError, StoredItem, Write};
+use bytes::Bytes;
+use std::collections::BTreeSet;
 
-/// The bounds of a shard. An operator may set the first two; the simulator sets all of them so low that they are met.
+/// The bounds of a shard. An operator may set the first two. The simulator sets all of them so low that it reaches them.
 #[derive(Clone, Copy, Debug)]
 pub struct ShardLimits {
     /// Concurrent values that one item may hold before a client write without a covering token is refused.
     pub concurrent_values_max: usize,
     /// Bytes that the concurrent values of one item may hold together before such a write is refused.
     pub item_bytes_max: usize,
-    /// Commits that a shard remembers for polls of ranges.
+    /// Commits that a shard remembers for range polls.
     pub recent_changes_max: usize,
-    /// Actor ids of past epochs that a shard remembers, the present one included.
+    /// Actor ids that a shard remembers, the current one included.
     pub actor_history_max: usize,
-    /// How long a deletion is kept for followers.
+    /// How long a tombstone is kept for range polls.
     pub tombstone_delay_ms: u64,
 }
 
@@ -56,21 +66,65 @@ impl Default for ShardLimits {
     }
 }
 
+/// Reads an item from a snapshot that was taken after the shard handled every earlier event. `None` if the item has no row.
+pub type ReadItem<'r, 's> = &'r mut dyn FnMut(&ItemKey) -> Result<Option<Item<'s>>, StoreError>;
+
+/// Like [`ReadItem`], with the position of the item's last change at this replica.
+pub type ReadRow<'r, 's> = &'r mut dyn FnMut(&ItemKey) -> Result<Option<StoredItem<'s>>, StoreError>;
+
+/// Why rows are removed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Removal {
+    /// Tombstone collection: [`may_collect`] holds for them, up to the position of the last [`Event::AllowCollection`].
+    Collected,
+    /// No live layout version gives the shard to this node. Valid only while the shard is [`ShardState::Dropping`].
+    Dropped,
+}
+
+/// The new states that one request produces. Either [`Event::Submit`] carries it as the shard's very next event, or it is dropped.
+#[derive(Clone, Debug)]
+pub struct Staged {
+    id: BatchId,
+    /// Whether it comes from a client's write rather than from a merge or a removal.
+    is_write: bool,
+    /// One row for each item that changes.
+    puts: Vec<(ItemKey, Write)>,
+    /// The same states for the other replicas, if they are to receive them.
+    states: Vec<ItemState>,
+    /// The newest uncommitted batch that the answer must wait for if `puts` is empty.
+    after: Option<BatchId>,
+    /// The collection horizon that a merge implies, because another replica has already collected tombstones.
+    collected_upto: Position,
+    batch: InFlightBatch,
+}
+
+impl Staged {
+    /// The size of its rows, as [`Write::bytes`] counts it.
+    pub fn bytes(&self) -> usize {
+        self.batch.bytes
+    }
+
+    /// Whether it goes to the lane. A merge or a removal that changes nothing does not.
+    pub fn needs_lane(&self) -> bool {
+        self.is_write || !self.puts.is_empty()
+    }
+}
+
 /// The decisions of one shard.
 ///
-/// Time is passed in, randomness is seeded, and the stored state comes with the write that is to be staged.
+/// The caller passes in the time, a seed for randomness, and a function that reads stored items.
 #[derive(Clone, Debug)]
 pub struct ShardCore {
     shard: ShardIndex,
-    /// Who holds the replica.
+    /// The node that holds this replica.
     node: NodeId,
     limits: ShardLimits,
     dots: Dots,
     clock: ShardClock,
     completeness: Completeness,
-    forgotten: Forgotten,
+    horizon: CollectionHorizon,
     overlay: Overlay,
-    in_flight: Batches,
+    in_flight: InFlightBatches,
     next_batch: BatchId,
     fence: Fence,
     pollers: Pollers,
@@ -78,10 +132,12 @@ pub struct ShardCore {
     tick_is_scheduled: bool,
 }
 
+// Events and queries.
 impl ShardCore {
-    /// The replica of a shard on `node`, as its store left it. `meta` is what is stored of it, `epoch` the store's present one, `fence` what its
-    /// first batch goes out under, and `seed` the source of further actor ids within the epoch: unpredictable in
-    /// production, given in a simulation.
+    /// Opens the replica of a shard on `node`.
+    ///
+    /// `meta` is the shard's stored row, `epoch` the store's current epoch, and `fence` the fence of the first batch. `seed`
+    /// generates further actor ids within the epoch: it is unpredictable in production and fixed in a simulation.
     pub fn open(
         shard: ShardIndex,
         node: NodeId,
@@ -92,7 +148,7 @@ impl ShardCore {
         seed: [u8; 32],
     ) -> ShardCore {
         let dots = Dots::open(shard, meta.as_ref(), epoch, limits, seed);
-        let (stored, state, forgotten) = meta
+        let (stored, state, collected_upto) = meta
             .map_or((Context::empty(), ShardState::Live, Position(0)), |meta| {
                 (meta.clock, meta.state, meta.forgotten)
             });
@@ -105,9 +161,9 @@ impl ShardCore {
             dots,
             clock,
             completeness: Completeness::new(state),
-            forgotten: Forgotten::new(forgotten, limits.tombstone_delay_ms),
+            horizon: CollectionHorizon::new(collected_upto, limits.tombstone_delay_ms),
             overlay: Overlay::default(),
-            in_flight: Batches::default(),
+            in_flight: InFlightBatches::default(),
             next_batch: BatchId(0),
             fence,
             pollers: Pollers::default(),
@@ -120,35 +176,38 @@ impl ShardCore {
     pub fn step(&mut self, event: Event) -> Vec<Effect> {
         let mut effects = Vec::new();
         match event {
-            Event::Write { request, staged } => self.write(request, staged, &mut effects),
+            Event::Submit { request, staged } => self.submit(request, staged, &mut effects),
             Event::Persisted { batch, outcome: Ok(()) } => self.persisted(batch, &mut effects),
             Event::Persisted { batch, outcome: Err(error) } => self.refused(batch, &error, &mut effects),
-            Event::Merge { request, staged } => self.merge(request, staged, &mut effects),
-            Event::StoreRow => self.store_row(&mut effects),
-            Event::PeerAnswered { batch, peer, durable } => {
-                self.peer_answered(batch, peer, durable, &mut effects);
+            Event::StoreRow if self.has_row_to_store() => {
+                self.persist(Vec::new(), self.local_batch(None), &mut effects);
             }
-            Event::PeerReborn { peer } => {
-                for batch in self.in_flight.peer_is_reborn(peer) {
+            Event::StoreRow => {}
+            Event::PeerAnswered { batch, peer, durable } => {
+                self.in_flight.peer_answered(batch, peer, durable);
+                self.settle(batch, &mut effects);
+            }
+            Event::PeerLostData { peer } => {
+                for batch in self.in_flight.peer_lost_data(peer) {
                     self.settle(batch, &mut effects);
                 }
             }
-            // What is learned late of a copy that was removed says nothing of this one.
+            // A round with a copy that has since been removed proves nothing about this copy.
             Event::RoundStored(end) if !self.clock.is_of_this_copy(end.began) => {}
             Event::RoundStored(end) => self.clock.round_is_stored(&end),
-            Event::Standing(state) => self.stands(state),
-            Event::Distrusted => self.begin_anew(ShardState::Clockless),
-            Event::Lacking { request, recounts } => {
-                self.begin_anew(ShardState::Clockless);
-                self.hand_over(recounts, self.own_batch(Some(request), Vec::new(), 0), &mut effects);
+            Event::SetState(state) => self.set_state(state),
+            Event::Distrusted => self.reset(ShardState::Clockless),
+            Event::RowsMissing { request, recounts } => {
+                self.reset(ShardState::Clockless);
+                self.persist(recounts, self.local_batch(Some(request)), &mut effects);
             }
-            Event::Forget { upto, is_sole_replica } => {
-                self.forgotten.raise(upto);
+            Event::AllowCollection { upto, is_sole_replica } => {
+                self.horizon.raise(upto);
                 if is_sole_replica {
-                    self.clock.is_sole_replica();
+                    self.clock.close_ended_actors();
                 }
             }
-            Event::Removed => self.begin_anew(ShardState::Receiving),
+            Event::Removed => self.reset(ShardState::Receiving),
             Event::Tick => self.tick(&mut effects),
             Event::Subscribe { poll, watched } => self.pollers.add(poll, watched),
             Event::Unsubscribe { poll } => self.pollers.remove(poll),
@@ -156,7 +215,7 @@ impl ShardCore {
         effects
     }
 
-    /// Whether one more poller may subscribe.
+    /// Checks that one more poller may subscribe.
     ///
     /// # Errors
     /// [`PollError::TooMany`].
@@ -164,101 +223,12 @@ impl ShardCore {
         if self.pollers.len() < SHARD_POLLERS_MAX { Ok(()) } else { Err(PollError::TooMany) }
     }
 
-    /// Works out what writes make of their items, which `read` shows as they are stored. A refusal leaves no trace.
-    /// [`Event::Write`] has it take effect, and must be the next event.
-    ///
-    /// # Errors
-    /// [`WriteError`]; then nothing happened.
-    pub fn stage(
-        &mut self,
-        now: WallMs,
-        writes: &[ItemWrite],
-        plan: WritePlan,
-        read: ReadItem<'_, '_>,
-    ) -> Result<Staged, WriteError> {
-        let peers = plan.peers_of(self.node);
-        let (mut puts, mut states) = (Vec::new(), Vec::new());
-        let Applied { dots, bytes, .. } = self.stage_items(now, writes, &plan, read, &mut |step| {
-            let (partition, sort_key) = (step.write.partition.clone(), step.key.sort_key.clone());
-            let put = Write::put_item(partition, sort_key, step.changed, &step.old, &step.new);
-            if !peers.is_empty() {
-                states.extend(state_to_send(&put, &step));
-            }
-            puts.push((step.key, put));
-        })?;
-        Ok(Staged { batch: self.next_batch, fence: self.fence, plan, peers, puts, states, dots, bytes })
+    /// The number of subscribed pollers.
+    pub fn poller_count(&self) -> usize {
+        self.pollers.len()
     }
 
-    /// Works out what another replica's states make of their items, which `read` shows as they are stored. A refusal
-    /// leaves no trace. [`Event::Merge`] has it take effect, and must be the next event.
-    ///
-    /// # Errors
-    /// [`WriteError`]; then nothing happened.
-    pub fn stage_merge(
-        &mut self,
-        now: WallMs,
-        states: &States,
-        read: ReadRow<'_, '_>,
-    ) -> Result<StagedMerge, WriteError> {
-        self.stage_states(now, states, false, read)
-    }
-
-    /// The same, but a row that is damaged is replaced. The states are filled, and each is what *all* other replicas of the
-    /// item hold together: one of them alone may lack what this replica and another one acknowledged.
-    ///
-    /// # Errors
-    /// As [`ShardCore::stage_merge`].
-    pub fn stage_healing(
-        &mut self,
-        now: WallMs,
-        states: &States,
-        read: ReadRow<'_, '_>,
-    ) -> Result<StagedMerge, WriteError> {
-        self.stage_states(now, states, true, read)
-    }
-
-    fn stage_states(
-        &mut self,
-        now: WallMs,
-        states: &States,
-        heals: bool,
-        read: ReadRow<'_, '_>,
-    ) -> Result<StagedMerge, WriteError> {
-        if self.in_flight.len() >= SHARD_WRITES_IN_FLIGHT_MAX {
-            return Err(WriteError::Overloaded);
-        }
-        if self.completeness.is_dropping() {
-            return Err(WriteError::NotHere);
-        }
-        let staged = self.nothing_staged();
-        let stage = StageMerge {
-            now,
-            overlay: &self.overlay,
-            dots: &mut self.dots,
-            clock: &mut self.clock,
-            bytes_in_flight: self.in_flight.bytes(),
-            heals,
-            staged,
-        };
-        stage.run(states, read)
-    }
-
-    /// Whether the writes would be refused as things stand, without writing: judged as [`ShardCore::stage`] does.
-    /// Returns what they need of the bucket's quota.
-    ///
-    /// # Errors
-    /// What [`ShardCore::stage`] would fail with.
-    pub fn check(
-        &mut self,
-        now: WallMs,
-        writes: &[ItemWrite],
-        plan: &WritePlan,
-        read: ReadItem<'_, '_>,
-    ) -> Result<Growth, WriteError> {
-        self.stage_items(now, writes, plan, read, &mut |_| ()).map(|applied| applied.growth)
-    }
-
-    /// What changed in a range since `marker`, and a marker for what a snapshot taken from now on shows.
+    /// The changes in a range since `marker`, and a new marker that any snapshot taken from now on covers.
     ///
     /// # Errors
     /// [`PollError::MarkerExpired`].
@@ -270,7 +240,7 @@ impl ShardCore {
         marker: &SeenMarker,
     ) -> Result<Changes, PollError> {
         let mut changes = self.recent.since(self.dots.actors(), partition, range, marker);
-        if self.forgotten.hides_from(now, marker, &changes) {
+        if self.horizon.expires(now, marker, &changes) {
             return Err(PollError::MarkerExpired);
         }
         if is_on(Mutation::MarkerOfWhatWasMinted) {
@@ -279,116 +249,592 @@ impl ShardCore {
         Ok(changes)
     }
 
-    /// Whether the shard's row lacks something that rows of items may rely on from now on.
+    /// Whether the shard's stored row is out of date. Item rows written from now on may rely on what it lacks.
     pub fn has_row_to_store(&self) -> bool {
-        self.dots.has_more_to_store()
-            || self.clock.has_more_to_store()
-            || self.completeness.has_more_to_store()
-            || self.forgotten.has_more_to_store()
+        self.dots.is_dirty()
+            || self.clock.is_dirty()
+            || self.completeness.is_dirty()
+            || self.horizon.is_dirty()
     }
 
-    /// What other nodes are told of this replica.
+    /// The shard clock of this replica.
     pub fn clock(&self) -> &ShardClock {
         &self.clock
     }
 
-    /// Of these actors there are values that no comparison shows, and that some replica is going to store. Ascending.
+    /// The actors with values in flight, ascending. No comparison sees these values yet, but some replica will store them.
     pub fn under_way(&self) -> impl Iterator<Item = ActorId> {
-        self.in_flight.under_way().actors()
+        self.in_flight.actors()
     }
 
-    /// Whether some request or comparison waits for what other replicas answer. Nothing else becomes of their answers.
+    /// Whether a request or a comparison is waiting for the answers of other replicas. If not, their answers have no effect yet.
     pub fn awaits_answers(&self) -> bool {
         self.in_flight.await_answers()
     }
 
-    /// Whether this replica's reads count towards a quorum: it lacks nothing that it ever acknowledged.
+    /// Whether this replica counts towards a read quorum: it still has everything that it ever acknowledged.
     pub fn may_vote(&self) -> bool {
         self.completeness.may_vote()
     }
 
-    /// Whether it waits for comparisons after a loss.
-    pub fn is_amnesiac(&self) -> bool {
-        self.completeness.is_amnesiac()
+    /// Whether the replica lost data and waits to be compared with the others.
+    pub fn is_recovering(&self) -> bool {
+        self.completeness.is_recovering()
     }
 
-    /// Whether it does not even know what the rows that it has had overwritten.
+    /// Whether the replica also lost its clock, and with it the record of what its rows had overwritten.
     pub fn is_clockless(&self) -> bool {
         self.completeness.is_clockless()
     }
 
-    /// Mints dots in any case: the dots of refused writes are never used again.
-    fn stage_items(
+    /// A replica that has finished receiving the shard mints under a new actor. A node that still used an older layout version did
+    /// not count this node as a replica, so it may have taken the old actor for an ended one and closed it. By now every node knows
+    /// the version that gave this node the shard.
+    fn set_state(&mut self, state: ShardState) {
+        let is_received = self.completeness.is_receiving() && state == ShardState::Live;
+        self.completeness.set(state);
+        if is_received && !is_on(Mutation::ReceivedUnderTheSameActor) {
+            self.retire_actor();
+        }
+    }
+
+    /// Starts over with an empty clock, as if this node had never held the shard, and keeps the rows that exist. This follows the
+    /// removal of the shard, or the loss of an unknown part of it: what the old clock covered is missing, not dead.
+    fn reset(&mut self, state: ShardState) {
+        self.dots.retire();
+        self.clock.reset(self.dots.actor());
+        self.clock.mark_dirty();
+        self.completeness.set(state);
+        // Range polls will see the rows that anti-entropy brings back, but not the tombstones that were collected by then.
+        self.horizon.raise(Position(self.dots.newest_time()));
+    }
+
+    fn retire_actor(&mut self) {
+        self.dots.retire();
+        self.clock.actor_begins(self.dots.actor());
+    }
+
+    /// Passes it on to the clock if staging has retired the actor.
+    fn sync_actor(&mut self) {
+        if self.dots.actor() != self.clock.actor() {
+            self.clock.actor_begins(self.dots.actor());
+        }
+    }
+}
+
+// Step 1: staging.
+impl ShardCore {
+    /// Stages a client's writes on top of the stored items that `read` returns. [`Event::Submit`] must be the next event.
+    ///
+    /// # Errors
+    /// [`WriteError`]. Nothing was applied.
+    pub fn stage(
+        &mut self,
+        now: WallMs,
+        writes: &[ItemWrite],
+        plan: WritePlan,
+        read: ReadItem<'_, '_>,
+    ) -> Result<Staged, WriteError> {
+        let WritePlan { layout, quota } = plan;
+        self.admit_write(&layout)?;
+        let mut staged = Staged { is_write: true, ..self.empty_staged(Some(layout)) };
+        staged.batch.dots.reserve_exact(writes.len());
+        let applied = self.apply_writes(now, writes, quota, read, Some(&mut staged));
+        self.sync_actor();
+        applied?;
+        staged.batch.actors.extend(staged.batch.dots.iter().map(|(dot, _)| dot.actor));
+        Ok(staged)
+    }
+
+    /// A dry run of [`ShardCore::stage`]. Returns how much of the bucket's quota the writes need.
+    ///
+    /// # Errors
+    /// The error that [`ShardCore::stage`] would return.
+    pub fn check(
         &mut self,
         now: WallMs,
         writes: &[ItemWrite],
         plan: &WritePlan,
         read: ReadItem<'_, '_>,
-        keep: &mut dyn FnMut(Step<'_>),
-    ) -> Result<Applied, WriteError> {
-        if self.in_flight.len() >= SHARD_WRITES_IN_FLIGHT_MAX {
-            return Err(WriteError::Overloaded);
+    ) -> Result<Growth, WriteError> {
+        self.admit_write(&plan.layout)?;
+        let applied = self.apply_writes(now, writes, plan.quota, read, None);
+        self.sync_actor();
+        applied
+    }
+
+    /// Stages the merge of another replica's states into the stored items that `read` returns. [`Event::Submit`] must be the next
+    /// event. The caps on an item never refuse a merge, and an item that the merge does not change is not stored again.
+    ///
+    /// # Errors
+    /// [`WriteError`]. Nothing was applied.
+    pub fn stage_merge(
+        &mut self,
+        now: WallMs,
+        states: &States,
+        read: ReadRow<'_, '_>,
+    ) -> Result<Staged, WriteError> {
+        self.merge_states(now, states, false, read)
+    }
+
+    /// Like [`ShardCore::stage_merge`], but replaces rows that are damaged. Each state must be filled, and must be the merge of
+    /// *all* other replicas of the item: a single one may lack a write that this replica and a third one acknowledged.
+    ///
+    /// # Errors
+    /// As [`ShardCore::stage_merge`].
+    pub fn stage_replacement(
+        &mut self,
+        now: WallMs,
+        states: &States,
+        read: ReadRow<'_, '_>,
+    ) -> Result<Staged, WriteError> {
+        self.merge_states(now, states, true, read)
+    }
+
+    /// Stages the removal of rows, and skips those that may not be removed or have a write in flight. [`Event::Submit`] must be the
+    /// next event. The request is answered once every batch staged before it is stored. So a shard that is
+    /// [`ShardState::Dropping`] stores no more items after it has answered the removal of no rows.
+    ///
+    /// # Errors
+    /// [`WriteError`]. Nothing was applied.
+    pub fn stage_removal(
+        &mut self,
+        now: WallMs,
+        why: Removal,
+        rows: &[(Partition, SortKey)],
+        read: ReadRow<'_, '_>,
+    ) -> Result<Staged, WriteError> {
+        if !rows.is_empty() {
+            self.admit_batch()?;
         }
-        if !plan.is_member(self.node) || self.completeness.is_dropping() {
+        let clock = self.clock.advertised();
+        let mut staged = Staged { after: self.in_flight.newest_unstored(), ..self.empty_staged(None) };
+        for (partition, sort_key) in rows {
+            let key = ItemKey { partition: partition.hash, sort_key: sort_key.clone() };
+            if self.overlay.get(&key).is_some() {
+                continue;
+            }
+            let Some(old) = read(&key)? else { continue };
+            let is_removable = match why {
+                Removal::Collected => {
+                    !self.completeness.is_dropping()
+                        && may_collect(&old.item, old.changed, self.horizon.upto(), &clock)
+                }
+                Removal::Dropped => self.completeness.is_dropping(),
+            };
+            if !is_removable {
+                continue;
+            }
+            let changed = self.dots.mint_position(now);
+            let (partition, sort_key) = (partition.clone(), sort_key.clone());
+            let put = Write::put_item(partition, sort_key, Position(changed.time), &old.item, &Item::empty());
+            staged.batch.bytes += put.bytes();
+            staged.puts.push((key.clone(), put));
+            staged.batch.emptied.insert(key.clone());
+            staged.batch.dots.push((changed, key));
+        }
+        if why == Removal::Collected && staged.needs_lane() {
+            self.clock.require_stored();
+        }
+        Ok(staged)
+    }
+
+    fn admit_batch(&self) -> Result<(), WriteError> {
+        if self.in_flight.len() < SHARD_WRITES_IN_FLIGHT_MAX { Ok(()) } else { Err(WriteError::Overloaded) }
+    }
+
+    /// New states stay in memory until they are stored. A request is always admitted if nothing else is in flight.
+    fn admit_bytes(&self, bytes: usize) -> Result<(), WriteError> {
+        let in_flight = self.in_flight.bytes();
+        let fits = in_flight == 0 || in_flight + bytes <= SHARD_BYTES_IN_FLIGHT_MAX;
+        if fits { Ok(()) } else { Err(WriteError::Overloaded) }
+    }
+
+    fn admit_write(&mut self, layout: &Layout) -> Result<(), WriteError> {
+        self.admit_batch()?;
+        if !layout.is_holder(self.node, self.shard) || self.completeness.is_dropping() {
             return Err(WriteError::NotHere);
         }
-        if plan.is_sole_replica(self.node) {
-            self.clock.is_sole_replica();
+        if layout.is_sole_holder(self.node, self.shard) {
+            self.clock.close_ended_actors();
         }
-        let mut stage = Stage {
-            now,
-            limits: self.limits,
-            overlay: &self.overlay,
-            dots: &mut self.dots,
-            strips_by: self.clock.strips_by(),
-            bytes_in_flight: self.in_flight.bytes(),
-            room: plan.room,
-        };
-        let staged = stage.run(writes, read, keep);
-        if self.dots.actor() != self.clock.actor() {
-            self.clock.actor_begins(self.dots.actor());
-        }
-        staged
+        Ok(())
     }
 
-    /// A copy that was brought here as a whole mints under a new actor from now on. Who still went by an older layout version
-    /// did not count this node among the replicas: it may have taken the actor under which the copy came for an ended one, and
-    /// closed it. By now everybody has heard of the version with which the shard was gained.
-    fn stands(&mut self, state: ShardState) {
-        let is_received = self.completeness.is_receiving() && state == ShardState::Live;
-        self.completeness.set(state);
-        if is_received && !is_on(Mutation::ReceivedUnderTheSameActor) {
-            self.dots.retire();
-            self.clock.actor_begins(self.dots.actor());
+    /// Applies the writes item by item, adds the new states to `staged` unless this is a dry run, and returns the quota that they
+    /// need (zero if there is no quota).
+    ///
+    /// Each item is read once, however often the request names it, and its old state is dropped before the next item is read. The
+    /// first refusal ends the request. The dots that were minted for it are never used again.
+    fn apply_writes(
+        &mut self,
+        now: WallMs,
+        writes: &[ItemWrite],
+        quota: Option<BucketQuota>,
+        read: ReadItem<'_, '_>,
+        mut staged: Option<&mut Staged>,
+    ) -> Result<Growth, WriteError> {
+        let mut sorted: Vec<&ItemWrite> = writes.iter().collect();
+        // The sort is stable: writes to one item keep the client's order.
+        sorted.sort_by(|a, b| (a.partition.hash, &a.sort_key).cmp(&(b.partition.hash, &b.sort_key)));
+        let items = sorted.chunk_by(|a, b| a.partition.hash == b.partition.hash && a.sort_key == b.sort_key);
+        let (mut bytes, mut growth) = (0, Growth::default());
+        for (index, item_writes) in items.enumerate() {
+            let (first, key) = (item_writes[0], item_writes[0].key());
+            let uncommitted = self.uncommitted(&key);
+            let old = match &uncommitted {
+                Some(encoded) => decode_uncommitted(encoded),
+                None => read(&key)?.unwrap_or_default(),
+            };
+            let (mut new, mut changed) = (old.clone(), Position::default());
+            for write in item_writes {
+                let dot = self.apply_write(now, &mut new, write)?;
+                changed = Position(dot.time);
+                if let Some(staged) = &mut staged {
+                    staged.batch.dots.push((dot, key.clone()));
+                }
+            }
+            bytes += row_bytes(&first.partition, &first.sort_key, &new);
+            // A single item is never too large for a batch.
+            if index > 0 && bytes > BATCH_BYTES_MAX {
+                return Err(WriteError::BatchTooLarge { bytes_max: BATCH_BYTES_MAX });
+            }
+            self.admit_bytes(bytes)?;
+            if quota.is_some() {
+                growth = growth.and(quota_charge(item_writes, &old, &new));
+            }
+            if let Some(staged) = &mut staged {
+                let put =
+                    Write::put_item(first.partition.clone(), first.sort_key.clone(), changed, &old, &new);
+                if staged.batch.quorum.has_peers() {
+                    staged.states.extend(state_to_send(&put, &new, &first.context));
+                }
+                staged.puts.push((key, put));
+                staged.batch.bytes = bytes;
+            }
         }
+        if let Some(quota) = quota {
+            quota.check(growth)?;
+        }
+        Ok(growth)
     }
 
-    /// How many pollers are subscribed to the shard.
-    pub fn poller_count(&self) -> usize {
-        self.pollers.len()
+    /// Applies one write to one item, and returns its dot.
+    fn apply_write<'i>(
+        &mut self,
+        now: WallMs,
+        item: &mut Item<'i>,
+        write: &'i ItemWrite,
+    ) -> Result<Dot, WriteError> {
+        write.check(item, &self.limits)?;
+        let dot = self.dots.mint(now, &write.context, item);
+        item.write(dot, &write.context, write.value.borrowed());
+        if item.branches().len() > 1 {
+            item.strip(self.clock.strips_by());
+        }
+        // With more actors, the item's causality token would be too long to be accepted again.
+        if item.live_actor_count() > TOKEN_ACTORS_MAX {
+            return Err(WriteError::TooManyConcurrentValues { max: TOKEN_ACTORS_MAX });
+        }
+        Ok(dot)
+    }
+
+    fn merge_states(
+        &mut self,
+        now: WallMs,
+        states: &States,
+        replaces_damaged_rows: bool,
+        read: ReadRow<'_, '_>,
+    ) -> Result<Staged, WriteError> {
+        self.admit_batch()?;
+        if self.completeness.is_dropping() {
+            return Err(WriteError::NotHere);
+        }
+        let mut staged = self.empty_staged(None);
+        let mut theirs: Vec<_> = states.items.iter().map(|state| (state, state.item())).collect();
+        // The sort is stable: several states of one item are merged in the order in which they came.
+        theirs
+            .sort_by(|(a, _), (b, _)| (a.partition.hash, &a.sort_key).cmp(&(b.partition.hash, &b.sort_key)));
+        self.observe_actors(&states.clock, theirs.iter().map(|(_, item)| item));
+        let ours = self.clock.known(self.dots.newest_time());
+        let ours = if is_on(Mutation::OwnClockLeftOutOfMerges) { Context::empty() } else { ours };
+        let mut theirs = theirs.into_iter().peekable();
+        while let Some((state, first)) = theirs.next() {
+            let key = state.key();
+            let uncommitted = self.uncommitted(&key);
+            let old = match &uncommitted {
+                // An uncommitted item counts as changed just now.
+                Some(encoded) => StoredItem {
+                    changed: Position(self.dots.newest_time()),
+                    item: decode_uncommitted(encoded),
+                },
+                None => match read(&key) {
+                    // Merge without this replica's clock, which would declare dead whatever the damaged row held.
+                    Err(StoreError::Corrupt { .. }) if replaces_damaged_rows => {
+                        let mut new = Item::empty();
+                        self.merge_item(&mut new, first, &Context::empty(), &states.clock);
+                        self.put_merged(now, state, key, &StoredItem::default(), &new, &mut staged)?;
+                        continue;
+                    }
+                    row => row?.unwrap_or_default(),
+                },
+            };
+            let mut new = old.item.clone();
+            self.merge_item(&mut new, first, &ours, &states.clock);
+            while let Some((_, more)) = theirs.next_if(|(next, _)| next.key() == key) {
+                self.merge_item(&mut new, more, &ours, &states.clock);
+            }
+            if new == old.item {
+                staged.after = staged.after.max(self.overlay.batch_of(&key));
+            } else {
+                self.put_merged(now, state, key, &old, &new, &mut staged)?;
+            }
+        }
+        Ok(staged)
+    }
+
+    fn merge_item<'i>(&self, item: &mut Item<'i>, other: Item<'i>, ours: &Context, theirs: &Context) {
+        if is_on(Mutation::MergeReplaces) {
+            *item = other;
+            return;
+        }
+        item.merge_stripped(ours, other, theirs, self.clock.strips_by());
+    }
+
+    fn put_merged(
+        &mut self,
+        now: WallMs,
+        state: &ItemState,
+        key: ItemKey,
+        old: &StoredItem<'_>,
+        new: &Item<'_>,
+        staged: &mut Staged,
+    ) -> Result<(), WriteError> {
+        staged.batch.bytes += row_bytes(&state.partition, &state.sort_key, new);
+        self.admit_bytes(staged.batch.bytes)?;
+        let changed = self.dots.mint_position(now);
+        staged.batch.actors.extend(new.actors_of_other_values(&old.item));
+        if new.sibling_count() == 0 && old.item.sibling_count() > 0 {
+            // A range poll that has seen a tombstone's row has seen the deletion.
+            let deleted_at = if old.item.is_tombstone() { old.changed } else { Position(changed.time) };
+            staged.collected_upto = staged.collected_upto.max(deleted_at);
+            staged.batch.emptied.insert(key.clone());
+        }
+        let (partition, sort_key) = (state.partition.clone(), state.sort_key.clone());
+        let put = Write::put_item(partition, sort_key, Position(changed.time), &old.item, new);
+        staged.puts.push((key.clone(), put));
+        staged.batch.dots.push((changed, key));
+        Ok(())
+    }
+
+    /// Records the actors that another replica names. If that replica knows dots of the current actor that were never minted here,
+    /// this shard has lost data without the store noticing. The actor is then retired before anything is merged. Otherwise those
+    /// dots would count as known here, and their values would be discarded.
+    fn observe_actors<'i>(&mut self, theirs: &Context, items: impl Iterator<Item = &'i Item<'i>> + Clone) {
+        let actor = self.dots.actor();
+        let newest = items.clone().map(|item| item.newest_time_of(actor)).max().unwrap_or(0);
+        self.dots.retire_if_behind(newest.max(theirs.time_of(actor)));
+        self.sync_actor();
+        theirs.pairs().iter().for_each(|pair| self.clock.observe(pair.0));
+        items.flat_map(Item::branches).for_each(|branch| self.clock.observe(branch.actor));
+    }
+
+    /// The encoded state of an item that has a change in flight. It takes precedence over the stored row.
+    fn uncommitted(&self, key: &ItemKey) -> Option<Bytes> {
+        self.overlay.get(key).filter(|_| !is_on(Mutation::OverlayIgnored)).cloned()
+    }
+
+    /// The next batch, still without rows. With a layout it needs a write quorum, without one only this replica's commit.
+    fn empty_staged(&self, layout: Option<Layout>) -> Staged {
+        Staged {
+            id: self.next_batch,
+            is_write: false,
+            puts: Vec::new(),
+            states: Vec::new(),
+            after: None,
+            collected_upto: Position(0),
+            batch: InFlightBatch::new(None, self.fence, Quorum::new(self.node, self.shard, layout)),
+        }
     }
 }
 
-impl From<PersistError> for WriteError {
-    fn from(error: PersistError) -> WriteError {
-        match error {
-            error @ (PersistError::Full(_) | PersistError::Fenced) => WriteError::InsufficientStorage(error),
-            error @ (PersistError::Broken(_) | PersistError::Stopping) => {
-                WriteError::Unknown(UnknownCause::Lane(error))
+// Steps 2 and 3: a batch from its submission to its last answer.
+impl ShardCore {
+    fn submit(&mut self, request: RequestId, staged: Staged, effects: &mut Vec<Effect>) {
+        let needs_lane = staged.needs_lane();
+        let Staged { id, is_write, puts, states, after, collected_upto, mut batch } = staged;
+        debug_assert_eq!((id, batch.fence), (self.next_batch, self.fence), "another event came in between");
+        if is_write && is_on(Mutation::NotifyBeforeCommit) {
+            self.wake(&batch.dots, effects);
+        }
+        if is_write && is_on(Mutation::ClockOfWhatWasMinted) {
+            self.clock.committed_up_to(self.dots.newest_time());
+        }
+        if !is_write && is_on(Mutation::MergeAcknowledgedBeforeTheCommit) {
+            effects.push(Effect::Answer { request, outcome: Ok(()) });
+        }
+        if !needs_lane {
+            // The request changes nothing, so it succeeds as soon as the states that it found are stored.
+            match after.and_then(|after| self.in_flight.get_mut(after)) {
+                Some(earlier) => earlier.waiting.push(request),
+                None => effects.push(Effect::Answer { request, outcome: Ok(()) }),
+            }
+            return;
+        }
+        self.horizon.raise(collected_upto);
+        // One more for the shard's row.
+        let mut writes = Vec::with_capacity(puts.len() + 1);
+        for (key, put) in puts {
+            match &put {
+                Write::PutItem { row, .. } => self.overlay.put(id, key, row.item()),
+                Write::RemoveItem { .. } => self.overlay.put(id, key, Item::empty().encode().into()),
+                Write::PutShardMeta { .. } | Write::PutControl { .. } | Write::Recount { .. } => {}
+            }
+            writes.push(put);
+        }
+        batch.request = Some(request);
+        let peers: Vec<NodeId> = batch.quorum.awaited().collect();
+        self.persist(writes, batch, effects);
+        if !peers.is_empty() {
+            let clock =
+                if is_on(Mutation::StateSentStripped) { Context::empty() } else { self.clock.advertised() };
+            effects.push(Effect::SendMerge { batch: id, peers, states: States { clock, items: states } });
+            self.schedule_tick(effects);
+        }
+    }
+
+    /// A batch that changes no item and needs no other replica.
+    fn local_batch(&self, request: Option<RequestId>) -> InFlightBatch {
+        InFlightBatch::new(request, self.fence, Quorum::new(self.node, self.shard, None))
+    }
+
+    /// Hands a batch to the lane, together with the shard's row if that is out of date.
+    fn persist(&mut self, mut writes: Vec<Write>, batch: InFlightBatch, effects: &mut Vec<Effect>) {
+        let id = self.next_batch;
+        self.next_batch = BatchId(id.0 + 1);
+        if self.has_row_to_store() {
+            let (clock, state) = (self.clock.for_row(), self.completeness.for_row());
+            let meta = self.dots.for_row(clock, state, self.horizon.for_row());
+            writes.push(Write::PutShardMeta { shard: self.shard, meta });
+        }
+        effects.push(Effect::Persist { batch: id, fence: batch.fence, writes });
+        self.in_flight.begin(id, batch);
+    }
+
+    fn persisted(&mut self, id: BatchId, effects: &mut Vec<Effect>) {
+        let Some(batch) = self.in_flight.stored(id) else { return };
+        let (dots, emptied) = (std::mem::take(&mut batch.dots), std::mem::take(&mut batch.emptied));
+        if let Some((last, _)) = dots.last().filter(|(last, _)| last.actor == self.clock.actor()) {
+            self.clock.committed_up_to(last.time);
+        }
+        self.settle(id, effects);
+        if !is_on(Mutation::NotifyBeforeCommit) {
+            self.wake(&dots, effects);
+        }
+        for (dot, key) in dots {
+            self.overlay.committed(id, &key);
+            self.recent.committed(dot, Some(key).filter(|key| !emptied.contains(key)));
+        }
+    }
+
+    /// Wakes each poller that watches one of the changed items, once.
+    fn wake(&self, changes: &[(Dot, ItemKey)], effects: &mut Vec<Effect>) {
+        if self.pollers.is_empty() {
+            return;
+        }
+        let mut woken = BTreeSet::new();
+        changes.iter().for_each(|(_, key)| self.pollers.collect(key, &mut woken));
+        effects.extend(woken.into_iter().map(|poll| Effect::Wake { poll }));
+    }
+
+    fn refused(&mut self, id: BatchId, cause: &PersistError, effects: &mut Vec<Effect>) {
+        let Some(batch) = self.in_flight.refused(id) else { return };
+        let actor = self.dots.actor();
+        let mut has_sent_dots = batch.has_sent_dots_of(actor);
+        // Every uncommitted item was staged under this fence, on top of the refused batch. The lane will refuse those too.
+        if batch.fence == self.fence {
+            has_sent_dots |= self.in_flight.unstored().any(|later| later.has_sent_dots_of(actor));
+            self.fence = self.fence.raised();
+            if !is_on(Mutation::OverlayKeptAfterRefusal) {
+                self.overlay.clear();
+            }
+            // The refused batches may have carried the shard's row.
+            self.dots.mark_dirty();
+            self.clock.mark_dirty();
+            self.completeness.mark_dirty();
+            self.horizon.mark_dirty();
+        }
+        if has_sent_dots {
+            // Other replicas may hold dots that this replica lacks, so its clock must never cover them.
+            self.retire_actor();
+        }
+        let error = match batch.quorum.has_peers() {
+            true => WriteError::Unknown(UnknownCause::Lane(cause.clone())),
+            false => WriteError::from(cause.clone()),
+        };
+        let requests = batch.request.into_iter().chain(batch.waiting);
+        effects.extend(requests.map(|request| Effect::Answer { request, outcome: Err(error.clone()) }));
+    }
+
+    /// Gives up on peers that take too long, so that they block neither a batch nor a client for ever.
+    fn tick(&mut self, effects: &mut Vec<Effect>) {
+        self.tick_is_scheduled = false;
+        for id in self.in_flight.tick() {
+            self.settle(id, effects);
+        }
+        if self.in_flight.await_peers() {
+            self.schedule_tick(effects);
+        }
+    }
+
+    fn schedule_tick(&mut self, effects: &mut Vec<Effect>) {
+        if !self.tick_is_scheduled {
+            self.tick_is_scheduled = true;
+            effects.push(Effect::ScheduleTick);
+        }
+    }
+
+    /// Answers a batch's request, once, as soon as its quorum is reached or has become unreachable.
+    fn settle(&mut self, id: BatchId, effects: &mut Vec<Effect>) {
+        let Some(batch) = self.in_flight.get_mut(id) else { return };
+        let outcome = match batch.quorum.status() {
+            QuorumStatus::Pending => None,
+            QuorumStatus::Reached => Some(Ok(())),
+            QuorumStatus::Unreachable => Some(Err(WriteError::Unknown(UnknownCause::Replicas))),
+        };
+        if let Some(outcome) = outcome
+            && let Some(request) = batch.request.take()
+        {
+            effects.push(Effect::Answer { request, outcome });
+        }
+        if batch.quorum.is_own_durable() {
+            effects
+                .extend(batch.waiting.drain(..).map(|request| Effect::Answer { request, outcome: Ok(()) }));
+            // Once the request is answered, later answers of other replicas no longer matter.
+            if batch.request.is_none() {
+                self.in_flight.end(id);
             }
         }
     }
 }
 
-/// What other replicas are sent of an item: its whole state. If they were sent what the write adds alone, one of them could
-/// hold a newer dot of an actor and lack an older one, which a token read there would then cover unread.
-fn state_to_send(put: &Write, step: &Step<'_>) -> Option<ItemState> {
+fn decode_uncommitted(encoded: &Bytes) -> Item<'_> {
+    Item::decode(encoded).expect("the overlay holds only encoded items")
+}
+
+fn row_bytes(partition: &Partition, sort_key: &SortKey, item: &Item<'_>) -> usize {
+    partition.key.as_str().len() + sort_key.as_str().len() + item.encoded_bytes()
+}
+
+/// Other replicas receive the item's whole state, which shares its bytes with the row. If they received only the new value, a
+/// replica could hold a newer dot of an actor without an older one. A token read there would then cover a value that was never read.
+fn state_to_send(put: &Write, new: &Item<'_>, context: &Context) -> Option<ItemState> {
     let Write::PutItem { partition, sort_key, row, .. } = put else { return None };
     let (partition, sort_key) = (partition.clone(), sort_key.clone());
     if is_on(Mutation::MergeSentAsDelta) {
         let mut delta = Item::empty();
-        let (dot, value) = step.new.siblings().find(|(dot, _)| dot.time == step.changed.0)?;
-        delta.write(dot, &step.write.context, value.borrowed());
+        let (dot, value) = new.siblings().find(|(dot, _)| dot.time == row.changed().0)?;
+        delta.write(dot, context, value.borrowed());
         return Some(ItemState::own(partition, sort_key, delta.encode().into()));
     }
     Some(ItemState::own(partition, sort_key, row.item()))

@@ -1,4 +1,4 @@
-//! Minting dots: each once, ever.
+//! Minting dots. No dot is ever minted twice.
 
 use super::ShardLimits;
 use crate::causality::{Context, Dot, Item};
@@ -9,7 +9,7 @@ use crate::mutation::{Mutation, is_on};
 use crate::store::{Epoch, Position, ShardMeta, ShardState};
 use sha2::{Digest, Sha256};
 
-/// A shard's clock and the actor ids it minted from.
+/// A shard's source of times, and the actor ids that it has minted under.
 ///
 /// Times follow the wall clock and never step back: `max(newest + 1, wall clock)`, a hybrid logical clock (Kulkarni et
 /// al., "Logical Physical Clocks", 2014) without its receive rule, as no input may advance it. A durable watermark runs
@@ -20,22 +20,22 @@ pub(super) struct Dots {
     /// Oldest first; the last one mints.
     actors: Vec<ActorId>,
     newest: u64,
-    /// No dot may be minted above it before a higher one is on its way to disk.
+    /// A dot above the watermark must be stored together with a higher watermark.
     watermark: u64,
     /// How many actor ids are remembered.
     actors_max: usize,
-    /// Where further actor ids come from, and how many did.
+    /// The seed of further actor ids, and how many were drawn from it.
     seed: [u8; 32],
     drawn: u64,
     is_resumed: bool,
 }
 
 impl Dots {
-    /// Resumes from what is stored, or begins the actor id of this epoch: one of another epoch is history.
+    /// Resumes the stored actor if it belongs to this epoch, and begins the epoch's first actor otherwise.
     ///
-    /// The new actor id is stored with its first dot. Until then it follows from the epoch, so that a clean restart
-    /// knows the markers that name it; after another image was restored, the epoch is another one, and a reader of the
-    /// one image is not taken for one who has seen what is in the other.
+    /// The new actor id is stored with its first dot. Until then it is derived from the epoch, so that a clean restart
+    /// still recognises the markers that name it. Restoring another image changes the epoch, so a reader of one image
+    /// is not assumed to have seen the other.
     pub(super) fn open(
         shard: ShardIndex,
         meta: Option<&ShardMeta>,
@@ -66,13 +66,14 @@ impl Dots {
         self.actors.last().map(|&actor| Dot { actor, time: self.newest })
     }
 
-    /// Of a shard that was just opened in a new epoch: the last actor before it, and the watermark that it left.
+    /// For a shard that was just opened in a new epoch: the last actor of the previous epoch, and the watermark that it
+    /// left.
     pub(super) fn previous(&self) -> Option<Dot> {
         let [.., actor, _] = *self.actors.as_slice() else { return None };
         (!self.is_resumed).then_some(Dot { actor, time: self.newest })
     }
 
-    /// Who mints now.
+    /// The actor that mints now.
     pub(super) fn actor(&self) -> ActorId {
         self.actors.last().copied().unwrap_or(ActorId(0))
     }
@@ -82,20 +83,20 @@ impl Dots {
         self.newest
     }
 
-    /// Up to which time the present actor's dots were committed before the shard was opened: all of them, if it was closed
-    /// cleanly.
+    /// The time up to which the current actor's dots were committed before the shard was opened. After a clean close,
+    /// that is all of them.
     pub(super) fn committed_before(&self) -> u64 {
         if self.is_resumed { self.newest } else { 0 }
     }
 
     /// A new dot for a write with `context` onto `item`.
     ///
-    /// If either shows a dot of the current actor that this shard never minted, the shard has lost its memory in a way
-    /// that the store did not notice (an image of the whole disk was restored). Its actor id may then have minted
-    /// anything, so it is retired.
+    /// If either contains a dot of the current actor that this shard never minted, the shard has lost data without the
+    /// store noticing (an image of the whole disk was restored). The actor may then have minted any dot, so it is
+    /// retired.
     pub(super) fn mint(&mut self, now: WallMs, context: &Context, item: &Item<'_>) -> Dot {
         let actor = match self.actors.last().copied() {
-            Some(actor) if self.newest >= shown_time(actor, context, item) => actor,
+            Some(actor) if self.newest >= newest_known_time(actor, context, item) => actor,
             Some(actor) if is_on(Mutation::UnknownDotOfMineTaken) => actor,
             Some(_) | None => self.draw_actor(),
         };
@@ -103,31 +104,31 @@ impl Dots {
         Dot { actor, time: self.newest }
     }
 
-    /// The place of a change that brings no dot of its own: what was merged. The actor is the present one, which has no dot
-    /// there.
+    /// The position of a change that has no dot of its own, such as a merge. It names the current actor, which mints no
+    /// dot at that time.
     pub(super) fn mint_position(&mut self, now: WallMs) -> Dot {
         self.newest = self.newest.saturating_add(1).max(now.0);
         Dot { actor: self.actor(), time: self.newest }
     }
 
-    /// Another replica knows dots of the present actor up to `shown`: if that is more than was minted, the actor is retired.
-    pub(super) fn are_shown(&mut self, shown: u64) {
-        if shown > self.newest && !is_on(Mutation::UnknownDotOfMineTaken) {
+    /// Retires the current actor if another replica knows a dot of it, at `known`, that was never minted here.
+    pub(super) fn retire_if_behind(&mut self, known: u64) {
+        if known > self.newest && !is_on(Mutation::UnknownDotOfMineTaken) {
             self.draw_actor();
         }
     }
 
-    /// The present actor's dots may be at other replicas and are not here: another actor mints from now on.
+    /// Begins a new actor. Needed when other replicas may hold dots of the current actor that this replica lacks.
     pub(super) fn retire(&mut self) {
         self.draw_actor();
     }
 
-    /// Whether something must be stored together with the dots minted so far.
-    pub(super) fn has_more_to_store(&self) -> bool {
+    /// Whether the shard's row must be stored together with the dots minted so far.
+    pub(super) fn is_dirty(&self) -> bool {
         self.newest > self.watermark
     }
 
-    /// What is stored of the shard together with the dots minted so far.
+    /// The shard's row, to be stored together with the dots minted so far.
     pub(super) fn for_row(&mut self, clock: Context, state: ShardState, forgotten: Position) -> ShardMeta {
         if self.newest > self.watermark {
             self.watermark = self.newest.saturating_add(WATERMARK_STEP_MS);
@@ -136,8 +137,8 @@ impl Dots {
         ShardMeta { epoch: self.epoch, actors: self.actors.clone(), watermark, clock, state, forgotten }
     }
 
-    /// A batch was refused, perhaps the one that carried the watermark: store it again with the next one.
-    pub(super) fn watermark_was_refused(&mut self) {
+    /// Has the next batch store the watermark again, because the batch that carried it may have been refused.
+    pub(super) fn mark_dirty(&mut self) {
         self.watermark = 0;
     }
 
@@ -160,7 +161,7 @@ impl Dots {
     }
 }
 
-/// The actor id that a shard begins an epoch with. As unique as a random one: epochs are.
+/// The first actor id of a shard in an epoch. Epochs are random, so it is as unique as a random id.
 fn first_actor(shard: ShardIndex, epoch: Epoch) -> ActorId {
     let mut hasher = Sha256::new();
     hasher.update(b"troupe first actor of an epoch");
@@ -174,6 +175,6 @@ fn actor_of(hasher: Sha256) -> ActorId {
     ActorId(u64::from_be_bytes([a, b, c, d, e, f, g, h]))
 }
 
-fn shown_time(actor: ActorId, context: &Context, item: &Item<'_>) -> u64 {
+fn newest_known_time(actor: ActorId, context: &Context, item: &Item<'_>) -> u64 {
     context.time_of(actor).max(item.newest_time_of(actor))
 }

@@ -2,42 +2,42 @@ use super::{BatchId, Fence, PollId, RequestId, States, WriteError};
 use crate::ids::NodeId;
 use crate::store::Write;
 
-/// What a shard wants done, in this order.
+/// An output of [`super::ShardCore::step`]. The shell runs effects in order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect {
     /// Store the writes in one transaction. Batches reach the lane in the order of these effects.
     Persist {
         /// Comes back in [`super::Event::Persisted`].
         batch: BatchId,
-        /// Raised whenever a batch was refused: the lane refuses every batch of an older fence, because its items were
-        /// merged on top of state that was never stored.
+        /// Raised whenever a batch is refused. The lane then refuses every batch with an older fence, because its items
+        /// build on state that was never stored.
         fence: Fence,
         /// The writes.
         writes: Vec<Write>,
     },
-    /// Send the whole merged states to the other replicas, in one message each. May run before the batch is durable here:
-    /// after a crash that forgets the dots of the batch, they are never minted again.
+    /// Send the whole new states to the other replicas, in one message each. This may run before the batch is durable
+    /// here: dots that a crash loses are never minted again.
     SendMerge {
         /// Comes back in [`super::Event::PeerAnswered`], once for each replica.
         batch: BatchId,
-        /// To which replicas.
+        /// The receivers.
         peers: Vec<NodeId>,
-        /// The items of the batch, and the clock that they are filled with.
+        /// The items of the batch, and the clock to fill them with.
         states: States,
     },
-    /// Answer a client. Success is only said once the quorum, this node included, is durable.
+    /// Answer a request. Success is reported only once the quorum, this node included, is durable.
     Answer {
-        /// Which client.
+        /// The request.
         request: RequestId,
-        /// What to say.
+        /// The answer.
         outcome: Result<(), WriteError>,
     },
-    /// Send [`super::Event::Tick`] in [`crate::limits::PEER_TICK_MS`]. At most one is on its way, and none while no
-    /// other replica is waited for.
+    /// Send [`super::Event::Tick`] in [`crate::limits::PEER_TICK_MS`]. At most one tick is pending, and it is scheduled
+    /// only while the shard waits for another replica.
     ScheduleTick,
-    /// Tell a poller to read again. Only said after the commit that it will then see.
+    /// Notify a poller that it should read again. Emitted only after the commit that the read will see.
     Wake {
-        /// Which poller.
+        /// The poller.
         poll: PollId,
     },
 }

@@ -1,31 +1,27 @@
-//! What the gateway holds of the shards.
+//! The handle through which the rest of the node reaches its shards.
 
-mod batch;
-mod looked;
-mod queues;
-mod replica;
-
-pub use batch::BatchPart;
-
-use super::actor::{ShardActor, ShardParts};
-use super::courier::Courier;
-use super::looks::Looks;
-use super::mail::{ChangesSince, Mail, Refused, Request, Subscribe};
-use super::shown::Shown;
+use super::actor::{ShardActor, ShardServices};
+use super::batch_sender::BatchSender;
+use super::mailbox::{ChangesRequest, Mailbox, ShardRequest, SubscribeRequest, TrySendError};
+use super::published::PublishedShard;
+use super::reply::{ReplyTo, Tally};
+use super::row_check::{HasPeers, RowChecker};
 use super::{
-    BucketRoom, Changes, Event, ItemWrite, Moment, PollError, PollId, Rooms, ShardCore, ShardLimits, States,
-    UnknownCause, View, Watched, WriteError, WritePlan,
+    BatchPart, BucketQuota, Changes, Event, ItemWrite, Moment, PollError, PollId, QuotaLookup, Removal,
+    RoundEnd, ShardCore, ShardLimits, States, UnknownCause, View, Watched, WriteError, WritePlan,
 };
 use crate::causality::{Context, SeenMarker};
 use crate::clock::wall_now;
-use crate::ids::{ActorId, NodeId, PartitionHash, ShardIndex};
-use crate::limits::{WATERMARK_STEP_MS, WRITE_TIMEOUT_S};
+use crate::ids::{ActorId, NodeId, Partition, PartitionHash, ShardIndex, SortKey};
+use crate::limits::{ROW_CHECK_WAIT_MS, SHARD_REQUESTS_MAX, WATERMARK_STEP_MS, WRITE_TIMEOUT_S};
 use crate::request_timing::TimedWrite;
 use crate::store::lane::LaneHandle;
 use crate::store::range::KeyRange;
 use crate::store::set::lane_of;
 use crate::store::totals::Growth;
-use crate::store::{ShardMeta, Snapshot, Store, StoreError, StoreSnapshot};
+use crate::store::{
+    FailureCause, Position, ShardMeta, ShardState, Snapshot, Store, StoreError, StoreSnapshot,
+};
 use crate::transport::Peers;
 use actix::prelude::{Actor, ArbiterHandle};
 use rand::Rng;
@@ -38,34 +34,35 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::timeout;
 
-/// The shards of this node: cheap to clone, usable from any thread.
+/// The shards of this node. Cheap to clone, and usable from any thread.
 #[derive(Clone)]
 pub struct Shards {
-    inner: Arc<Inner>,
+    inner: Arc<ShardsInner>,
 }
 
-struct Inner {
+struct ShardsInner {
     /// By shard index.
-    shards: Vec<Arc<Mail>>,
+    mailboxes: Vec<Arc<Mailbox>>,
     /// By shard index.
-    shown: Vec<Arc<Shown>>,
+    published: Vec<Arc<PublishedShard>>,
     stores: Vec<Arc<dyn Store>>,
     pollers: Arc<AtomicUsize>,
     next_poll: AtomicU64,
     votes: OnceLock<Votes>,
-    rooms: OnceLock<Rooms>,
-    looks: Arc<Looks>,
+    quotas: OnceLock<QuotaLookup>,
+    row_checker: Arc<RowChecker>,
 }
 
-/// Whether the node's answers about a shard count.
+/// Whether the node allows its replica of a shard to count towards read quorums.
 pub type Votes = Arc<dyn Fn(ShardIndex) -> bool + Send + Sync>;
 
+// Start and configuration.
 impl Shards {
-    /// Starts every shard of the ring, spread over `arbiters`. Lane `i` commits to store `i`; the shards' actor ids
-    /// come from `rng`. `node` is this one, and `peers` lead to the other replicas.
+    /// Starts every shard of the ring, spread over `arbiters`. Lane `i` commits to store `i`, and `rng` seeds the shards' actor ids.
+    /// `node` is this node, and `peers` reaches the other replicas.
     ///
     /// # Errors
-    /// [`StoreError`] if what a shard left behind cannot be read.
+    /// [`StoreError`] if a shard's row cannot be read.
     pub fn start(
         node: NodeId,
         peers: &Peers,
@@ -74,199 +71,252 @@ impl Shards {
         lanes: &[(Arc<dyn Store>, LaneHandle)],
         arbiters: &[ArbiterHandle],
     ) -> Result<Shards, StoreError> {
-        let (pollers, looks) = (Arc::new(AtomicUsize::new(0)), Arc::new(Looks::default()));
-        let parts: Vec<ShardParts> = lanes
-            .iter()
-            .map(|(store, lane)| ShardParts {
-                store: Arc::clone(store),
-                lane: lane.clone(),
-                poller_gauge: Arc::clone(&pollers),
-                looks: Arc::clone(&looks),
-            })
-            .collect();
-        let (mut shards, mut shown) = (Vec::new(), Vec::new());
-        let mut of_arbiters: Vec<Vec<_>> = arbiters.iter().map(|_| Vec::new()).collect();
+        let mut inner = ShardsInner {
+            mailboxes: Vec::new(),
+            published: Vec::new(),
+            stores: lanes.iter().map(|(store, _)| Arc::clone(store)).collect(),
+            pollers: Arc::default(),
+            next_poll: AtomicU64::new(0),
+            votes: OnceLock::new(),
+            quotas: OnceLock::new(),
+            row_checker: Arc::default(),
+        };
+        let mut by_arbiter: Vec<Vec<_>> = arbiters.iter().map(|_| Vec::new()).collect();
         for shard in ShardIndex::all() {
-            let parts = parts[lane_of(shard, lanes.len())].clone();
-            let (meta, is_damaged) = match parts.store.snapshot()?.shard_meta(shard) {
+            let (store, lane) = lanes[lane_of(shard, lanes.len())].clone();
+            let (meta, is_damaged) = match store.snapshot()?.shard_meta(shard) {
                 Err(error @ StoreError::Corrupt { .. }) => {
                     log::error!("{error}: the shard is compared with its other replicas");
-                    // Above every position that it can have given, as those run ahead of the clock.
+                    // Above every position that the shard can have used. Positions may run ahead of the wall clock.
                     let watermark = wall_now().0 + WATERMARK_STEP_MS;
-                    (Some(ShardMeta::new(parts.store.epoch(), Vec::new(), watermark)), true)
+                    (Some(ShardMeta::new(store.epoch(), Vec::new(), watermark)), true)
                 }
                 meta => (meta?, false),
             };
             let mut seed = [0; 32];
             rng.fill_bytes(&mut seed);
-            let (epoch, fence) = (parts.store.epoch(), parts.lane.fresh_fence());
-            let mut core = ShardCore::open(shard, node, meta, epoch, limits, fence, seed);
+            let mut core =
+                ShardCore::open(shard, node, meta, store.epoch(), limits, lane.fresh_fence(), seed);
             if is_damaged {
                 core.step(Event::Distrusted);
             }
-            let shows = Arc::new(Shown::of(&core));
-            // Where something is known to be lost, items may be left that no partition tells of.
-            if !is_damaged && !parts.store.digests().holds_any(shard) {
-                shows.looked_through();
+            let (published, mailbox) = (Arc::new(PublishedShard::of(&core)), Arc::new(Mailbox::default()));
+            // An empty shard needs no row check. A damaged one may still have items that no partition accounts for.
+            if !is_damaged && !store.digests().holds_any(shard) {
+                published.set_verified();
             }
-            shown.push(Arc::clone(&shows));
-            let mail = Arc::new(Mail::default());
-            shards.push(Arc::clone(&mail));
-            of_arbiters[shard.index() % arbiters.len()].push((shard, core, parts, shows, mail));
+            inner.published.push(Arc::clone(&published));
+            inner.mailboxes.push(Arc::clone(&mailbox));
+            let (poller_gauge, row_checker) = (Arc::clone(&inner.pollers), Arc::clone(&inner.row_checker));
+            let services = ShardServices { store, lane, poller_gauge, row_checker };
+            by_arbiter[shard.index() % arbiters.len()].push((shard, core, services, published, mailbox));
         }
-        for (arbiter, of_arbiter) in arbiters.iter().zip(of_arbiters) {
+        for (arbiter, shards) in arbiters.iter().zip(by_arbiter) {
             let peers = Arc::clone(peers);
             arbiter.spawn_fn(move || {
-                let courier = Rc::new(Courier::new(peers));
-                for (shard, core, parts, shows, mail) in of_arbiter {
-                    // Nobody speaks to the actor but through its mail: its address is let go of.
-                    drop(ShardActor::new(shard, core, parts, Rc::clone(&courier), shows, mail).start());
+                let sender = Rc::new(BatchSender::new(peers));
+                for (shard, core, services, published, mailbox) in shards {
+                    // The actor is reached only through its mailbox, so its address is not needed.
+                    drop(
+                        ShardActor::new(shard, core, services, Rc::clone(&sender), published, mailbox)
+                            .start(),
+                    );
                 }
             });
         }
-        let stores = lanes.iter().map(|(store, _)| Arc::clone(store)).collect();
-        let next_poll = AtomicU64::new(0);
-        Ok(Shards {
-            inner: Arc::new(Inner {
-                shards,
-                shown,
-                stores,
-                pollers,
-                next_poll,
-                votes: OnceLock::new(),
-                rooms: OnceLock::new(),
-                looks,
-            }),
-        })
+        Ok(Shards { inner: Arc::new(inner) })
     }
 
-    /// Writes items of one shard in one transaction. Durable, as the plan's quorum says, when it returns. A write that
-    /// is given up on, because it takes too long or its future is dropped, may still be stored.
+    /// Has [`Shards::may_vote`] consult `votes` too, because the node knows of data losses that its shards do not. Only the first call
+    /// has an effect.
+    pub fn hold_votes(&self, votes: Votes) {
+        let _ = self.inner.votes.set(votes);
+    }
+
+    /// Enforces bucket quotas on the writes that this node coordinates. Merges are exempt. Only the first call has an effect.
+    pub fn enforce_quotas(&self, quotas: QuotaLookup) {
+        let _ = self.inner.quotas.set(quotas);
+    }
+
+    /// From now on a shard that has other replicas is verified before its first use. Only the first call has an effect.
+    pub fn require_row_checks(&self, has_peers: HasPeers) {
+        self.inner.row_checker.enable(has_peers);
+    }
+}
+
+// Writes, merges and removals.
+impl Shards {
+    /// Writes items of one shard in one transaction, and returns once the plan's quorum is durable. A write that times out, or whose
+    /// future is dropped, may still be stored.
     ///
     /// # Errors
-    /// [`WriteError`] says what may have happened.
+    /// [`WriteError`].
     pub async fn write(
         &self,
         shard: ShardIndex,
         writes: Arc<Vec<ItemWrite>>,
         plan: WritePlan,
     ) -> Result<(), WriteError> {
-        self.wait_for_a_look(shard).await?;
-        let (answer, answered) = oneshot::channel();
-        let plan = WritePlan { room: self.room_of(&writes), ..plan };
-        let followed = TimedWrite::begin();
-        let answer = answer.into();
-        self.ask(shard, Request::Write { writes, plan, followed: followed.clone(), answer })?;
-        let outcome = outcome(answered).await;
-        if let Some(followed) = followed {
-            followed.answered();
+        self.admit_write(shard).await?;
+        let plan = WritePlan { quota: self.quota_of(&writes), ..plan };
+        let timing = TimedWrite::begin();
+        let request = |answer| ShardRequest::Write { writes, plan, timing: timing.clone(), answer };
+        let outcome = self.commit(shard, request).await;
+        if let Some(timing) = timing {
+            timing.answered();
         }
         outcome
     }
 
-    /// Merges what another replica sent of one shard, in one transaction. Durable when it returns.
+    /// Like [`Shards::write`] for each part of one client's batch, but wakes the caller only once. Returns the outcomes in the order of
+    /// the parts.
+    pub async fn write_all(&self, parts: &[BatchPart], plan: WritePlan) -> Vec<Result<(), WriteError>> {
+        let plan = WritePlan { quota: parts.first().and_then(|part| self.quota_of(&part.writes)), ..plan };
+        let (tally, answers) = Tally::new(parts.len());
+        let timing = TimedWrite::begin();
+        for (BatchPart { shard, writes }, answer) in parts.iter().zip(answers) {
+            let (writes, plan, timing) = (Arc::clone(writes), plan.clone(), timing.clone());
+            self.send_or_refuse(*shard, ShardRequest::Write { writes, plan, timing, answer });
+        }
+        drop(plan);
+        let outcomes = tally.outcomes().await;
+        if let Some(timing) = timing {
+            timing.answered();
+        }
+        outcomes
+    }
+
+    /// A dry run of [`Shards::write`], which a batch over several shards does at all of them first. Returns how much of the bucket's
+    /// quota the writes need.
     ///
     /// # Errors
-    /// [`WriteError`] says what may have happened. No cap on values or bytes of an item refuses a merge.
-    pub async fn merge(&self, shard: ShardIndex, states: States) -> Result<(), WriteError> {
-        let (answer, answered) = oneshot::channel();
-        self.ask(shard, Request::Merge { states, answer: answer.into() })?;
-        outcome(answered).await
-    }
-
-    /// Replaces damaged rows of one shard, in one transaction. Durable when it returns.
-    ///
-    /// # Errors
-    /// As [`Shards::merge`]. For what the states must be see [`ShardCore::stage_healing`].
-    pub async fn heal(&self, shard: ShardIndex, states: States) -> Result<(), WriteError> {
-        let (answer, answered) = oneshot::channel();
-        self.ask(shard, Request::Heal { states, answer: answer.into() })?;
-        outcome(answered).await
-    }
-
-    /// The clock of a shard: whatever it covers and no state shows is dead here. Take [`Shards::view`] for states.
-    pub fn clock(&self, shard: ShardIndex) -> Context {
-        self.inner.shown[shard.index()].clock()
-    }
-
-    /// A snapshot of a shard, with the clock that its states are filled with when they leave for another node.
-    ///
-    /// # Errors
-    /// [`StoreError`] if none can be taken, or the shard has to be looked through before ([`Shards::look_through`]).
-    pub fn view(&self, shard: ShardIndex) -> Result<View<StoreSnapshot<'_>>, StoreError> {
-        self.hold_back(shard)?;
-        let store = self.store(shard);
-        self.inner.shown[shard.index()].view(|| store.snapshot())
-    }
-
-    /// What a round of anti-entropy that begins now is told to have begun after.
-    pub fn moment(&self, shard: ShardIndex) -> Moment {
-        self.inner.shown[shard.index()].moment()
-    }
-
-    /// Of these actors a snapshot that was taken in between, or since, may lack values that some replica is going to store.
-    pub fn under_way(&self, shard: ShardIndex) -> BTreeSet<ActorId> {
-        self.inner.shown[shard.index()].under_way()
-    }
-
-    /// Whether this node's answers about a shard count towards a read's quorum: its replica lacks nothing that it ever
-    /// acknowledged.
-    pub fn may_vote(&self, shard: ShardIndex) -> bool {
-        let is_held_back = self.inner.votes.get().is_some_and(|votes| !votes(shard));
-        !is_held_back && self.inner.shown[shard.index()].may_vote()
-    }
-
-    /// Whether the shard's rows do not say what they had overwritten: its clock was lost with other rows.
-    pub fn is_clockless(&self, shard: ShardIndex) -> bool {
-        self.inner.shown[shard.index()].is_clockless()
-    }
-
-    /// Has `votes` be asked, too, before a shard may vote: the node knows more of its memory than the shards do. The first call
-    /// holds.
-    pub fn hold_votes(&self, votes: Votes) {
-        let _ = self.inner.votes.set(votes);
-    }
-
-    /// Holds the writes that this node coordinates to the quotas of buckets. Merges are never held to them. The first call holds.
-    pub fn hold_to_quotas(&self, rooms: Rooms) {
-        let _ = self.inner.rooms.set(rooms);
-    }
-
-    /// What the bucket of a request's writes may still take, if it has a quota. They are all of one bucket.
-    pub(crate) fn room_of(&self, writes: &[ItemWrite]) -> Option<BucketRoom> {
-        let (rooms, write) = self.inner.rooms.get().zip(writes.first())?;
-        rooms(write.partition.bucket)
-    }
-
-    /// Whether a shard waits for comparisons after its node lost its memory.
-    pub fn is_amnesiac(&self, shard: ShardIndex) -> bool {
-        self.inner.shown[shard.index()].is_amnesiac()
-    }
-
-    /// Whether writes of one shard would be refused as things stand: a batch that spans shards asks them all first.
-    /// Returns what they need of the bucket's quota.
-    ///
-    /// # Errors
-    /// What [`Shards::write`] would fail with.
+    /// The error that [`Shards::write`] would return.
     pub async fn check(
         &self,
         shard: ShardIndex,
         writes: Arc<Vec<ItemWrite>>,
         plan: WritePlan,
     ) -> Result<Growth, WriteError> {
-        self.wait_for_a_look(shard).await?;
+        self.admit_write(shard).await?;
         let (answer, answered) = oneshot::channel();
-        let plan = WritePlan { room: self.room_of(&writes), ..plan };
-        self.ask(shard, Request::Check { writes, plan, answer })?;
+        let plan = WritePlan { quota: self.quota_of(&writes), ..plan };
+        let request = ShardRequest::Check { writes, plan, answer };
+        self.mailbox(shard).try_send(request).map_err(|refused| refused.into_parts().0)?;
         answered.await.unwrap_or(Err(WriteError::Stopping))
     }
 
-    /// Writes do not wait for a place: whoever sends more than a shard takes is told so at once.
-    fn ask(&self, shard: ShardIndex, request: Request) -> Result<(), WriteError> {
-        self.queue(shard).try_send(request).map_err(|refused| refused.into_parts().0)
+    /// For each write of one client's batch, whether a dry run could find no reason to refuse it: the item has no row, its shard's
+    /// queue is not full, and its bucket has no quota.
+    pub fn can_skip_check<'w>(&self, writes: impl IntoIterator<Item = &'w ItemWrite>) -> Vec<bool> {
+        let mut writes = writes.into_iter().peekable();
+        let has_quota =
+            writes.peek().is_some_and(|write| self.quota_of(std::slice::from_ref(write)).is_some());
+        // One snapshot for each lane, so that the batch is read as of one moment.
+        let mut snapshots: Vec<Option<StoreSnapshot<'_>>> = self.stores().iter().map(|_| None).collect();
+        let mut is_new = |write: &ItemWrite| {
+            let shard = write.partition.shard();
+            let snapshot = &mut snapshots[lane_of(shard, self.stores().len())];
+            if snapshot.is_none() {
+                *snapshot = self.store(shard).snapshot().ok();
+            }
+            let item = snapshot.as_ref()?.stored_item(&write.key()).ok()?;
+            Some(item.is_none())
+        };
+        let can_skip = |write: &ItemWrite| {
+            let has_capacity = self.mailbox(write.partition.shard()).requests() < SHARD_REQUESTS_MAX;
+            !has_quota && has_capacity && is_new(write).unwrap_or(false)
+        };
+        writes.map(can_skip).collect()
     }
 
-    /// The store that holds a shard: reads take snapshots of it and never wait for the shard.
+    /// The quota of the one bucket that a request writes to, if it has one.
+    pub(crate) fn quota_of(&self, writes: &[ItemWrite]) -> Option<BucketQuota> {
+        let (quotas, write) = self.inner.quotas.get().zip(writes.first())?;
+        quotas(write.partition.bucket)
+    }
+
+    /// Merges another replica's states of one shard in one transaction, and returns once they are durable.
+    ///
+    /// # Errors
+    /// [`WriteError`]. The caps on the values and bytes of an item never refuse a merge.
+    pub async fn merge(&self, shard: ShardIndex, states: States) -> Result<(), WriteError> {
+        self.commit(shard, |answer| ShardRequest::Merge { states, answer }).await
+    }
+
+    /// Like [`Shards::merge`] for several shards, but wakes the caller only once. Returns the outcomes in the order of the merges.
+    pub(super) async fn merge_all(&self, merges: Vec<(ShardIndex, States)>) -> Vec<Result<(), WriteError>> {
+        let (tally, answers) = Tally::new(merges.len());
+        for ((shard, states), answer) in merges.into_iter().zip(answers) {
+            self.send_or_refuse(shard, ShardRequest::Merge { states, answer });
+        }
+        tally.outcomes().await
+    }
+
+    /// Replaces damaged rows of one shard in one transaction, and returns once that is durable. [`ShardCore::stage_replacement`] has
+    /// the requirements on `states`.
+    ///
+    /// # Errors
+    /// As [`Shards::merge`].
+    pub async fn replace_damaged_rows(&self, shard: ShardIndex, states: States) -> Result<(), WriteError> {
+        self.commit(shard, |answer| ShardRequest::Replace { states, answer }).await
+    }
+
+    /// Removes those of the rows that [`Removal`] allows, and returns once they are gone from the disk.
+    ///
+    /// # Errors
+    /// [`WriteError`].
+    pub async fn remove(
+        &self,
+        shard: ShardIndex,
+        why: Removal,
+        rows: Vec<(Partition, SortKey)>,
+    ) -> Result<(), WriteError> {
+        self.commit(shard, |answer| ShardRequest::Remove { why, rows, answer }).await
+    }
+
+    /// If this replica is not verified soon, another one coordinates the write.
+    async fn admit_write(&self, shard: ShardIndex) -> Result<(), WriteError> {
+        if self.is_soon_verified(shard).await { Ok(()) } else { Err(WriteError::Overloaded) }
+    }
+
+    /// Sends a request that changes rows, and waits for its outcome.
+    async fn commit(
+        &self,
+        shard: ShardIndex,
+        request: impl FnOnce(ReplyTo) -> ShardRequest,
+    ) -> Result<(), WriteError> {
+        let (answer, answered) = oneshot::channel();
+        self.send_or_refuse(shard, request(answer.into()));
+        match timeout(Duration::from_secs(WRITE_TIMEOUT_S), answered).await {
+            Ok(Ok(outcome)) => outcome,
+            Ok(Err(_)) => Err(WriteError::Unknown(UnknownCause::Stopping)),
+            Err(_) => Err(WriteError::Unknown(UnknownCause::Timeout)),
+        }
+    }
+
+    /// A request that changes rows does not wait for queue capacity: if the queue is full, it is refused at once.
+    fn send_or_refuse(&self, shard: ShardIndex, request: ShardRequest) {
+        let Err(refused) = self.mailbox(shard).try_send(request) else { return };
+        if let (
+            error,
+            ShardRequest::Write { answer, .. }
+            | ShardRequest::Merge { answer, .. }
+            | ShardRequest::Replace { answer, .. }
+            | ShardRequest::Remove { answer, .. },
+        ) = refused.into_parts()
+        {
+            answer.send(Err(error));
+        }
+    }
+
+    pub(super) fn mailbox(&self, shard: ShardIndex) -> &Arc<Mailbox> {
+        &self.inner.mailboxes[shard.index()]
+    }
+}
+
+// Reads, which never wait for a shard's actor.
+impl Shards {
+    /// The store that holds a shard.
     pub fn store(&self, shard: ShardIndex) -> &Arc<dyn Store> {
         &self.inner.stores[lane_of(shard, self.inner.stores.len())]
     }
@@ -276,7 +326,101 @@ impl Shards {
         &self.inner.stores
     }
 
-    /// What changed in a range since `marker`, and how far a snapshot taken after this reaches.
+    /// A snapshot of a shard, with the clock that fills its states when they are sent to another node.
+    ///
+    /// # Errors
+    /// [`StoreError`] if no snapshot can be taken, or the shard is not verified yet ([`Shards::verify_rows`]).
+    pub fn view(&self, shard: ShardIndex) -> Result<View<StoreSnapshot<'_>>, StoreError> {
+        self.ensure_verified(shard)?;
+        let store = self.store(shard);
+        self.published(shard).view(|| store.snapshot())
+    }
+
+    /// A snapshot of a shard without its clock.
+    ///
+    /// # Errors
+    /// As [`Shards::view`].
+    pub fn rows(&self, shard: ShardIndex) -> Result<StoreSnapshot<'_>, StoreError> {
+        self.ensure_verified(shard)?;
+        self.store(shard).snapshot()
+    }
+
+    /// The clock of a shard. A value that it covers and no row holds is dead here. To read rows with it, use [`Shards::view`].
+    pub fn clock(&self, shard: ShardIndex) -> Context {
+        self.published(shard).clock()
+    }
+
+    /// The [`RoundEnd::began`] of a round of anti-entropy that begins now.
+    pub fn moment(&self, shard: ShardIndex) -> Moment {
+        self.published(shard).moment()
+    }
+
+    /// The actors of which a snapshot taken around or after this call may lack values that some replica will store.
+    pub fn under_way(&self, shard: ShardIndex) -> BTreeSet<ActorId> {
+        self.published(shard).under_way()
+    }
+
+    /// Whether this node's replica counts towards a read quorum: it still has everything that it ever acknowledged.
+    pub fn may_vote(&self, shard: ShardIndex) -> bool {
+        let is_held_back = self.inner.votes.get().is_some_and(|votes| !votes(shard));
+        !is_held_back && self.published(shard).may_vote()
+    }
+
+    /// Whether the replica lost data and waits to be compared with the others.
+    pub fn is_recovering(&self, shard: ShardIndex) -> bool {
+        self.published(shard).is_recovering()
+    }
+
+    /// Whether the replica also lost its clock, and with it the record of what its rows had overwritten.
+    pub fn is_clockless(&self, shard: ShardIndex) -> bool {
+        self.published(shard).is_clockless()
+    }
+
+    /// The number of queued requests: of all shards together, and of the shard with the most.
+    pub fn waiting(&self) -> (usize, usize) {
+        let waiting = self.inner.mailboxes.iter().map(|mailbox| mailbox.requests());
+        waiting.fold((0, 0), |(sum, most), waiting| (sum + waiting, most.max(waiting)))
+    }
+
+    fn published(&self, shard: ShardIndex) -> &PublishedShard {
+        &self.inner.published[shard.index()]
+    }
+}
+
+// Row checks.
+impl Shards {
+    /// Whether a shard may be read: its row check has passed, or none is due.
+    pub fn is_verified(&self, shard: ShardIndex) -> bool {
+        !self.inner.row_checker.is_due(shard, self.published(shard))
+    }
+
+    /// Waits briefly for the shard's row check, and returns whether it ended in time. If not, other replicas can serve the request.
+    pub async fn is_soon_verified(&self, shard: ShardIndex) -> bool {
+        let patience = Duration::from_millis(ROW_CHECK_WAIT_MS);
+        self.is_verified(shard) || timeout(patience, self.verify_rows(shard)).await.is_ok()
+    }
+
+    /// Runs the shard's row check if it is due. Returns once the check has ended or the shard has stopped.
+    pub async fn verify_rows(&self, shard: ShardIndex) {
+        if !self.is_verified(shard) {
+            let (answer, answered) = oneshot::channel();
+            // A shard that has stopped stays unverified, so its reads keep failing.
+            let _ = self.mailbox(shard).send(ShardRequest::VerifyRows(answer)).await;
+            let _ = answered.await;
+        }
+    }
+
+    fn ensure_verified(&self, shard: ShardIndex) -> Result<(), StoreError> {
+        match self.is_verified(shard) {
+            true => Ok(()),
+            false => Err(StoreError::Unreadable(FailureCause::RowsNotVerified.into())),
+        }
+    }
+}
+
+// Polls.
+impl Shards {
+    /// The changes in a range since `marker`, and a new marker that any snapshot taken afterwards covers.
     ///
     /// # Errors
     /// [`PollError::MarkerExpired`], [`PollError::Stopping`].
@@ -287,17 +431,17 @@ impl Shards {
         marker: SeenMarker,
     ) -> Result<Changes, PollError> {
         let (answer, answered) = oneshot::channel();
-        let question = Request::Changes(Box::new(ChangesSince { partition, range, marker, answer }));
-        self.queue(partition.shard()).send(question).await.map_err(|_| PollError::Stopping)?;
+        let request = ShardRequest::Changes(Box::new(ChangesRequest { partition, range, marker, answer }));
+        self.mailbox(partition.shard()).send(request).await.map_err(|_| PollError::Stopping)?;
         answered.await.unwrap_or(Err(PollError::Stopping))
     }
 
-    /// How many pollers wait on this node.
+    /// The number of pollers on this node.
     pub fn poller_count(&self) -> usize {
         self.inner.pollers.load(Ordering::Relaxed)
     }
 
-    /// After this returns, every commit to the watched item or range signals the subscription.
+    /// Subscribes to an item or a range. Every commit to it after this returns notifies the subscription.
     ///
     /// # Errors
     /// [`PollError`].
@@ -305,39 +449,91 @@ impl Shards {
         let shard = watched.shard();
         let poll = PollId(self.inner.next_poll.fetch_add(1, Ordering::Relaxed));
         let signal = Arc::new(Notify::new());
-        // Made before the question is sent: if the poller hangs up while it is under way, the shard is told.
+        // Created before the request is sent, so that a poller that hangs up meanwhile is still unsubscribed.
         let subscription =
-            Subscription { poll, shard: Arc::clone(self.queue(shard)), signal: Arc::clone(&signal) };
+            Subscription { poll, mailbox: Arc::clone(self.mailbox(shard)), signal: Arc::clone(&signal) };
         let (answer, answered) = oneshot::channel();
-        let subscribe = Request::Subscribe(Box::new(Subscribe { poll, watched, signal, answer }));
-        self.queue(shard).send(subscribe).await.map_err(|_| PollError::Stopping)?;
+        let request = ShardRequest::Subscribe(Box::new(SubscribeRequest { poll, watched, signal, answer }));
+        self.mailbox(shard).send(request).await.map_err(|_| PollError::Stopping)?;
         answered.await.unwrap_or(Err(PollError::Stopping))?;
         Ok(subscription)
     }
+}
 
-    /// Where a shard's requests wait.
-    pub(super) fn queue(&self, shard: ShardIndex) -> &Arc<Mail> {
-        &self.inner.shards[shard.index()]
+// Events about a shard's replicas. Each returns once the shard has handled it.
+impl Shards {
+    /// Raises the shard's clock, because everything that a round of anti-entropy brought is stored here.
+    ///
+    /// # Errors
+    /// [`PollError::Stopping`].
+    pub async fn round_is_stored(&self, shard: ShardIndex, end: RoundEnd) -> Result<(), PollError> {
+        self.notify(shard, Event::RoundStored(end)).await
+    }
+
+    /// Voids a peer's acknowledgements of the shard's unanswered writes, because the peer has lost data. The round that ends the
+    /// peer's recovery must begin after this returns.
+    ///
+    /// # Errors
+    /// [`PollError::Stopping`].
+    pub async fn peer_lost_data(&self, shard: ShardIndex, peer: NodeId) -> Result<(), PollError> {
+        self.notify(shard, Event::PeerLostData { peer }).await
+    }
+
+    /// Sets how complete this node's replica is. Rounds with every other replica make it complete.
+    ///
+    /// # Errors
+    /// [`PollError::Stopping`].
+    pub async fn set_state(&self, shard: ShardIndex, state: ShardState) -> Result<(), PollError> {
+        self.notify(shard, Event::SetState(state)).await
+    }
+
+    /// Has a shard compared with every other replica, because part of what it stored is damaged or missing.
+    ///
+    /// # Errors
+    /// [`PollError::Stopping`].
+    pub async fn distrust(&self, shard: ShardIndex) -> Result<(), PollError> {
+        self.notify(shard, Event::Distrusted).await
+    }
+
+    /// Allows the collection of the tombstones that this replica stored up to `upto`, and so expires older seen markers. A sole replica
+    /// also closes the actors that have ended.
+    ///
+    /// # Errors
+    /// [`PollError::Stopping`].
+    pub async fn allow_collection(
+        &self,
+        shard: ShardIndex,
+        upto: Position,
+        is_sole_replica: bool,
+    ) -> Result<(), PollError> {
+        self.notify(shard, Event::AllowCollection { upto, is_sole_replica }).await
+    }
+
+    /// Resets the clock of a shard that this node is dropping, once its last row has been removed.
+    ///
+    /// # Errors
+    /// [`PollError::Stopping`].
+    pub async fn finish_removal(&self, shard: ShardIndex) -> Result<(), PollError> {
+        self.notify(shard, Event::Removed).await
+    }
+
+    async fn notify(&self, shard: ShardIndex, event: Event) -> Result<(), PollError> {
+        let (answer, answered) = oneshot::channel();
+        let request = ShardRequest::Replica(Box::new((event, answer)));
+        self.mailbox(shard).send(request).await.map_err(|_| PollError::Stopping)?;
+        answered.await.map_err(|_| PollError::Stopping)
     }
 }
 
-async fn outcome(answered: oneshot::Receiver<Result<(), WriteError>>) -> Result<(), WriteError> {
-    match timeout(Duration::from_secs(WRITE_TIMEOUT_S), answered).await {
-        Ok(Ok(outcome)) => outcome,
-        Ok(Err(_)) => Err(WriteError::Unknown(UnknownCause::Stopping)),
-        Err(_) => Err(WriteError::Unknown(UnknownCause::Timeout)),
-    }
-}
-
-/// A poller's place in a shard; dropping it frees the place.
+/// A poller's subscription at a shard. Dropping it unsubscribes.
 pub struct Subscription {
     poll: PollId,
-    shard: Arc<Mail>,
+    mailbox: Arc<Mailbox>,
     signal: Arc<Notify>,
 }
 
 impl Subscription {
-    /// Returns at once if there was a commit since the last return (or since subscribing), else with the next one.
+    /// Waits for the next commit. Returns at once if there was one since the last return, or since subscribing.
     pub async fn changed(&self) {
         self.signal.notified().await;
     }
@@ -345,12 +541,13 @@ impl Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        if let Err(Refused::Full(message)) = self.shard.try_send(Request::Unsubscribe(self.poll)) {
-            let shard = Arc::clone(&self.shard);
-            // A poller of another node is let go of on a thread without actors. Without a runtime the node has ended.
+        if let Err(TrySendError::Full(request)) = self.mailbox.try_send(ShardRequest::Unsubscribe(self.poll))
+        {
+            let mailbox = Arc::clone(&self.mailbox);
+            // Another node's subscription is dropped on a thread without actors. Without a runtime, the node has stopped.
             if let Ok(runtime) = Handle::try_current() {
-                // A shard that has closed has forgotten its pollers.
-                runtime.spawn(async move { shard.send(*message).await.ok() });
+                // A shard that has stopped has no pollers left.
+                runtime.spawn(async move { mailbox.send(*request).await.ok() });
             }
         }
     }

@@ -1,185 +1,216 @@
-//! Batches between their minting and the last replica's answer.
+//! The batches of a shard between their submission and their last answer.
+//!
+//! A value is *under way* if no comparison of replicas can see it yet, although some replica will store it. Either it is on its way to
+//! this replica's disk, or it was sent to other replicas in a batch that the local lane then refused. [`super::ShardClock`] does not
+//! close an actor that has values under way.
 
 use super::quorum::Quorum;
-use super::under_way::UnderWay;
 use super::{BatchId, Fence, RequestId};
 use crate::causality::Dot;
 use crate::ids::{ActorId, ItemKey, NodeId};
 use crate::limits::PEER_TICKS_MAX;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// Room for more batches than this is given back once none is left: one flood is not kept for.
-const BATCHES_KEPT_MAX: usize = 32;
+/// An empty queue with more capacity than this is freed, so that one burst does not pin memory.
+const CAPACITY_KEPT_MAX: usize = 32;
 
-/// One batch.
+/// What the shard remembers of one batch. Staging fills it in.
 #[derive(Clone, Debug)]
-pub(super) struct InFlight {
-    /// `None` once the client has been answered.
+pub(super) struct InFlightBatch {
+    /// The request to answer; `None` once it is answered.
     pub(super) request: Option<RequestId>,
-    pub(super) fence: Fence,
-    /// Merges that changed nothing, and hold what this batch stores.
+    /// Requests that changed nothing themselves, and succeed or fail with this batch's local commit.
     pub(super) waiting: Vec<RequestId>,
-    /// What changed, in the order of minting; taken by the commit.
+    pub(super) fence: Fence,
+    /// The changes, in the order of minting. The local commit takes them.
     pub(super) dots: Vec<(Dot, ItemKey)>,
-    /// Whose values it brings; nobody's once it is on this node's disk.
+    /// The actors whose values it adds; empty after the local commit.
     pub(super) actors: BTreeSet<ActorId>,
-    /// Of these items it leaves nothing that could be shown to followers.
-    pub(super) gone: BTreeSet<ItemKey>,
-    /// What its new states take in memory; nothing once they are on this node's disk.
+    /// The items of which it leaves nothing that a range poll could return.
+    pub(super) emptied: BTreeSet<ItemKey>,
+    /// The memory that its new states take; zero after the local commit.
     pub(super) bytes: usize,
-    /// Whether other replicas were sent the batch too.
-    pub(super) is_shared: bool,
     pub(super) quorum: Quorum,
     /// How long its peers have had to answer.
-    pub(super) ticks: u32,
+    ticks: u32,
 }
 
-impl InFlight {
-    /// Whether nothing waits for it: it is stored here, and the client was told. What other replicas make of it later is
-    /// not this write's business.
-    pub(super) fn is_settled(&self) -> bool {
-        self.quorum.is_own_durable() && self.request.is_none() && self.waiting.is_empty()
+impl InFlightBatch {
+    /// A batch without changes.
+    pub(super) fn new(request: Option<RequestId>, fence: Fence, quorum: Quorum) -> InFlightBatch {
+        InFlightBatch {
+            request,
+            waiting: Vec::new(),
+            fence,
+            dots: Vec::new(),
+            actors: BTreeSet::new(),
+            emptied: BTreeSet::new(),
+            bytes: 0,
+            quorum,
+            ticks: 0,
+        }
     }
 
-    /// Whether other replicas may hold dots of `actor` by it.
-    pub(super) fn is_shared_by(&self, actor: ActorId) -> bool {
-        self.is_shared && self.dots.iter().any(|(dot, _)| dot.actor == actor)
-    }
-
-    /// The requests that a refusal of the batch is told to.
-    pub(super) fn requests(&self) -> impl Iterator<Item = RequestId> {
-        self.request.iter().chain(&self.waiting).copied()
+    /// Whether other replicas may have received dots of `actor` with this batch.
+    pub(super) fn has_sent_dots_of(&self, actor: ActorId) -> bool {
+        self.quorum.has_peers() && self.dots.iter().any(|(dot, _)| dot.actor == actor)
     }
 }
 
-/// What a batch has changed that is on this node's disk now.
-pub(super) struct Stored {
-    /// In the order of minting.
-    pub(super) dots: Vec<(Dot, ItemKey)>,
-    /// Items of which nothing is left to be shown.
-    pub(super) gone: BTreeSet<ItemKey>,
-}
-
-/// Every batch that is under way.
+/// All batches in flight.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Batches {
-    /// Ascending: they come at the end, and mostly go from the front.
-    batches: VecDeque<(BatchId, InFlight)>,
-    /// The sum of theirs.
+pub(super) struct InFlightBatches {
+    /// Ascending. Batches enter at the back and mostly leave from the front.
+    batches: VecDeque<(BatchId, InFlightBatch)>,
+    /// The sum of their `bytes`.
     bytes: usize,
-    /// How many of them are on this node's disk, and wait for other replicas.
+    /// How many of them are committed locally and wait for other replicas.
     stored: usize,
-    under_way: UnderWay,
+    /// Batches that the local lane refused, with their actors and the peers that may still store them.
+    orphans: BTreeMap<BatchId, (BTreeSet<ActorId>, BTreeSet<NodeId>)>,
+    /// The actors of `batches` and `orphans`.
+    under_way: ActorCounts,
 }
 
-impl Batches {
+impl InFlightBatches {
     pub(super) fn len(&self) -> usize {
         self.batches.len()
     }
 
-    /// Bytes of new states that are held until they are stored.
+    /// The memory that new states take until they are stored.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Whose values are under way.
-    pub(super) fn under_way(&self) -> &UnderWay {
-        &self.under_way
+    /// The actors with values under way, ascending.
+    pub(super) fn actors(&self) -> impl Iterator<Item = ActorId> {
+        self.under_way.0.keys().copied()
     }
 
-    pub(super) fn begin(&mut self, batch: BatchId, in_flight: InFlight) {
-        self.bytes += in_flight.bytes;
-        self.under_way.begin(&in_flight.actors);
-        debug_assert!(self.batches.back().is_none_or(|(last, _)| *last < batch), "batches ascend");
-        self.batches.push_back((batch, in_flight));
+    /// The batches that are not committed locally yet.
+    pub(super) fn unstored(&self) -> impl Iterator<Item = &InFlightBatch> {
+        self.batches.iter().map(|(_, batch)| batch).filter(|batch| !batch.quorum.is_own_durable())
     }
 
-    fn place_of(&self, batch: BatchId) -> Option<usize> {
-        self.batches.binary_search_by_key(&batch, |(of, _)| *of).ok()
-    }
-
-    pub(super) fn get_mut(&mut self, batch: BatchId) -> Option<&mut InFlight> {
-        let at = self.place_of(batch)?;
-        Some(&mut self.batches[at].1)
-    }
-
-    /// The batch is on this node's disk.
-    pub(super) fn stored(&mut self, batch: BatchId) -> Option<Stored> {
-        let at = self.place_of(batch)?;
-        let write = &mut self.batches[at].1;
-        write.quorum.own_is_durable();
-        self.stored += 1;
-        self.bytes -= std::mem::take(&mut write.bytes);
-        self.under_way.end(&std::mem::take(&mut write.actors));
-        Some(Stored { dots: std::mem::take(&mut write.dots), gone: std::mem::take(&mut write.gone) })
-    }
-
-    /// The newest batch that is not on this node's disk yet.
+    /// The newest batch that is not committed locally yet.
     pub(super) fn newest_unstored(&self) -> Option<BatchId> {
-        let unstored = self.batches.iter().rfind(|(_, write)| !write.quorum.is_own_durable());
-        unstored.map(|(batch, _)| *batch)
+        self.batches.iter().rfind(|(_, batch)| !batch.quorum.is_own_durable()).map(|(id, _)| *id)
     }
 
-    /// Every batch that is not on this node's disk yet.
-    pub(super) fn unstored(&self) -> impl Iterator<Item = &InFlight> {
-        self.batches.iter().map(|(_, write)| write).filter(|write| !write.quorum.is_own_durable())
-    }
-
-    /// Forgets what a replica said of every batch: these are all batches.
-    pub(super) fn peer_is_reborn(&mut self, peer: NodeId) -> Vec<BatchId> {
-        self.batches.iter_mut().for_each(|(_, write)| write.quorum.peer_is_reborn(peer));
-        self.batches.iter().map(|(batch, _)| *batch).collect()
-    }
-
-    /// Counts one more tick, and gives up on the peers of batches that had their time: these batches.
-    pub(super) fn tick(&mut self) -> Vec<BatchId> {
-        let mut late = Vec::new();
-        for (batch, write) in self.batches.iter_mut().filter(|(_, write)| write.quorum.awaits_peers()) {
-            write.ticks += 1;
-            if write.ticks >= PEER_TICKS_MAX {
-                write.quorum.peers_are_late();
-                late.push(*batch);
-            }
-        }
-        late
-    }
-
-    /// Whether what other replicas answer makes a difference now. While a batch is on its way to this node's disk, it does not.
+    /// Whether an answer of another replica can have an effect now. Before a batch's local commit it cannot.
     pub(super) fn await_answers(&self) -> bool {
-        self.stored > 0 || self.under_way.is_any_astray()
+        self.stored > 0 || !self.orphans.is_empty()
     }
 
     pub(super) fn await_peers(&self) -> bool {
-        self.batches.iter().any(|(_, write)| write.quorum.awaits_peers())
+        self.batches.iter().any(|(_, batch)| batch.quorum.awaits_peers())
     }
 
-    pub(super) fn end(&mut self, batch: BatchId) -> Option<InFlight> {
-        let (_, write) = self.batches.remove(self.place_of(batch)?)?;
-        if self.batches.is_empty() && self.batches.capacity() > BATCHES_KEPT_MAX {
+    pub(super) fn get_mut(&mut self, id: BatchId) -> Option<&mut InFlightBatch> {
+        let index = self.index_of(id)?;
+        Some(&mut self.batches[index].1)
+    }
+
+    pub(super) fn begin(&mut self, id: BatchId, batch: InFlightBatch) {
+        self.bytes += batch.bytes;
+        self.under_way.add(&batch.actors);
+        debug_assert!(self.batches.back().is_none_or(|(last, _)| *last < id), "batches ascend");
+        self.batches.push_back((id, batch));
+    }
+
+    /// Records the local commit of a batch.
+    pub(super) fn stored(&mut self, id: BatchId) -> Option<&mut InFlightBatch> {
+        let index = self.index_of(id)?;
+        let batch = &mut self.batches[index].1;
+        batch.quorum.set_own_durable();
+        self.stored += 1;
+        self.bytes -= std::mem::take(&mut batch.bytes);
+        self.under_way.remove(&std::mem::take(&mut batch.actors));
+        Some(batch)
+    }
+
+    /// Removes a batch that the local lane refused. Peers may still store it, or a later batch that builds on it.
+    pub(super) fn refused(&mut self, id: BatchId) -> Option<InFlightBatch> {
+        let batch = self.end(id)?;
+        let builds_on_it =
+            |later: &&mut InFlightBatch| later.fence == batch.fence && later.quorum.has_peers();
+        let first = self.batches.partition_point(|(other, _)| *other < id);
+        for later in self.batches.range_mut(first..).map(|(_, later)| later).filter(builds_on_it) {
+            self.under_way.remove(&later.actors);
+            later.actors.extend(&batch.actors);
+            self.under_way.add(&later.actors);
+        }
+        if batch.quorum.awaits_peers() {
+            self.under_way.add(&batch.actors);
+            self.orphans.insert(id, (batch.actors.clone(), batch.quorum.awaited().collect()));
+        }
+        Some(batch)
+    }
+
+    pub(super) fn peer_answered(&mut self, id: BatchId, peer: NodeId, durable: bool) {
+        if let Some(batch) = self.get_mut(id) {
+            batch.quorum.peer_answered(peer, durable);
+        } else if let Some((actors, peers)) = self.orphans.get_mut(&id) {
+            peers.remove(&peer);
+            if peers.is_empty() {
+                self.under_way.remove(actors);
+                self.orphans.remove(&id);
+            }
+        }
+    }
+
+    /// Voids the peer's acknowledgements, and returns all batches.
+    pub(super) fn peer_lost_data(&mut self, peer: NodeId) -> Vec<BatchId> {
+        self.batches.iter_mut().for_each(|(_, batch)| batch.quorum.peer_lost_data(peer));
+        self.batches.iter().map(|(id, _)| *id).collect()
+    }
+
+    /// Counts one tick, and returns the batches whose peers have now timed out.
+    pub(super) fn tick(&mut self) -> Vec<BatchId> {
+        let mut timed_out = Vec::new();
+        for (id, batch) in self.batches.iter_mut().filter(|(_, batch)| batch.quorum.awaits_peers()) {
+            batch.ticks += 1;
+            if batch.ticks >= PEER_TICKS_MAX {
+                batch.quorum.time_out();
+                timed_out.push(*id);
+            }
+        }
+        timed_out
+    }
+
+    pub(super) fn end(&mut self, id: BatchId) -> Option<InFlightBatch> {
+        let (_, batch) = self.batches.remove(self.index_of(id)?)?;
+        if self.batches.is_empty() && self.batches.capacity() > CAPACITY_KEPT_MAX {
             self.batches = VecDeque::new();
         }
-        self.stored -= usize::from(write.quorum.is_own_durable());
-        self.bytes -= write.bytes;
-        self.under_way.end(&write.actors);
-        Some(write)
+        self.stored -= usize::from(batch.quorum.is_own_durable());
+        self.bytes -= batch.bytes;
+        self.under_way.remove(&batch.actors);
+        Some(batch)
     }
 
-    /// The batch is not going to be stored here. Replicas that were sent it, or a later one that builds on it, may store it all the same.
-    pub(super) fn refused(&mut self, batch: BatchId) -> Option<InFlight> {
-        let write = self.end(batch)?;
-        let builds_on_it = |later: &&mut InFlight| later.fence == write.fence && later.is_shared;
-        let first = self.batches.partition_point(|(of, _)| *of < batch);
-        for later in self.batches.range_mut(first..).map(|(_, later)| later).filter(builds_on_it) {
-            self.under_way.end(&later.actors);
-            later.actors.extend(&write.actors);
-            self.under_way.begin(&later.actors);
+    fn index_of(&self, id: BatchId) -> Option<usize> {
+        self.batches.binary_search_by_key(&id, |(other, _)| *other).ok()
+    }
+}
+
+/// For each actor, the number of batches that carry values of it.
+#[derive(Clone, Debug, Default)]
+struct ActorCounts(BTreeMap<ActorId, usize>);
+
+impl ActorCounts {
+    fn add(&mut self, actors: &BTreeSet<ActorId>) {
+        actors.iter().for_each(|actor| *self.0.entry(*actor).or_default() += 1);
+    }
+
+    fn remove(&mut self, actors: &BTreeSet<ActorId>) {
+        for actor in actors {
+            if let Some(batches) = self.0.get_mut(actor) {
+                *batches -= 1;
+                if *batches == 0 {
+                    self.0.remove(actor);
+                }
+            }
         }
-        self.under_way.goes_astray(batch, write.actors.clone(), write.quorum.awaited().collect());
-        Some(write)
-    }
-
-    /// Another replica is done with a batch that was refused here.
-    pub(super) fn astray_answered(&mut self, batch: BatchId, peer: NodeId) {
-        self.under_way.peer_answered(batch, peer);
     }
 }

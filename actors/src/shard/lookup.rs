@@ -1,9 +1,8 @@
 //! Reading the items of a batch from a snapshot.
 //!
-//! The new items of a batch mostly lie side by side where no row is yet. So after an item without a row the next row is looked
-//! for, once: every item of the batch before it has none, and needs no search of its own.
+//! The new items of a batch are mostly adjacent, in a range that has no rows yet. So after a miss the lookup searches
+//! once for the next row. The items of the batch before that row are misses too, and need no search of their own.
 
-use crate::causality::Item;
 use crate::ids::{ItemKey, PartitionHash, SortKey};
 use crate::store::range::KeyRange;
 use crate::store::{Snapshot, StoreError, StoredItem};
@@ -12,12 +11,12 @@ use std::ops::ControlFlow;
 /// Batches of fewer items are read one by one.
 const ITEMS_MIN: usize = 8;
 
-/// Reads items in the order of their keys.
-pub(super) struct Lookup<'s, V> {
+/// Reads items in key order.
+pub(super) struct BatchLookup<'s, V> {
     snapshot: &'s V,
     gap: Option<Gap>,
-    /// Not any more once a gap held no other item: then the keys lie scattered, and each gap costs a search.
-    looks_for_gaps: bool,
+    /// Turned off once a gap contained no other item: the keys are then scattered, and each gap costs a search.
+    searches_gaps: bool,
 }
 
 /// A part of a partition without rows.
@@ -38,21 +37,13 @@ impl Gap {
     }
 }
 
-impl<'s, V: Snapshot> Lookup<'s, V> {
-    /// Of a batch of so many items.
-    pub(super) fn new(snapshot: &'s V, items: usize) -> Lookup<'s, V> {
-        Lookup { snapshot, gap: None, looks_for_gaps: items >= ITEMS_MIN }
+impl<'s, V: Snapshot> BatchLookup<'s, V> {
+    /// For a batch of `items` items.
+    pub(super) fn new(snapshot: &'s V, items: usize) -> BatchLookup<'s, V> {
+        BatchLookup { snapshot, gap: None, searches_gaps: items >= ITEMS_MIN }
     }
 
-    /// The item as the snapshot shows it.
-    ///
-    /// # Errors
-    /// [`StoreError`].
-    pub(super) fn item(&mut self, key: &ItemKey) -> Result<Option<Item<'s>>, StoreError> {
-        Ok(self.row(key)?.map(|stored| stored.item))
-    }
-
-    /// The same, with the place of its last change.
+    /// Reads an item with the position of its last change.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -62,14 +53,14 @@ impl<'s, V: Snapshot> Lookup<'s, V> {
             return Ok(None);
         }
         let row = self.snapshot.stored_item(key)?;
-        if row.is_none() && self.looks_for_gaps {
-            self.looks_for_gaps = self.gap.as_ref().is_none_or(|gap| gap.has_helped);
-            self.gap = if self.looks_for_gaps { self.gap_from(key) } else { None };
+        if row.is_none() && self.searches_gaps {
+            self.searches_gaps = self.gap.as_ref().is_none_or(|gap| gap.has_helped);
+            self.gap = if self.searches_gaps { self.gap_from(key) } else { None };
         }
         Ok(row)
     }
 
-    /// `None` if what lies behind the item cannot be read: that is not this batch's business.
+    /// `None` if the rows after the item cannot be read. That does not fail this batch.
     fn gap_from(&self, key: &ItemKey) -> Option<Gap> {
         let mut behind = KeyRange::all();
         behind.pass(key.sort_key.as_str());
@@ -86,7 +77,7 @@ impl<'s, V: Snapshot> Lookup<'s, V> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::causality::{Context, Dot, Value};
+    use crate::causality::{Context, Dot, Item, Value};
     use crate::ids::{ActorId, BucketId, Partition, PartitionKey};
     use crate::store::memory::MemoryStore;
     use crate::store::{Epoch, Position, Store, Write};
@@ -107,7 +98,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_batch_is_shown_what_each_of_its_items_is(
+        fn a_lookup_returns_the_same_items_as_the_snapshot(
             stored in prop::collection::btree_set((0..3u8, any::<u8>()), 0..20),
             asked in prop::collection::btree_set((0..3u8, any::<u8>()), 0..60),
         ) {
@@ -120,9 +111,9 @@ mod tests {
                 sort_key: SortKey::new(&name.to_string()).unwrap(),
             };
             let keys: BTreeSet<ItemKey> = asked.into_iter().map(key).collect();
-            let mut lookup = Lookup::new(&snapshot, keys.len());
+            let mut lookup = BatchLookup::new(&snapshot, keys.len());
             for key in &keys {
-                prop_assert_eq!(lookup.item(key), snapshot.item(key));
+                prop_assert_eq!(lookup.row(key), snapshot.stored_item(key));
             }
         }
     }

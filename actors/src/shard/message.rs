@@ -6,11 +6,11 @@
 //! Short   = 1 ‖ shard varint ‖ clock ‖ omitted[16] ‖ states varint ‖ state*    see `short_clock.rs`
 //! clock   = pairs varint ‖ (actor varint ‖ time varint)*   ascending by actor, once for all states
 //! state   = bucket[32] ‖ len ‖ partition key ‖ len ‖ sort key ‖ len ‖ Item::encode, stripped by the clock
-//! answer  = (0 stored | 1 ‖ refusal | 2 ‖ count varint ‖ actor varint*)+       one for each message, in their order
+//! answer  = (0 stored | 1 ‖ WriteError | 2 ‖ count varint ‖ actor varint*)+    one for each message, in their order
 //! ```
 //!
-//! Variants are only ever appended: their order is the wire. Every length is checked against what is there before anything
-//! is allocated for it; the body itself is no longer than [`crate::limits::MESSAGE_BYTES_MAX`].
+//! The order of the variants is the wire format, so new ones are appended. Every length is checked against the
+//! remaining input before anything is allocated. The body is no longer than [`crate::limits::MESSAGE_BYTES_MAX`].
 
 use super::short_clock::Omitted;
 use super::{ItemState, States, WriteError};
@@ -46,57 +46,41 @@ struct WireState<'a> {
     item: &'a [u8],
 }
 
-/// Merge these states, and answer once they are durable.
+/// Asks a replica to merge states, and to answer once they are durable.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MergeRequest {
     /// The shard of all states.
     pub shard: ShardIndex,
     /// The states and the sender's clock.
     pub states: States,
-    /// What that clock leaves out: it has to be restored before the states are merged.
+    /// The digest of the actors that the clock omits. The receiver has to restore them before it merges.
     pub omitted: Option<Omitted>,
 }
 
-/// What became of a merge.
+/// The outcome of a merge.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum MergeAnswer {
     /// The states are merged, and durable.
     Stored,
     /// They are not known to be durable.
-    Refused(MergeRefusal),
-    /// Nothing was merged: the replica has closed these actors, and others were omitted. It needs the whole clock.
+    Refused(WriteError),
+    /// Nothing was merged, because the omitted actors are not those that the replica has closed, which are listed here.
+    /// The replica needs the whole clock.
     OtherClosedActors(Vec<ActorId>),
 }
 
-/// Why a merge is not known to be durable.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
-pub enum MergeRefusal {
-    /// Nothing was merged: more is waiting than the replica takes.
-    #[error("the replica is overloaded")]
-    Overloaded,
-    /// Nothing was merged: the replica has no room.
-    #[error("the replica has no room")]
-    NoRoom,
-    /// Nothing was merged: the node holds no replica of the shard.
-    #[error("the node holds no replica of the shard")]
-    NotHere,
-    /// The states may or may not be stored: the replica failed or is stopping.
-    #[error("the replica failed")]
-    Failed,
-}
-
-/// Bytes that are no message, or a message beyond its bounds.
+/// The bytes are not a message, or the message exceeds its bounds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the message is malformed or exceeds its bounds")]
 pub struct MalformedMessage;
 
 impl MergeRequest {
-    /// The bytes that are sent. `states` are those of `shard`.
+    /// Encodes a merge of `states`, which all belong to `shard`.
     pub fn encode(shard: ShardIndex, states: &States) -> Vec<u8> {
         MergeRequest::encode_short(shard, states, None)
     }
 
-    /// The same, with `short` in place of the clock if there is one.
+    /// Like [`MergeRequest::encode`], with `short` in place of the clock if it is given.
     pub(super) fn encode_short(
         shard: ShardIndex,
         states: &States,
@@ -112,14 +96,14 @@ impl MergeRequest {
             Some((clock, omitted)) => Message::Short { shard, clock, omitted, states: wire.collect() },
             None => Message::Merge { shard, clock: states.clock.clone(), states: wire.collect() },
         };
-        // A slice takes an item at once; what can only be extended takes it byte by byte.
+        // Serialising into a slice copies an item at once. Serialising into a vector would copy it byte by byte.
         let size = postcard::serialize_with_flavor(&message, postcard::ser_flavors::Size::default());
         let mut body = vec![0; size.expect("a message is made of what postcard knows")];
         postcard::to_slice(&message, &mut body).expect("the buffer is as long as the message");
         body
     }
 
-    /// Reads one or more that [`MergeRequest::encode`] wrote, one after the other. The items share the body's memory.
+    /// Decodes one or more concatenated merges. The items share the body's memory.
     ///
     /// # Errors
     /// [`MalformedMessage`], also if there are more than [`MERGES_PER_MESSAGE_MAX`].
@@ -136,7 +120,7 @@ impl MergeRequest {
         Ok(requests)
     }
 
-    /// Reads the first one of `bytes`, which are the end of `body`.
+    /// Decodes the first merge in `bytes`, which is a suffix of `body`.
     fn take<'b>(body: &Bytes, bytes: &'b [u8]) -> Result<(MergeRequest, &'b [u8]), MalformedMessage> {
         let (message, rest) =
             postcard::take_from_bytes::<Message<'_>>(bytes).map_err(|_| MalformedMessage)?;
@@ -161,12 +145,12 @@ impl MergeRequest {
 }
 
 impl MergeAnswer {
-    /// The bytes that are sent.
+    /// Encodes the answer.
     pub fn encode(&self) -> Vec<u8> {
         postcard::to_allocvec(self).expect("a vector grows")
     }
 
-    /// Reads what [`MergeAnswer::encode`] wrote.
+    /// Decodes what [`MergeAnswer::encode`] wrote.
     ///
     /// # Errors
     /// [`MalformedMessage`].
@@ -177,12 +161,12 @@ impl MergeAnswer {
         }
     }
 
-    /// The answers to several merges as one body.
+    /// Encodes the answers to several merges as one body.
     pub fn encode_all(answers: impl IntoIterator<Item = MergeAnswer>) -> Vec<u8> {
         answers.into_iter().flat_map(|answer| answer.encode()).collect()
     }
 
-    /// Reads `count` answers.
+    /// Decodes `count` answers.
     ///
     /// # Errors
     /// [`MalformedMessage`], also if there are more or fewer.
@@ -194,22 +178,5 @@ impl MergeAnswer {
             answers.push(answer);
         }
         if body.is_empty() { Ok(answers) } else { Err(MalformedMessage) }
-    }
-}
-
-impl From<WriteError> for MergeRefusal {
-    fn from(error: WriteError) -> MergeRefusal {
-        match error {
-            WriteError::Overloaded => MergeRefusal::Overloaded,
-            WriteError::InsufficientStorage(_) => MergeRefusal::NoRoom,
-            WriteError::NotHere => MergeRefusal::NotHere,
-            WriteError::TooManyConcurrentValues { .. }
-            | WriteError::TooManyConcurrentBytes { .. }
-            | WriteError::BatchTooLarge { .. }
-            | WriteError::QuotaExceeded(_)
-            | WriteError::NotRead(_)
-            | WriteError::Stopping
-            | WriteError::Unknown(_) => MergeRefusal::Failed,
-        }
     }
 }

@@ -1,11 +1,11 @@
-//! What is written and not yet stored: the next write to the same item builds on it.
+//! Items that are written but not yet stored. The next write to the same item builds on them.
 
 use super::BatchId;
 use crate::ids::ItemKey;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
-/// Uncommitted items by key, encoded: the bytes are those that the lane holds.
+/// Uncommitted items by key, encoded. They share their bytes with the lane.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Overlay {
     items: BTreeMap<ItemKey, (BatchId, Bytes)>,
@@ -16,7 +16,7 @@ impl Overlay {
         self.items.get(key).map(|(_, item)| item)
     }
 
-    /// The batch that the item's newest state is on its way with.
+    /// The batch that carries the item's newest state.
     pub(super) fn batch_of(&self, key: &ItemKey) -> Option<BatchId> {
         self.items.get(key).map(|(batch, _)| *batch)
     }
@@ -25,14 +25,15 @@ impl Overlay {
         self.items.insert(key, (batch, item));
     }
 
-    /// The batch is stored: a snapshot shows the item now, unless a later batch changed it again.
+    /// The batch is stored, so snapshots return the item now. It stays in the overlay if a later batch has changed it
+    /// again.
     pub(super) fn committed(&mut self, batch: BatchId, key: &ItemKey) {
         if self.items.get(key).is_some_and(|(newest, _)| *newest == batch) {
             self.items.remove(key);
         }
     }
 
-    /// A batch was refused, and so will be every later one: what is stored is all there is.
+    /// Called when a batch is refused. Every later batch will be refused too, so only the stored state remains.
     pub(super) fn clear(&mut self) {
         self.items.clear();
     }

@@ -48,7 +48,7 @@ impl Pollers {
         }
     }
 
-    /// Adds everyone who waits for a commit to `key`.
+    /// Adds every poller that watches `key` to `woken`.
     pub(super) fn collect(&self, key: &ItemKey, woken: &mut BTreeSet<PollId>) {
         if let Some(polls) = self.by_item.get(key) {
             woken.extend(polls);

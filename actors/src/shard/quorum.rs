@@ -1,120 +1,122 @@
-//! When a write may be acknowledged.
+//! When a batch may be acknowledged.
 
-use super::WritePlan;
-use crate::ids::NodeId;
+use crate::ids::{NodeId, ShardIndex};
+use crate::layout::{Layout, ReplicaSet};
 use crate::mutation::{Mutation, is_on};
 
-/// The replicas of one write: who is durable, who may still become so.
+/// Tracks which replicas have stored one batch, and which still may.
 #[derive(Clone, Debug)]
 pub(super) struct Quorum {
     node: NodeId,
-    plan: WritePlan,
-    own: bool,
-    /// The other replicas.
-    peers: Vec<(NodeId, Reply)>,
+    shard: ShardIndex,
+    /// `None` if this node's own commit is enough.
+    layout: Option<Layout>,
+    is_own_durable: bool,
+    /// The other replicas of all live layout versions, ascending.
+    peers: Vec<(NodeId, PeerAck)>,
 }
 
-/// What another replica has said.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Reply {
-    /// Nothing yet.
-    Open,
+enum PeerAck {
+    Pending,
     Durable,
-    /// That it is not durable, or nothing in time.
-    Lost,
+    /// The peer did not store the batch, or did not answer in time.
+    Failed,
 }
 
-/// Where a write stands.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Standing {
-    Open,
+pub(super) enum QuorumStatus {
+    Pending,
     Reached,
     Unreachable,
 }
 
 impl Quorum {
-    /// Of a write that `node` coordinates, and that the plan's other replicas are sent. A plan without sets asks for this node's own commit
-    /// alone.
-    pub(super) fn new(node: NodeId, plan: WritePlan, others: &[NodeId]) -> Quorum {
-        let peers = others.iter().map(|peer| (*peer, Reply::Open)).collect();
-        Quorum { node, plan, own: false, peers }
+    /// The quorum of a batch that `node` coordinates.
+    pub(super) fn new(node: NodeId, shard: ShardIndex, layout: Option<Layout>) -> Quorum {
+        let mut quorum = Quorum { node, shard, layout, is_own_durable: false, peers: Vec::new() };
+        let others = quorum.sets().iter().flat_map(|set| set.nodes.iter()).filter(|peer| **peer != node);
+        quorum.peers = others.map(|peer| (*peer, PeerAck::Pending)).collect();
+        quorum.peers.sort_unstable_by_key(|(peer, _)| *peer);
+        quorum.peers.dedup();
+        quorum
     }
 
-    pub(super) fn own_is_durable(&mut self) {
-        self.own = true;
-    }
-
-    pub(super) fn peer_answered(&mut self, peer: NodeId, durable: bool) {
-        if let Some((_, reply @ Reply::Open)) = self.peers.iter_mut().find(|(of, _)| *of == peer) {
-            *reply = if durable { Reply::Durable } else { Reply::Lost };
-        }
-    }
-
-    /// Whatever the peer said came from a disk that may no longer exist, and nothing else is coming from it.
-    pub(super) fn peer_is_reborn(&mut self, peer: NodeId) {
-        let counts = |reply| reply == Reply::Durable && is_on(Mutation::AckOfAnEarlierIncarnationCounted);
-        if let Some((_, reply)) = self.peers.iter_mut().find(|(of, reply)| *of == peer && !counts(*reply)) {
-            *reply = Reply::Lost;
-        }
-    }
-
-    /// This node's own commit is never dispensed with, as its shard has to remember the dot. It counts in each set that
-    /// the node is in, and the quorum of each set has to be durable.
-    pub(super) fn standing(&self) -> Standing {
+    /// A write quorum of each replica set must be durable. This node's own commit is always required, because its shard has to
+    /// remember the dot. That commit counts in each set that contains the node.
+    pub(super) fn status(&self) -> QuorumStatus {
         if is_on(Mutation::QuorumCountedOverVersionsTogether) {
-            return self.standing_over_all_sets();
+            return self.status_over_all_sets();
         }
-        let mut is_reached = self.own;
-        for set in self.plan.sets.iter() {
-            let durable = set.nodes.iter().filter(|node| self.is_durable(**node)).count();
-            let possible = set.nodes.iter().filter(|node| self.is_possible(**node)).count();
-            if possible < set.quorum {
-                return Standing::Unreachable;
+        let mut is_reached = self.is_own_durable;
+        for set in self.sets() {
+            let durable = set.nodes.iter().filter(|node| self.ack(**node) == PeerAck::Durable).count();
+            let possible = set.nodes.iter().filter(|node| self.ack(**node) != PeerAck::Failed).count();
+            if possible < set.write_quorum {
+                return QuorumStatus::Unreachable;
             }
-            is_reached &= durable >= set.quorum;
+            is_reached &= durable >= set.write_quorum;
         }
-        if is_reached { Standing::Reached } else { Standing::Open }
+        if is_reached { QuorumStatus::Reached } else { QuorumStatus::Pending }
     }
 
-    fn standing_over_all_sets(&self) -> Standing {
-        let needed = self.plan.sets.iter().map(|set| set.quorum).max().unwrap_or(0);
-        let others = self.peers.iter().filter(|(_, reply)| *reply == Reply::Durable);
-        let durable = usize::from(self.own) + others.count();
-        if self.own && durable >= needed { Standing::Reached } else { Standing::Open }
+    /// Whether the batch is sent to other replicas.
+    pub(super) fn has_peers(&self) -> bool {
+        !self.peers.is_empty()
     }
 
-    fn is_durable(&self, node: NodeId) -> bool {
-        if node == self.node { self.own } else { self.reply(node) == Reply::Durable }
+    pub(super) fn is_own_durable(&self) -> bool {
+        self.is_own_durable
     }
 
-    fn is_possible(&self, node: NodeId) -> bool {
-        node == self.node || self.reply(node) != Reply::Lost
-    }
-
-    fn reply(&self, node: NodeId) -> Reply {
-        self.peers.iter().find(|(peer, _)| *peer == node).map_or(Reply::Lost, |(_, reply)| *reply)
-    }
-
-    /// Takes those that have not answered for replicas that are not durable.
-    pub(super) fn peers_are_late(&mut self) {
-        self.peers
-            .iter_mut()
-            .filter(|(_, reply)| *reply == Reply::Open)
-            .for_each(|(_, reply)| *reply = Reply::Lost);
-    }
-
-    /// Whether some peer may still answer.
     pub(super) fn awaits_peers(&self) -> bool {
         self.awaited().next().is_some()
     }
 
-    /// Those that may still answer.
+    /// The peers that may still answer.
     pub(super) fn awaited(&self) -> impl Iterator<Item = NodeId> {
-        self.peers.iter().filter(|(_, reply)| *reply == Reply::Open).map(|(peer, _)| *peer)
+        self.peers.iter().filter(|(_, ack)| *ack == PeerAck::Pending).map(|(peer, _)| *peer)
     }
 
-    /// Whether this node's own commit is known.
-    pub(super) fn is_own_durable(&self) -> bool {
-        self.own
+    pub(super) fn set_own_durable(&mut self) {
+        self.is_own_durable = true;
+    }
+
+    pub(super) fn peer_answered(&mut self, peer: NodeId, durable: bool) {
+        if let Some((_, ack @ PeerAck::Pending)) = self.peers.iter_mut().find(|(node, _)| *node == peer) {
+            *ack = if durable { PeerAck::Durable } else { PeerAck::Failed };
+        }
+    }
+
+    /// Voids the peer's acknowledgement, which came from a disk that may no longer exist. No later one counts either.
+    pub(super) fn peer_lost_data(&mut self, peer: NodeId) {
+        let counts = |ack| ack == PeerAck::Durable && is_on(Mutation::AckOfAnEarlierIncarnationCounted);
+        if let Some((_, ack)) = self.peers.iter_mut().find(|(node, ack)| *node == peer && !counts(*ack)) {
+            *ack = PeerAck::Failed;
+        }
+    }
+
+    /// Counts the peers that have not answered as failed.
+    pub(super) fn time_out(&mut self) {
+        let pending = self.peers.iter_mut().filter(|(_, ack)| *ack == PeerAck::Pending);
+        pending.for_each(|(_, ack)| *ack = PeerAck::Failed);
+    }
+
+    fn sets(&self) -> &[ReplicaSet] {
+        self.layout.as_ref().map_or(&[], |layout| layout.write_sets(self.shard))
+    }
+
+    fn ack(&self, node: NodeId) -> PeerAck {
+        if node == self.node {
+            return if self.is_own_durable { PeerAck::Durable } else { PeerAck::Pending };
+        }
+        self.peers.iter().find(|(peer, _)| *peer == node).map_or(PeerAck::Failed, |(_, ack)| *ack)
+    }
+
+    fn status_over_all_sets(&self) -> QuorumStatus {
+        let needed = self.sets().iter().map(|set| set.write_quorum).max().unwrap_or(0);
+        let peers = self.peers.iter().filter(|(_, ack)| *ack == PeerAck::Durable);
+        let durable = usize::from(self.is_own_durable) + peers.count();
+        if self.is_own_durable && durable >= needed { QuorumStatus::Reached } else { QuorumStatus::Pending }
     }
 }

@@ -1,7 +1,7 @@
-//! The side of a merge that stores it.
+//! The receiving side of a merge.
 
-use super::message::{MergeAnswer, MergeRefusal, MergeRequest};
-use super::{Shards, States, short_clock};
+use super::message::{MergeAnswer, MergeRequest};
+use super::{Shards, States, WriteError, short_clock};
 use crate::ids::{NodeId, ShardIndex};
 use crate::transport::{PeerService, Refusal};
 use bytes::Bytes;
@@ -9,7 +9,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use std::sync::Arc;
 
-/// Whether this node holds a replica of a shard, in any live layout version.
+/// Whether this node holds a replica of a shard in any live layout version.
 pub type Holds = Arc<dyn Fn(ShardIndex) -> bool + Send + Sync>;
 
 /// Merges what coordinators send, and answers after the commit.
@@ -35,13 +35,13 @@ impl PeerService for MergeServer {
                 let shard = merge.shard;
                 let states = match holds(shard) {
                     true => with_whole_clock(&shards, merge),
-                    false => Err(MergeAnswer::Refused(MergeRefusal::NotHere)),
+                    false => Err(MergeAnswer::Refused(WriteError::NotHere)),
                 };
                 refusals.push(states.map(|states| taken.push((shard, states))).err());
             }
             let mut outcomes = shards.merge_all(taken).await.into_iter().map(|outcome| match outcome {
                 Ok(()) => MergeAnswer::Stored,
-                Err(error) => MergeAnswer::Refused(error.into()),
+                Err(error) => MergeAnswer::Refused(error),
             });
             let answers = refusals.into_iter().filter_map(|refusal| refusal.or_else(|| outcomes.next()));
             Ok(MergeAnswer::encode_all(answers).into())
@@ -50,11 +50,11 @@ impl PeerService for MergeServer {
     }
 
     fn on_tell(&self, _: NodeId, _: Bytes) {
-        // Whoever sends states waits for their being durable: nothing is told one way.
+        // The sender of a merge always waits for the answer, so there are no one-way messages.
     }
 
     fn link(&self, _: NodeId, _: bool) {
-        // The requests of a lost link end by themselves.
+        // Requests on a lost link end by themselves.
     }
 }
 

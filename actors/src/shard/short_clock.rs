@@ -1,8 +1,8 @@
 //! A shard clock without the closed actors that the receiver has closed as well.
 //!
-//! Each crash of a replica ends an actor, which stays in every clock as closed. A merge carries one digest in place of all of them.
-//! The receiver puts its own closed actors back in and compares the digest: it gets exactly the sender's clock, or asks for the whole
-//! one. So this changes what a merge costs, and never what it means.
+//! Each crash of a replica ends an actor, which stays in every clock as closed. A merge carries one digest in place of
+//! all of them. The receiver puts its own closed actors back in and compares the digest. It either gets exactly the
+//! sender's clock or asks for the whole one. So this changes the size of a merge, never its meaning.
 
 use crate::causality::{CLOSED, Context};
 use crate::ids::ActorId;

@@ -5,49 +5,49 @@ use crate::ids::{BucketId, ItemKey, Partition, PartitionKey, SortKey};
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// The state of one item: stripped by the clock that travels with it.
+/// The state of one item, stripped by the clock that travels with it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ItemState {
-    /// The partition, with its names: the receiver may not know them.
+    /// The partition with its names, which the receiver may not know yet.
     pub partition: Partition,
-    /// The item within it.
+    /// The item within the partition.
     pub sort_key: SortKey,
     encoded: Bytes,
 }
 
 impl ItemState {
-    /// Takes [`Item::encode`] of the state; `None` if the bytes are no item. An empty item stands for one that the sender
-    /// does not hold.
+    /// Takes the output of [`Item::encode`], and returns `None` for any other bytes. An empty item stands for one that
+    /// the sender does not hold.
     pub fn new(partition: Partition, sort_key: SortKey, encoded: Bytes) -> Option<ItemState> {
         Item::decode(&encoded).is_some().then_some(ItemState { partition, sort_key, encoded })
     }
 
-    /// The state of an item that the sender does not hold: its clock alone tells what it has discarded.
+    /// The state of an item that the sender does not hold. The sender's clock alone says which values it has discarded.
     pub fn lacking(partition: Partition, sort_key: SortKey) -> ItemState {
         ItemState { partition, sort_key, encoded: Bytes::from(Item::empty().encode()) }
     }
 
-    /// What this node encoded itself.
+    /// Takes bytes that this node encoded itself, without checking them.
     pub(crate) fn own(partition: Partition, sort_key: SortKey, encoded: Bytes) -> ItemState {
         ItemState { partition, sort_key, encoded }
     }
 
-    /// The state.
+    /// The decoded state.
     pub fn item(&self) -> Item<'_> {
         Item::decode(&self.encoded).expect("it was read before")
     }
 
-    /// The state as it is sent.
+    /// The encoded state.
     pub fn encoded(&self) -> &Bytes {
         &self.encoded
     }
 
-    /// The item's address.
+    /// The item's key.
     pub fn key(&self) -> ItemKey {
         ItemKey { partition: self.partition.hash, sort_key: self.sort_key.clone() }
     }
 
-    /// About how many bytes it takes.
+    /// Its approximate size.
     pub fn bytes(&self) -> usize {
         self.partition.key.as_str().len() + self.sort_key.as_str().len() + self.encoded.len()
     }
@@ -56,14 +56,15 @@ impl ItemState {
 /// States of one shard, to be merged in one transaction.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct States {
-    /// The sender's shard clock: whatever it covers and no state shows is dead. Without it, what was overwritten comes back.
+    /// The sender's shard clock. A value that it covers and the state lacks is dead. Without the clock, overwritten
+    /// values would come back.
     pub clock: Context,
     /// The states.
     pub items: Vec<ItemState>,
 }
 
 impl States {
-    /// About how many bytes they take.
+    /// Their approximate size.
     pub fn bytes(&self) -> usize {
         self.items.iter().map(ItemState::bytes).sum()
     }

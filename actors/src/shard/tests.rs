@@ -17,9 +17,10 @@ use crate::ids::{BucketId, ItemKey, NodeId, Partition, PartitionKey, ShardIndex,
 use crate::store::counters::CountersDelta;
 use crate::store::lane::PersistError;
 use crate::store::{CommitError, Epoch, Position, ShardMeta, Write};
+use std::sync::LazyLock;
 
 const NOW: WallMs = WallMs(1_000);
-/// Who holds the replica.
+/// The node that holds the replica.
 const NODE: NodeId = NodeId([1; 32]);
 const FENCE: Fence = Fence::first(3);
 
@@ -40,6 +41,19 @@ fn index() -> ShardIndex {
     Partition::new(BucketId([1; 32]), PartitionKey::new("p").unwrap()).shard()
 }
 
+/// `NODE` holds every shard alone.
+fn sole_plan() -> WritePlan {
+    static PLAN: LazyLock<WritePlan> = LazyLock::new(|| WritePlan::sole_replica(NODE));
+    PLAN.clone()
+}
+
+/// `NODE` and the nodes 2 and 3 hold every shard.
+fn replicated_plan() -> WritePlan {
+    static PLAN: LazyLock<WritePlan> =
+        LazyLock::new(|| WritePlan::majority_of(&[NODE, NodeId([2; 32]), NodeId([3; 32])]));
+    PLAN.clone()
+}
+
 fn write(
     request: u64,
     key: &str,
@@ -54,7 +68,7 @@ fn write(
         context: context.clone(),
         value: Value::Bytes(value.into()),
     };
-    let plan = WritePlan::sole_replica(NODE);
+    let plan = sole_plan();
     Request { id: RequestId(request), writes: vec![write], stored: stored.cloned(), plan }
 }
 
@@ -66,33 +80,33 @@ struct Request {
     plan: WritePlan,
 }
 
-/// What a shard is fed with.
-enum Feed {
+/// An input of a shard.
+enum TestInput {
     Request(Request),
     Event(Event),
 }
 
-impl From<Request> for Feed {
-    fn from(request: Request) -> Feed {
-        Feed::Request(request)
+impl From<Request> for TestInput {
+    fn from(request: Request) -> TestInput {
+        TestInput::Request(request)
     }
 }
 
-impl From<Event> for Feed {
-    fn from(event: Event) -> Feed {
-        Feed::Event(event)
+impl From<Event> for TestInput {
+    fn from(event: Event) -> TestInput {
+        TestInput::Event(event)
     }
 }
 
 impl ShardCore {
-    /// As the shell does: what is staged takes effect, a refusal is the answer.
-    fn feed(&mut self, now: WallMs, what: impl Into<Feed>) -> Vec<Effect> {
+    /// Acts like the shell: submits what is staged, or answers with the refusal.
+    fn feed(&mut self, now: WallMs, what: impl Into<TestInput>) -> Vec<Effect> {
         let Request { id: request, writes, stored, plan } = match what.into() {
-            Feed::Request(request) => request,
-            Feed::Event(event) => return self.step(event),
+            TestInput::Request(request) => request,
+            TestInput::Event(event) => return self.step(event),
         };
         match self.stage(now, &writes, plan, &mut |_| Ok(stored.clone())) {
-            Ok(staged) => self.step(Event::Write { request, staged }),
+            Ok(staged) => self.step(Event::Submit { request, staged }),
             Err(error) => vec![Effect::Answer { request, outcome: Err(error) }],
         }
     }
@@ -109,7 +123,7 @@ fn stored_item(effects: &[Effect]) -> Item<'static> {
     Item::decode(&row.item()).unwrap().into_owned()
 }
 
-/// When the item changed that a write's first effect stores.
+/// The position of the item that a write's first effect stores.
 fn changed_at(effects: &[Effect]) -> Position {
     let [Effect::Persist { writes, .. }, ..] = effects else { panic!("nothing is stored: {effects:?}") };
     let [Write::PutItem { row, .. }, ..] = writes.as_slice() else { panic!("no item is stored: {writes:?}") };
@@ -211,7 +225,7 @@ fn a_shard_of_an_earlier_epoch_mints_under_a_new_actor_and_remembers_the_old_one
 }
 
 #[test]
-fn a_token_that_shows_an_unknown_dot_of_mine_retires_my_actor_id() {
+fn a_token_with_an_unknown_dot_of_the_own_actor_retires_it() {
     let meta = ShardMeta::new(Epoch(1), vec![crate::ids::ActorId(5)], 9_000);
     let mut shard =
         ShardCore::open(index(), NODE, Some(meta), Epoch(1), ShardLimits::default(), FENCE, [7; 32]);
@@ -223,7 +237,7 @@ fn a_token_that_shows_an_unknown_dot_of_mine_retires_my_actor_id() {
 #[test]
 fn two_replicas_must_be_durable_this_one_among_them() {
     let peers = [NodeId([2; 32]), NodeId([3; 32])];
-    let plan = WritePlan::majority_of(&[NODE, peers[0], peers[1]]);
+    let plan = replicated_plan();
     let mut shard = shard();
     let request = Request { plan, ..write(1, "k", &Context::empty(), b"v", None) };
     let effects = shard.feed(NOW, request);
@@ -244,7 +258,7 @@ fn two_replicas_must_be_durable_this_one_among_them() {
 }
 
 #[test]
-fn a_reader_who_keeps_up_is_told_the_keys_and_one_who_lags_scans() {
+fn a_reader_that_keeps_up_gets_the_changed_keys_and_one_that_lags_scans() {
     let mut shard = shard();
     let range = crate::store::range::KeyRange::all();
     let partition = Partition::new(BucketId([1; 32]), PartitionKey::new("p").unwrap()).hash;

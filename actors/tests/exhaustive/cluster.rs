@@ -21,6 +21,11 @@ use troupe_actors::shard::{
 use troupe_actors::store::lane::{BatchId, Fence};
 use troupe_actors::store::{Epoch, Position, ShardMeta, ShardState, StoredItem, Write};
 
+/// The plans for one to five copies. Computed once, because a plan holds a whole layout.
+static PLANS: LazyLock<Vec<WritePlan>> = LazyLock::new(|| {
+    (1..=5).map(|copies| WritePlan::majority_of(&(0..copies).map(node).collect::<Vec<_>>())).collect()
+});
+
 const NOW: WallMs = WallMs(1);
 
 fn node(at: usize) -> NodeId {
@@ -290,7 +295,7 @@ impl Cluster {
     }
 
     fn has_lost_its_memory(&mut self, at: usize) {
-        self.learns(at, Event::Standing(ShardState::Recovering));
+        self.learns(at, Event::SetState(ShardState::Recovering));
         self.commit_all(at);
     }
 
@@ -308,14 +313,14 @@ impl Cluster {
         }
         let value = if deletes { Value::Tombstone } else { Value::Bytes(vec![number as u8].into()) };
         let write = ItemWrite { partition: partition(), sort_key: sort_key(), context, value };
-        let plan = WritePlan::majority_of(&(0..self.copies()).map(node).collect::<Vec<_>>());
+        let plan = PLANS[self.copies() - 1].clone();
         let replica = &mut *self.replicas[at];
         let row = replica.disk.row.clone();
         let staged = replica.core.stage(NOW, &[write], plan, &mut |_| Ok(row.clone()));
         let staged = staged.expect("nothing refuses it");
         self.writes.push(Promise::default());
         let request = self.asks(at, Asked::Client { write: number });
-        self.feed(at, Event::Write { request, staged });
+        self.feed(at, Event::Submit { request, staged });
         let actor = self.replicas[at].core.clock().actor();
         let minted = self.replicas[at].pending.back().and_then(|(_, writes)| newest_dot(writes, actor));
         self.writes[number].dot = minted;
@@ -328,7 +333,7 @@ impl Cluster {
         let staged = self.replicas[at].core.stage_merge(NOW, states, &mut |_| Ok(row.clone()));
         let staged = staged.expect("nothing refuses it");
         let request = self.asks(at, asked);
-        self.feed(at, Event::Merge { request, staged });
+        self.feed(at, Event::Submit { request, staged });
     }
 
     fn asks(&mut self, at: usize, asked: Asked) -> RequestId {

@@ -12,9 +12,8 @@ use troupe_actors::layout::{Layout, LayoutParameters, LayoutVersion, NodeRole, S
 use troupe_actors::replication::index::shell::IndexEntry;
 use troupe_actors::replication::range_read::core::{ItemFilter, ItemsReader, ReadProgress};
 use troupe_actors::replication::range_read::cursor::{PageBudget, PageLimits, Selection};
-use troupe_actors::replication::write::core::CoordinateError;
 use troupe_actors::replication::{ReadError, Replicas};
-use troupe_actors::shard::{ItemWrite, MergeServer, ShardLimits, Shards, WritePlan};
+use troupe_actors::shard::{ItemWrite, MergeServer, ShardLimits, Shards, WriteError, WritePlan};
 use troupe_actors::store::counters::PartitionCounters;
 use troupe_actors::store::lane::LaneHandle;
 use troupe_actors::store::lane::actor::LaneActor;
@@ -128,7 +127,7 @@ impl Cluster {
         sort_key: &str,
         context: Context,
         value: &str,
-    ) -> Result<(), CoordinateError> {
+    ) -> Result<(), WriteError> {
         self.write_to(at, "pk", sort_key, context, Value::Bytes(value.as_bytes().to_vec().into())).await
     }
 
@@ -139,7 +138,7 @@ impl Cluster {
         sort_key: &str,
         context: Context,
         value: Value<'static>,
-    ) -> Result<(), CoordinateError> {
+    ) -> Result<(), WriteError> {
         let partition = partition(partition_key);
         let shard = partition.shard();
         let write = ItemWrite {

@@ -2,10 +2,11 @@ use crate::world::{Cluster, partition, texts, with_cluster, with_nodes};
 use std::sync::Arc;
 use troupe_actors::causality::{CLOSED, Context, Item, Value};
 use troupe_actors::ids::{ActorId, SortKey};
-use troupe_actors::replication::write::core::CoordinateError;
 use troupe_actors::shard::clock::{Moment, PeerSide};
-use troupe_actors::shard::message::{MergeAnswer, MergeRefusal, MergeRequest};
-use troupe_actors::shard::{BatchPart, ItemState, ItemWrite, MergeServer, RoundEnd, States};
+use troupe_actors::shard::message::{MergeAnswer, MergeRequest};
+use troupe_actors::shard::{
+    BatchPart, ItemState, ItemWrite, MergeServer, RoundEnd, States, UnknownCause, WriteError,
+};
 use troupe_actors::transport::PeerService;
 
 #[test]
@@ -45,7 +46,7 @@ fn a_cut_off_node_does_not_acknowledge_and_says_what_may_have_happened() {
     with_cluster(async |cluster| {
         cluster.sever(3);
         let outcome = cluster.write(3, "key", Context::empty(), "value").await;
-        assert_eq!(outcome, Err(CoordinateError::NoReplica));
+        assert_eq!(outcome, Err(WriteError::NoCoordinator));
         cluster.sever(2);
         let outcome = cluster.write(2, "key", Context::empty(), "value").await;
         assert!(
@@ -69,7 +70,7 @@ fn a_coordinator_that_falls_silent_leaves_an_unknown_outcome() {
             cluster.sever(3);
         };
         let (outcome, ()) = tokio::join!(coordinate, sever);
-        assert_eq!(outcome, Err(CoordinateError::Unknown));
+        assert_eq!(outcome, Err(WriteError::Unknown(UnknownCause::Remote)));
         cluster.heal(3);
         assert_eq!(
             cluster.values(3, "key").await.expect("nothing fails here"),
@@ -138,7 +139,7 @@ fn of_merges_that_share_a_message_those_of_shards_that_are_elsewhere_are_refused
             .collect();
         let server = MergeServer::new(node.shards.clone(), Arc::new(move |shard| shard != elsewhere));
         let answer = server.serve(cluster.nodes[1].id, body.into()).await.expect("it is well-formed");
-        let refused = MergeAnswer::Refused(MergeRefusal::NotHere);
+        let refused = MergeAnswer::Refused(WriteError::NotHere);
         let expected = vec![MergeAnswer::Stored, refused, MergeAnswer::Stored];
         assert_eq!(MergeAnswer::decode_all(&answer, names.len()), Ok(expected));
     });

@@ -44,7 +44,7 @@ impl World {
             let (rows, next) = sweep(&self.disk.store, &node.shards, shard, now)?;
             if !rows.is_empty() {
                 let mut read = |key: &ItemKey| Ok(stored_row(&self.disk, key));
-                let why = Removal::Forgotten;
+                let why = Removal::Collected;
                 let staged = node.shards[shard].stage_removal(now, why, &rows, &mut read);
                 // A shard that has too much to do is asked again by the next pass.
                 let Ok(staged) = staged else { continue };
@@ -52,11 +52,11 @@ impl World {
                 let request = RequestId(node.requests_to_shards);
                 node.forgetting.insert((shard, request));
                 self.note("shard {} forgets {} deletions", &[shard as u64, rows.len() as u64]);
-                self.shard_steps(shard, Event::Merge { request, staged }, &[])?;
+                self.shard_steps(shard, Event::Submit { request, staged }, &[])?;
             }
             if next > Position(0) {
                 self.note("shard {} is going to forget what changed up to {}", &[shard as u64, next.0]);
-                self.shard_steps(shard, Event::Forget { upto: next, is_sole_replica: true }, &[])?;
+                self.shard_steps(shard, Event::AllowCollection { upto: next, is_sole_replica: true }, &[])?;
                 self.shard_steps(shard, Event::StoreRow, &[])?;
             }
         }

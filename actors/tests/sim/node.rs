@@ -13,6 +13,7 @@ use crate::scheduler::Channel;
 use crate::streams::Stream;
 use crate::world::{Message, RequestNumber, World, outcome_number};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
 use troupe_actors::causality::{Item, SeenMarker};
 use troupe_actors::ids::ItemKey;
 use troupe_actors::shard::{
@@ -21,6 +22,9 @@ use troupe_actors::shard::{
 use troupe_actors::store::lane::Batch;
 use troupe_actors::store::lane::{BatchId, PersistError};
 use troupe_actors::store::{CommitError, Snapshot, StoredItem, Write};
+
+/// Computed once, because a plan holds a whole layout.
+static PLAN: LazyLock<WritePlan> = LazyLock::new(|| WritePlan::sole_replica(NODE));
 
 /// One life of the node, from one start to the next stop or crash.
 pub(crate) struct Node {
@@ -169,7 +173,7 @@ impl World {
     ) -> Result<(), Violation> {
         let now = self.wall();
         let Some(node) = &mut self.node else { return Ok(()) };
-        let plan = WritePlan::sole_replica(NODE);
+        let plan = PLAN.clone();
         let mut read = |key: &ItemKey| Ok(stored_item(&self.disk, key));
         let staged = node.shards[shard].stage(now, writes, plan, &mut read);
         node.requests_to_shards += 1;
@@ -178,7 +182,7 @@ impl World {
         node.writing.insert((shard, request), group);
         self.note("shard {}, request {}: {} writes", &[shard as u64, request.0, ids.len() as u64]);
         match staged {
-            Ok(staged) => self.shard_steps(shard, Event::Write { request, staged }, &ids),
+            Ok(staged) => self.shard_steps(shard, Event::Submit { request, staged }, &ids),
             Err(error) => self.answer(shard, request, &Err(error)),
         }
     }
@@ -242,18 +246,8 @@ impl World {
         };
         let fate = match outcome {
             Ok(()) => Fate::Acknowledged,
-            Err(WriteError::Unknown(_)) => Fate::Open,
-            Err(
-                WriteError::TooManyConcurrentValues { .. }
-                | WriteError::TooManyConcurrentBytes { .. }
-                | WriteError::BatchTooLarge { .. }
-                | WriteError::QuotaExceeded(_)
-                | WriteError::InsufficientStorage(_)
-                | WriteError::Overloaded
-                | WriteError::NotRead(_)
-                | WriteError::NotHere
-                | WriteError::Stopping,
-            ) => Fate::Refused,
+            Err(error) if error.is_certainly_not_stored() => Fate::Refused,
+            Err(_) => Fate::Open,
         };
         self.note(
             "request {}, part {}: {?unknown|acknowledged|refused}",

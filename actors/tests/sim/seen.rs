@@ -30,7 +30,7 @@ impl StoredShards for Seen<'_> {
     fn view(&self, shard: ShardIndex) -> Result<View<StoreSnapshot<'_>>, StoreError> {
         let clock = self.core(shard).clock();
         let (actor, committed) = (clock.actor(), clock.committed());
-        Ok(View { snapshot: Store::snapshot(self.store)?, clock: clock.shown(), actor, committed })
+        Ok(View { snapshot: Store::snapshot(self.store)?, clock: clock.advertised(), actor, committed })
     }
 
     fn moment(&self, shard: ShardIndex) -> Moment {

@@ -13,8 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use troupe_actors::causality::{Context, TokenKey, Value};
 use troupe_actors::ids::{BucketId, Partition, PartitionKey, ShardIndex, SortKey};
-use troupe_actors::replication::write::core::CoordinateError;
-use troupe_actors::shard::{BatchPart, ItemWrite};
+use troupe_actors::shard::{BatchPart, ItemWrite, WriteError};
 
 pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     let tokens = &request.control.token_key;
@@ -92,9 +91,9 @@ pub(super) fn parse_insert_batch(
 }
 
 /// One answer for all parts: an error that says "nothing was stored" is only true if no part was.
-fn outcome_of_parts(parts: Vec<Result<(), CoordinateError>>) -> Result<(), ApiError> {
+fn outcome_of_parts(parts: Vec<Result<(), WriteError>>) -> Result<(), ApiError> {
     let is_stored_nowhere =
-        parts.iter().all(|part| part.as_ref().is_err_and(CoordinateError::is_certainly_not_stored));
+        parts.iter().all(|part| part.as_ref().is_err_and(WriteError::is_certainly_not_stored));
     match parts.into_iter().find_map(Result::err) {
         None => Ok(()),
         Some(error) if is_stored_nowhere => Err(error.into()),
@@ -119,7 +118,7 @@ mod tests {
     use super::*;
     use troupe_actors::causality::TokenError;
     use troupe_actors::ids::KeyError;
-    use troupe_actors::shard::{UnknownCause, WriteError};
+    use troupe_actors::shard::UnknownCause;
     use troupe_actors::store::lane::PersistError;
 
     fn parse(body: &str) -> Result<WritesByShard, ApiError> {
@@ -180,9 +179,9 @@ mod tests {
 
     #[test]
     fn a_batch_is_only_said_to_be_refused_if_no_part_was_stored() {
-        let refused = || Err(WriteError::TooManyConcurrentValues { max: 1 }.into());
-        let full = || Err(WriteError::InsufficientStorage(PersistError::Fenced).into());
-        let unknown = || Err(WriteError::Unknown(UnknownCause::Timeout).into());
+        let refused = || Err(WriteError::TooManyConcurrentValues { max: 1 });
+        let full = || Err(PersistError::Fenced.into());
+        let unknown = || Err(WriteError::Unknown(UnknownCause::Timeout));
         assert!(outcome_of_parts(vec![Ok(()), Ok(())]).is_ok());
         assert!(matches!(
             outcome_of_parts(vec![refused(), full()]),

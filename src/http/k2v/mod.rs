@@ -24,12 +24,12 @@ pub(crate) use service::{Admitted, Outcome, Service, TOKEN_HEADER};
 
 use super::error::ApiError;
 use super::route::Call;
-use troupe_actors::replication::write::plan::PlanError;
+use troupe_actors::shard::WriteError;
 
 /// Serves a request, or begins to.
 pub(crate) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     if !request.control.layout.is_assigned() {
-        return Err(PlanError::NoLayout.into());
+        return Err(WriteError::NoLayout.into());
     }
     match request.call {
         Call::ReadItem => read_item::serve(service, request),

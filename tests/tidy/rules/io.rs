@@ -10,7 +10,7 @@ const SHELLS: &[&str] =
 const ADDITIONS: &[(&str, &str)] = &[
     ("actors/src/store/journal/disk.rs", "the journal's file, which needs no more of a shell than this"),
     ("actors/src/store/journalled/folders.rs", "the folders of the stores"),
-    ("actors/src/shard/courier.rs", "what the shells of a thread's shards send together"),
+    ("actors/src/shard/batch_sender.rs", "what the shells of a thread's shards send together"),
     ("actors/src/blocking.rs", "threads for what would hold up those of the actors"),
     ("actors/src/whole_file.rs", "small files, replaced as a whole, for several shells"),
 ];

@@ -260,7 +260,7 @@ impl EntropyActor {
         let voided = (self.parts.voided_by)();
         let is_amnesiac = |shard| match self.notifier.state(shard) {
             Some(state) => state == ShardState::Recovering,
-            None => shards.is_amnesiac(shard),
+            None => shards.is_recovering(shard),
         };
         for event in self.core.look_at_memory(is_amnesiac, voided) {
             self.step(event);

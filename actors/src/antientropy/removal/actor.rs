@@ -16,17 +16,19 @@ pub(crate) async fn remove(shards: Shards, shard: ShardIndex) {
     }
     // An empty removal waits for all staged writes to commit. Otherwise the scan would miss their rows.
     while let Err(error) = shards.remove(shard, Removal::Dropped, Vec::new()).await {
-        log::warn!("shard {shard}: cannot remove its rows, retrying: {error}");
+        log::warn!("shard {shard}: cannot remove its rows, retrying: {}", error.with_source());
         tokio::time::sleep(retry).await;
     }
     loop {
         let page = rows_of(&shards, shard);
         let outcome = match page {
-            Ok(page) if page.is_empty() => match shards.is_removed(shard).await {
+            Ok(page) if page.is_empty() => match shards.finish_removal(shard).await {
                 Ok(()) => return,
                 Err(_) => return std::future::pending().await,
             },
-            Ok(page) => shards.remove(shard, Removal::Dropped, page).await.map_err(|error| error.to_string()),
+            Ok(page) => {
+                shards.remove(shard, Removal::Dropped, page).await.map_err(|error| error.with_source())
+            }
             Err(error) => Err(error.to_string()),
         };
         if let Err(error) = outcome {

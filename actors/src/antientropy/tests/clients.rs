@@ -182,7 +182,7 @@ impl Clients {
         let replica = &world.nodes[node].replica;
         let row = replica.disk.rows.get(&self.key(item));
         let mut state = row.map(|row| row.item.clone()).unwrap_or_default();
-        state.fill(&replica.clock.shown());
+        state.fill(&replica.clock.advertised());
         state
     }
 

@@ -4,7 +4,7 @@ use super::replica::{Disk, Row, TestReplica, shard};
 use super::world::{DELAY_MS, World, id};
 use crate::antientropy::{EntropyCore, Event, ShardTask};
 use crate::causality::Context;
-use crate::shard::may_forget;
+use crate::shard::may_collect;
 use crate::store::Position;
 
 impl World {
@@ -70,7 +70,7 @@ impl World {
         }
         let upto = Position(self.now_ms.saturating_sub(DELAY_MS));
         let may_go =
-            |row: &Row, clock: &Context| may_forget(&row.item, Position(row.changed_ms), upto, clock);
+            |row: &Row, clock: &Context| may_collect(&row.item, Position(row.changed_ms), upto, clock);
         self.nodes[node].replica.forget(may_go);
     }
 

@@ -112,14 +112,14 @@ impl TestReplica {
 
     /// Merges states of a peer; returns the last batch.
     pub(super) fn merge(&mut self, states: &States) -> u64 {
-        states.clock.pairs().iter().for_each(|pair| self.clock.sighted(pair.0));
+        states.clock.pairs().iter().for_each(|pair| self.clock.observe(pair.0));
         for state in &states.items {
             let key = state.key();
             let mut item = self.head(&key);
             // What was minted is in the head, committed or not.
             item.fill(&self.clock.known(self.minted));
             let mut theirs = state.item().into_owned();
-            theirs.branches().iter().for_each(|branch| self.clock.sighted(branch.actor));
+            theirs.branches().iter().for_each(|branch| self.clock.observe(branch.actor));
             theirs.fill(&states.clock);
             item.merge(&theirs);
             self.push(key, state.partition.clone(), item, 0);
@@ -133,7 +133,7 @@ impl TestReplica {
     }
 
     fn store_clock(&mut self) {
-        if self.clock.has_more_to_store() {
+        if self.clock.is_dirty() {
             self.next_batch += 1;
             let clock = self.clock.for_row();
             self.pending.push_back((self.next_batch, Change::Clock(clock)));
@@ -144,8 +144,8 @@ impl TestReplica {
     pub(super) fn forget(&mut self, may_go: impl Fn(&Row, &Context) -> bool) {
         let named = self.disk.rows.values().flat_map(|row| row.item.branches());
         let named: Vec<ActorId> = named.map(|branch| branch.actor).collect();
-        named.into_iter().for_each(|actor| self.clock.sighted(actor));
-        let shown = self.clock.shown();
+        named.into_iter().for_each(|actor| self.clock.observe(actor));
+        let shown = self.clock.advertised();
         let rows = self
             .disk
             .rows
@@ -275,7 +275,7 @@ impl LocalReplica for TestReplica {
             }
             states.push(state);
         }
-        Ok(FetchedStates { clock: self.clock.shown(), states })
+        Ok(FetchedStates { clock: self.clock.advertised(), states })
     }
 }
 

@@ -43,7 +43,7 @@ fn a_large_partition_is_narrowed_down_to_the_item_that_differs() {
             &Context::empty(),
             Value::Bytes(vec![7; 100].into()),
         );
-        let clock = world.nodes[0].replica.clock.shown();
+        let clock = world.nodes[0].replica.clock.advertised();
         world.nodes[1].replica.merge(&States { clock, items: vec![state] });
     }
     for node in &mut world.nodes {
@@ -104,8 +104,8 @@ fn tombstones_are_collected_while_a_replica_is_away() {
             world.forget(node);
         }
         world.pass(1_000);
-        let mut known = world.nodes[0].replica.clock.shown();
-        known.join(&world.nodes[1].replica.clock.shown());
+        let mut known = world.nodes[0].replica.clock.advertised();
+        known.join(&world.nodes[1].replica.clock.advertised());
         for node in &world.nodes[..2] {
             let is_left = |row: &&Row| row.item.is_known_to(&known);
             let left: Vec<_> = node.replica.disk.rows.values().filter(is_left).collect();

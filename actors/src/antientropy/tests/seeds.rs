@@ -171,11 +171,11 @@ impl Run {
             }
             for (key, row) in &replica.disk.rows {
                 let mut item = row.item.clone();
-                item.strip(&replica.clock.shown());
+                item.strip(&replica.clock.advertised());
                 let is_short = item.branches().iter().all(|branch| branch.newest_time() == Some(branch.seen));
                 if row.item.is_tombstone() || !is_short {
                     let name = key.sort_key.as_str();
-                    let clock = replica.clock.shown();
+                    let clock = replica.clock.advertised();
                     return Err(format!("node {node} still holds {name}: {:?}, clock {clock:?}", row.item));
                 }
             }

@@ -254,7 +254,7 @@ impl World {
 
     /// Sends a write's state to the other replicas.
     pub(super) fn send_write(&mut self, from: usize, write: usize, state: &ItemState) {
-        let clock = self.nodes[from].replica.clock.shown();
+        let clock = self.nodes[from].replica.clock.advertised();
         for to in self.members() {
             if to != from {
                 self.send(from, to, Payload::Write { write, clock: clock.clone(), state: state.clone() });

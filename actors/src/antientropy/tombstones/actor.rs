@@ -97,8 +97,8 @@ async fn sweep(
         next = next.max(page.next);
         if !page.rows.is_empty() {
             let rows = page.rows.len() as u64;
-            let removed = parts.shards.remove(shard, Removal::Forgotten, page.rows);
-            removed.await.map_err(|error| error.to_string())?;
+            let removed = parts.shards.remove(shard, Removal::Collected, page.rows);
+            removed.await.map_err(|error| error.with_source())?;
             progress.forgotten += rows;
         }
         if page.is_last {
@@ -108,7 +108,7 @@ async fn sweep(
     }
     if next > Position(0) || is_sole_replica {
         // An error only means that the shard has stopped.
-        let _ = parts.shards.forget(shard, next, is_sole_replica).await;
+        let _ = parts.shards.allow_collection(shard, next, is_sole_replica).await;
     }
     Ok(())
 }

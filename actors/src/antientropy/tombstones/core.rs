@@ -3,7 +3,7 @@
 use crate::antientropy::stored::StoredShards;
 use crate::ids::{Partition, PartitionHash, ShardIndex, SortKey};
 use crate::limits::{ENTROPY_REMOVED_ROWS, TOMBSTONE_STEP_ROWS};
-use crate::shard::may_forget;
+use crate::shard::may_collect;
 use crate::store::range::KeyRange;
 use crate::store::{Position, Snapshot, StoreError};
 use std::ops::ControlFlow;
@@ -68,7 +68,7 @@ impl Sweep {
                 if let (Ok(stored), Ok(sort_key)) = (shown, SortKey::new(name))
                     && stored.item.is_tombstone()
                 {
-                    match may_forget(&stored.item, stored.changed, self.upto, &view.clock) {
+                    match may_collect(&stored.item, stored.changed, self.upto, &view.clock) {
                         true if stored.changed <= self.collectable_upto => {
                             page.rows.push((partition.clone(), sort_key))
                         }

@@ -92,14 +92,10 @@ fn the_bytes_of_answers_never_change() {
     let item = || WireItem::of(&item);
     let length = format!("{:02x}", bytes.len() / 2);
     let hash = WireHash(5);
-    assert_eq!(hex::encode(WriteAnswer::Stored.encode()), "00");
     let growth = crate::store::totals::Growth { items: 1, bytes: -2 };
-    assert_eq!(hex::encode(WriteAnswer::Fits(growth).encode()), "020203");
-    assert_eq!(
-        hex::encode(WriteAnswer::Refused(WriteRefusal::TooManyConcurrentValues(9)).encode()),
-        "010009"
-    );
-    assert_eq!(hex::encode(WriteAnswer::Refused(WriteRefusal::Unknown).encode()), "0108");
+    assert_eq!(hex::encode(WriteAnswer(Ok(growth)).encode()), "000203");
+    let refusal = crate::shard::WriteError::TooManyConcurrentValues { max: 9 };
+    assert_eq!(hex::encode(WriteAnswer(Err(refusal)).encode()), "010009");
     let digest = DigestAnswer { may_vote: true, hash: Some(hash) };
     assert_eq!(hex::encode(digest.encode()), "01010500000000000000");
     let state = StateAnswer { may_vote: false, clock: clock(), item: WireState::Item(item()) };

@@ -2,19 +2,19 @@
 //!
 //! ```text
 //! write   bucket[32] ‖ partition key ‖ sort key ‖ context [(actor, time)] ‖ 0 | 1 len bytes
-//! answer  0 stored | 1 refusal
+//! answer  0 ‖ items ‖ bytes | 1 ‖ WriteError
 //! ```
 
 use super::{MessageError, decode, encode};
 use crate::causality::{Context, Value};
 use crate::ids::{ActorId, BucketId, Partition, PartitionKey, ShardIndex, SortKey};
 use crate::limits::TOKEN_ACTORS_MAX;
-use crate::shard::{ItemWrite, QuotaExceeded, WriteError};
+use crate::shard::{ItemWrite, WriteError};
 use crate::store::totals::Growth;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
-/// An [`ItemWrite`].
+/// The wire form of an [`ItemWrite`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct WireWrite<'a> {
     bucket: BucketId,
@@ -26,7 +26,7 @@ pub struct WireWrite<'a> {
 }
 
 impl<'a> WireWrite<'a> {
-    /// The write, borrowed.
+    /// Borrows a write for sending.
     pub fn of(write: &'a ItemWrite) -> WireWrite<'a> {
         WireWrite {
             bucket: write.partition.bucket,
@@ -50,10 +50,10 @@ impl<'a> WireWrite<'a> {
         })
     }
 
-    /// The writes that were sent, and the one shard that they are about.
+    /// Validates the writes of one message, and returns them with their shard.
     ///
     /// # Errors
-    /// [`MessageError`] if there is none, one is none, or they are about several shards.
+    /// [`MessageError`] if there are no writes, one is invalid, or they belong to several shards.
     pub fn open_all(writes: Vec<WireWrite<'a>>) -> Result<(ShardIndex, Vec<ItemWrite>), MessageError> {
         let writes = writes.into_iter().map(WireWrite::open).collect::<Result<Vec<_>, _>>()?;
         let shard = writes.first().ok_or(MessageError::Malformed)?.partition.shard();
@@ -62,70 +62,18 @@ impl<'a> WireWrite<'a> {
     }
 }
 
-/// What became of the writes.
+/// The coordinator's answer. Success means that the writes are durable at a write quorum. For a dry run it means that they would be
+/// accepted, and need this much of the bucket's quota.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum WriteAnswer {
-    /// They are durable as the layout asks for; or, of a check, nothing speaks against them.
-    Stored,
-    /// They are not acknowledged.
-    Refused(WriteRefusal),
-    /// Of a check: nothing speaks against them, and they need this much of the bucket's quota.
-    Fits(Growth),
-}
-
-/// Why writes are not acknowledged.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum WriteRefusal {
-    /// [`WriteError::TooManyConcurrentValues`] and its limit.
-    TooManyConcurrentValues(u64),
-    /// [`WriteError::TooManyConcurrentBytes`] and its limit.
-    TooManyConcurrentBytes(u64),
-    /// [`WriteError::BatchTooLarge`] and its limit.
-    BatchTooLarge(u64),
-    /// There is no room; nothing was stored.
-    InsufficientStorage,
-    /// The replica takes no more at the moment; nothing was stored.
-    Overloaded,
-    /// The replica cannot read its store; nothing was stored.
-    NotRead,
-    /// The replica is stopping; nothing was stored.
-    Stopping,
-    /// The replica's layout gives the shard to others, or is older than the sender's, or it reaches too few of the other replicas; nothing
-    /// was stored.
-    NotCoordinator,
-    /// The writes may or may not be kept.
-    Unknown,
-    /// The bucket holds as much as it may; nothing was stored.
-    QuotaExceeded(QuotaExceeded),
-}
-
-impl WriteRefusal {
-    /// What is sent of an error.
-    pub fn of(error: &WriteError) -> WriteRefusal {
-        match error {
-            WriteError::TooManyConcurrentValues { max } => WriteRefusal::TooManyConcurrentValues(*max as u64),
-            WriteError::TooManyConcurrentBytes { bytes_max } => {
-                WriteRefusal::TooManyConcurrentBytes(*bytes_max as u64)
-            }
-            WriteError::BatchTooLarge { bytes_max } => WriteRefusal::BatchTooLarge(*bytes_max as u64),
-            WriteError::QuotaExceeded(quota) => WriteRefusal::QuotaExceeded(*quota),
-            WriteError::InsufficientStorage(_) => WriteRefusal::InsufficientStorage,
-            WriteError::Overloaded => WriteRefusal::Overloaded,
-            WriteError::NotRead(_) => WriteRefusal::NotRead,
-            WriteError::NotHere => WriteRefusal::NotCoordinator,
-            WriteError::Stopping => WriteRefusal::Stopping,
-            WriteError::Unknown(_) => WriteRefusal::Unknown,
-        }
-    }
-}
+pub struct WriteAnswer(pub Result<Growth, WriteError>);
 
 impl WriteAnswer {
-    /// The bytes that are sent.
+    /// Encodes the answer.
     pub fn encode(&self) -> Vec<u8> {
         encode(self)
     }
 
-    /// Reads what [`WriteAnswer::encode`] wrote.
+    /// Decodes what [`WriteAnswer::encode`] wrote.
     ///
     /// # Errors
     /// [`MessageError::Malformed`].

@@ -21,7 +21,7 @@ pub enum ReplaceRowError {
     #[error("every other replica lacks something itself")]
     Incomplete,
     /// This node's shard refused the replacement.
-    #[error(transparent)]
+    #[error("{}", .0.with_source())]
     Write(#[from] WriteError),
 }
 
@@ -47,5 +47,8 @@ pub(crate) async fn replace(
     }
     let states: Option<Vec<ReplicaItem>> = votes.into_iter().map(|vote| vote.reply.ok()).collect();
     let merged = states.as_ref().and_then(ReplicaItem::merge_all).ok_or(ReplaceRowError::Unavailable)?;
-    Ok(router.shards().heal(partition.shard(), encode(partition, [(sort_key, &merged)])).await?)
+    Ok(router
+        .shards()
+        .replace_damaged_rows(partition.shard(), encode(partition, [(sort_key, &merged)]))
+        .await?)
 }

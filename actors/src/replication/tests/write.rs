@@ -1,74 +1,78 @@
 use crate::ids::NodeId;
 use crate::mutation::{Mutation, turn_on};
-use crate::replication::message::WriteRefusal;
-use crate::replication::write::core::{CoordinateError, Coordination, Effect, Outcome};
-use crate::shard::WriteError;
+use crate::replication::write::core::{Attempt, Coordination, Effect};
+use crate::shard::{UnknownCause, WriteError};
 use crate::transport::{NotSent, Refusal, UnknownOutcome};
 
 fn node(number: u8) -> NodeId {
     NodeId([number; 32])
 }
 
-/// What a write with two candidates wants done, one answer after the other.
-fn effects(outcomes: impl IntoIterator<Item = Outcome>) -> Vec<Effect> {
+/// The effects of a write with two candidates, given the result of each attempt.
+fn effects(attempts: impl IntoIterator<Item = Attempt>) -> Vec<Effect> {
     let (mut write, first) = Coordination::start(vec![node(2), node(1)], &[node(1), node(3)]);
-    std::iter::once(first).chain(outcomes.into_iter().map(|outcome| write.step(outcome))).collect()
+    std::iter::once(first).chain(attempts.into_iter().map(|attempt| write.step(attempt))).collect()
 }
 
-const NOT_SENT: Outcome = Outcome::NoAnswer(crate::transport::RequestError::NotSent(NotSent::NoLink));
-const SILENT: Outcome = Outcome::NoAnswer(crate::transport::RequestError::Unknown(UnknownOutcome::LinkLost));
+const NOT_SENT: Attempt = Attempt::NoAnswer(crate::transport::RequestError::NotSent(NotSent::NoLink));
+const SILENT: Attempt = Attempt::NoAnswer(crate::transport::RequestError::Unknown(UnknownOutcome::LinkLost));
 
 #[test]
 fn the_nearest_replica_coordinates_a_write() {
-    assert_eq!(effects([Outcome::Own(Ok(()))]), [Effect::Ask(node(1)), Effect::Answer(Ok(()))]);
-    assert_eq!(effects([Outcome::Stored]), [Effect::Ask(node(1)), Effect::Answer(Ok(()))]);
+    assert_eq!(effects([Attempt::Local(Ok(()))]), [Effect::Ask(node(1)), Effect::Answer(Ok(()))]);
+    assert_eq!(effects([Attempt::Remote(Ok(()))]), [Effect::Ask(node(1)), Effect::Answer(Ok(()))]);
 }
 
 #[test]
-fn a_replica_that_certainly_did_nothing_is_followed_by_the_next() {
-    let passes_on = [
+fn a_write_that_was_not_applied_is_retried_at_the_next_replica() {
+    let not_applied = [
         NOT_SENT,
-        Outcome::NoAnswer(Refusal::NotServed.into()),
-        Outcome::Own(Err(WriteError::Overloaded)),
-        Outcome::Own(Err(WriteError::Stopping)),
-        Outcome::Refused(WriteRefusal::Overloaded),
-        Outcome::Refused(WriteRefusal::Stopping),
-        Outcome::Refused(WriteRefusal::NotCoordinator),
-        Outcome::Refused(WriteRefusal::InsufficientStorage),
-        Outcome::Refused(WriteRefusal::NotRead),
+        Attempt::NoAnswer(Refusal::NotServed.into()),
+        Attempt::Local(Err(WriteError::Overloaded)),
+        Attempt::Local(Err(WriteError::Stopping)),
+        Attempt::Remote(Err(WriteError::Overloaded)),
+        Attempt::Remote(Err(WriteError::Stopping)),
+        Attempt::Remote(Err(WriteError::NotHere)),
+        Attempt::Remote(Err(WriteError::NoCoordinator)),
+        Attempt::Remote(Err(WriteError::InsufficientStorage(None))),
+        Attempt::Remote(Err(WriteError::Unreadable(None))),
     ];
-    for outcome in passes_on {
-        let effects = effects([outcome, Outcome::Stored]);
+    for attempt in not_applied {
+        let effects = effects([attempt, Attempt::Remote(Ok(()))]);
         assert_eq!(effects, [Effect::Ask(node(1)), Effect::Ask(node(2)), Effect::Answer(Ok(()))]);
     }
 }
 
 #[test]
-fn a_replica_that_may_have_done_something_is_not_followed_by_another() {
-    let unknown = [Effect::Ask(node(1)), Effect::Answer(Err(CoordinateError::Unknown))];
+fn an_unknown_outcome_is_not_retried_at_another_replica() {
+    let unknown = [Effect::Ask(node(1)), Effect::Answer(Err(WriteError::Unknown(UnknownCause::Remote)))];
     assert_eq!(effects([SILENT]), unknown);
-    assert_eq!(effects([Outcome::Refused(WriteRefusal::Unknown)]), unknown);
-    assert!(!CoordinateError::Unknown.is_certainly_not_stored());
+    assert_eq!(effects([Attempt::Remote(Err(WriteError::Unknown(UnknownCause::Remote)))]), unknown);
+    assert!(!WriteError::Unknown(UnknownCause::Remote).is_certainly_not_stored());
     turn_on(Some(Mutation::SecondCoordinatorAfterSilence));
     assert_ne!(effects([SILENT]), unknown);
     turn_on(None);
 }
 
 #[test]
-fn what_is_the_clients_fault_is_said_at_once() {
+fn the_callers_fault_is_reported_at_once() {
     let too_many = WriteError::TooManyConcurrentValues { max: 3 };
-    let answer = [Effect::Ask(node(1)), Effect::Answer(Err(too_many.clone().into()))];
-    assert_eq!(effects([Outcome::Own(Err(too_many))]), answer);
-    assert_eq!(effects([Outcome::Refused(WriteRefusal::TooManyConcurrentValues(3))]), answer);
+    let answer = [Effect::Ask(node(1)), Effect::Answer(Err(too_many.clone()))];
+    assert_eq!(effects([Attempt::Local(Err(too_many))]), answer);
+    assert_eq!(effects([Attempt::Remote(Err(WriteError::TooManyConcurrentValues { max: 3 }))]), answer);
 }
 
 #[test]
 fn without_candidates_the_answer_is_the_first_reason_that_one_gave() {
-    let last = |outcomes: [Outcome; 2]| effects(outcomes).pop().unwrap();
-    assert_eq!(last([NOT_SENT, NOT_SENT]), Effect::Answer(Err(CoordinateError::NoReplica)));
-    let full = || Outcome::Refused(WriteRefusal::InsufficientStorage);
-    assert_eq!(last([full(), NOT_SENT]), Effect::Answer(Err(CoordinateError::NoRoom)));
-    assert_eq!(last([NOT_SENT, full()]), Effect::Answer(Err(CoordinateError::NoRoom)));
-    assert!(CoordinateError::NoRoom.is_certainly_not_stored());
-    assert_eq!(Coordination::start(vec![], &[]).1, Effect::Answer(Err(CoordinateError::NoReplica)));
+    let last = |attempts: [Attempt; 2]| effects(attempts).pop().unwrap();
+    assert_eq!(last([NOT_SENT, NOT_SENT]), Effect::Answer(Err(WriteError::NoCoordinator)));
+    let full = || Attempt::Remote(Err(WriteError::InsufficientStorage(None)));
+    assert_eq!(last([full(), NOT_SENT]), Effect::Answer(Err(WriteError::InsufficientStorage(None))));
+    assert_eq!(last([NOT_SENT, full()]), Effect::Answer(Err(WriteError::InsufficientStorage(None))));
+    for gone in [WriteError::Stopping, WriteError::NotHere, WriteError::NoCoordinator] {
+        let answer = last([Attempt::Remote(Err(gone)), full()]);
+        assert_eq!(answer, Effect::Answer(Err(WriteError::InsufficientStorage(None))));
+    }
+    assert!(WriteError::InsufficientStorage(None).is_certainly_not_stored());
+    assert_eq!(Coordination::start(vec![], &[]).1, Effect::Answer(Err(WriteError::NoCoordinator)));
 }

@@ -2,8 +2,8 @@ use crate::ids::{NodeId, ShardIndex};
 use crate::layout::tests::{versions, versions_of};
 use crate::layout::{Layout, LayoutVersion, NodeProgress, Tracker};
 use crate::mutation::{Mutation, turn_on};
-use crate::replication::write::core::candidates;
-use crate::replication::write::plan::{PlanError, can_be_acknowledged, write_plan};
+use crate::replication::write::core::{candidates, reaches_write_quorum, write_plan};
+use crate::shard::WriteError;
 use crate::transport::LinkState;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,13 +17,13 @@ fn shard() -> ShardIndex {
 }
 
 #[test]
-fn nobody_takes_a_write_before_there_is_a_layout() {
+fn no_node_coordinates_a_write_before_there_is_a_layout() {
     let layout = Layout::new(Arc::new(LayoutVersion::empty()));
     let refused = write_plan(&layout, node(1), shard()).err();
-    assert_eq!(refused, Some(PlanError::NoLayout));
+    assert_eq!(refused, Some(WriteError::NoLayout));
 }
 
-/// A replica that has not heard of the new layout version knows only nodes 1 to 3, and would take the actors of nodes 4 and 5 for ended.
+/// A replica without the new layout version knows only nodes 1 to 3, and would take the actors of nodes 4 and 5 for ended ones.
 #[test]
 fn a_replica_that_is_still_receiving_a_shard_coordinates_no_write() {
     let versions = versions(&[&[1, 2, 3], &[3, 4, 5]]);
@@ -34,10 +34,10 @@ fn a_replica_that_is_still_receiving_a_shard_coordinates_no_write() {
     let layout = Layout::of(versions.clone(), BTreeMap::new(), 0);
     assert_eq!(coordinators(&layout), [1, 2, 3]);
     turn_on(Some(Mutation::ReceivingReplicaCoordinates));
-    assert_eq!(coordinators(&layout), [1, 2, 3, 4, 5], "the mistake is found");
+    assert_eq!(coordinators(&layout), [1, 2, 3, 4, 5], "the mutation is detected");
     turn_on(None);
     let asked = candidates(&layout, shard(), <[NodeId]>::to_vec);
-    assert_eq!(asked, [3, 4, 5, 1, 2].map(node), "another node may have heard already that reads have moved");
+    assert_eq!(asked, [3, 4, 5, 1, 2].map(node), "another node may already know that reads have moved");
 
     let synced = BTreeMap::from([(2, ShardIndex::all().collect())]);
     let tracker = Tracker { acked: 2, synced, ..Tracker::default() };
@@ -48,7 +48,7 @@ fn a_replica_that_is_still_receiving_a_shard_coordinates_no_write() {
     assert_eq!(candidates(&layout, shard(), <[NodeId]>::to_vec), [3, 4, 5].map(node));
 }
 
-/// A layout version retires once nobody writes by it. Whoever asked for the write may have hung up.
+/// A layout version retires once no write uses it. The client that held the layout may have hung up.
 #[test]
 fn a_plan_holds_its_layout() {
     let layout = Layout::of(versions(&[&[1, 2, 3]]), BTreeMap::new(), 0);
@@ -60,20 +60,17 @@ fn a_plan_holds_its_layout() {
     assert!(!used.is_held());
 }
 
-/// A write that one of two replicas stored alone would be refused, and reads of that replica would show it all the same.
+/// A write that one of two replicas stored alone would be refused, and reads of that replica would still return it.
 #[test]
 fn a_replica_that_reaches_too_few_others_coordinates_no_write() {
-    let plan = |copies: u8, nodes: &[u8]| {
+    let reaches = |copies: u8, nodes: &[u8], up: &[u8]| {
         let layout = Layout::of(versions_of(&[(copies, nodes)]), BTreeMap::new(), 0);
-        write_plan(&layout, node(1), shard()).unwrap()
-    };
-    let links = |up: &[u8]| {
         let link = |number: &u8| (node(*number), LinkState { is_up: true, ..LinkState::default() });
-        up.iter().map(link).collect::<BTreeMap<_, _>>()
+        reaches_write_quorum(&layout, node(1), shard(), &up.iter().map(link).collect())
     };
-    assert!(!can_be_acknowledged(&plan(2, &[1, 2]), node(1), &links(&[])));
-    assert!(can_be_acknowledged(&plan(2, &[1, 2]), node(1), &links(&[2])));
-    assert!(!can_be_acknowledged(&plan(4, &[1, 2, 3, 4]), node(1), &links(&[2])));
-    assert!(can_be_acknowledged(&plan(3, &[1, 2, 3]), node(1), &links(&[3])));
-    assert!(can_be_acknowledged(&plan(1, &[1]), node(1), &links(&[])));
+    assert!(!reaches(2, &[1, 2], &[]));
+    assert!(reaches(2, &[1, 2], &[2]));
+    assert!(!reaches(4, &[1, 2, 3, 4], &[2]));
+    assert!(reaches(3, &[1, 2, 3], &[3]));
+    assert!(reaches(1, &[1], &[]));
 }

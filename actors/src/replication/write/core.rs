@@ -1,73 +1,90 @@
-//! Which replica mints the dots of a write, and what becomes of the write if that one does not answer.
+//! Which replica coordinates a write, and what happens if it refuses or does not answer.
 //!
-//! A replica that certainly did nothing is followed by the next. One that may have done something is not: a second
-//! replica would mint a second dot for the same write, which the client would find as a conflict with itself.
+//! If a replica has certainly not applied the write, the next one is tried. If it may have, no other one is: a second replica would
+//! mint a second dot for the same write, and the client would find the write in conflict with itself.
 
 use crate::ids::{NodeId, ShardIndex};
 use crate::layout::Layout;
 use crate::mutation::{Mutation, is_on};
-use crate::replication::message::WriteRefusal;
-use crate::shard::WriteError;
-use crate::transport::RequestError;
-use std::collections::VecDeque;
+use crate::shard::{UnknownCause, WriteError, WriteErrorClass, WritePlan};
+use crate::transport::{LinkState, RequestError};
+use std::collections::{BTreeMap, VecDeque};
 
-/// What a replica said, or what became of the question.
+/// The result of asking one replica to coordinate a write.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Outcome {
-    /// This node's own shard answered.
-    Own(Result<(), WriteError>),
-    /// Another replica stored the writes as the layout asks for.
-    Stored,
-    /// Another replica refused.
-    Refused(WriteRefusal),
-    /// The question did not end in an answer.
+pub enum Attempt {
+    /// The answer of this node's own replica.
+    Local(Result<(), WriteError>),
+    /// The answer of another node's replica.
+    Remote(Result<(), WriteError>),
+    /// The request to another node got no answer.
     NoAnswer(RequestError),
 }
 
 /// What to do next.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect {
-    /// Have this replica coordinate the writes, and report the [`Outcome`]. Only one is asked at a time.
+    /// Ask this replica to coordinate the write, and report the [`Attempt`]. Only one is asked at a time.
     Ask(NodeId),
-    /// Answer the client. Nothing comes after it.
-    Answer(Result<(), CoordinateError>),
+    /// Answer the client. This is the last effect.
+    Answer(Result<(), WriteError>),
 }
 
-/// A write was not acknowledged.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum CoordinateError {
-    /// As the shard says.
-    #[error(transparent)]
-    Write(#[from] WriteError),
-    /// Nothing happened: a replica has no room.
-    #[error("a replica has no room left, nothing was stored: deletions still work")]
-    NoRoom,
-    /// Nothing happened: a replica cannot read its store.
-    #[error("a replica cannot read its store, nothing was stored")]
-    NotRead,
-    /// Nothing happened: no replica can be reached that takes writes and reaches enough of the others.
-    #[error("too few replicas of the item can be reached, nothing was stored: try again")]
-    NoReplica,
-    /// The write may or may not be kept.
-    #[error(
-        "the replica that coordinates the write did not say what became of it: the write may or may not be kept"
-    )]
-    Unknown,
+/// The search for the coordinator of one write.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Coordination {
+    candidates: VecDeque<NodeId>,
+    /// The answer if no candidate is left: the first specific reason that one gave.
+    refusal: WriteError,
 }
 
-impl CoordinateError {
-    /// Whether the error says that nothing happened.
-    pub fn is_certainly_not_stored(&self) -> bool {
-        match self {
-            CoordinateError::Write(error) => error.is_certainly_not_stored(),
-            CoordinateError::NoRoom | CoordinateError::NotRead | CoordinateError::NoReplica => true,
-            CoordinateError::Unknown => false,
+impl Coordination {
+    /// Starts with the first of the [`candidates`] that is in `readers`, the read set. The others come last: they refuse
+    /// ([`write_plan`]) unless they have learned before this node that reads have moved to them.
+    pub fn start(mut candidates: Vec<NodeId>, readers: &[NodeId]) -> (Coordination, Effect) {
+        candidates.sort_by_key(|candidate| !readers.contains(candidate));
+        let mut coordination =
+            Coordination { candidates: candidates.into(), refusal: WriteError::NoCoordinator };
+        let first = coordination.next();
+        (coordination, first)
+    }
+
+    /// Handles the result of the last [`Effect::Ask`].
+    pub fn step(&mut self, attempt: Attempt) -> Effect {
+        let error = match attempt {
+            Attempt::Local(Ok(())) | Attempt::Remote(Ok(())) => return Effect::Answer(Ok(())),
+            // For the client, a node that is stopping or has lost the shard is one more replica that cannot be reached.
+            Attempt::Remote(Err(WriteError::Stopping | WriteError::NotHere))
+            | Attempt::NoAnswer(RequestError::NotSent(_) | RequestError::Refused(_)) => {
+                WriteError::NoCoordinator
+            }
+            Attempt::Local(Err(error)) | Attempt::Remote(Err(error)) => error,
+            Attempt::NoAnswer(RequestError::Unknown(_)) if is_on(Mutation::SecondCoordinatorAfterSilence) => {
+                WriteError::NoCoordinator
+            }
+            Attempt::NoAnswer(RequestError::Unknown(_)) => WriteError::Unknown(UnknownCause::Remote),
+        };
+        match error.class() {
+            WriteErrorClass::CallerFault | WriteErrorClass::OutcomeUnknown => Effect::Answer(Err(error)),
+            WriteErrorClass::NotApplied => {
+                if self.refusal == WriteError::NoCoordinator {
+                    self.refusal = error;
+                }
+                self.next()
+            }
+        }
+    }
+
+    fn next(&mut self) -> Effect {
+        match self.candidates.pop_front() {
+            Some(node) => Effect::Ask(node),
+            None => Effect::Answer(Err(self.refusal.clone())),
         }
     }
 }
 
-/// Who may coordinate a write of `shard`: the replicas of the newest layout version, and behind them those that are read and lose the shard by
-/// it. `nearest` leaves out who cannot be reached, and sorts the others.
+/// The nodes that may coordinate a write to `shard`: the replicas of the newest layout version, followed by the members of the read set
+/// that lose the shard in that version. `nearest` drops unreachable nodes and sorts the rest.
 pub fn candidates(
     layout: &Layout,
     shard: ShardIndex,
@@ -83,72 +100,32 @@ pub fn candidates(
     candidates
 }
 
-/// One write looking for its coordinator.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Coordination {
-    candidates: VecDeque<NodeId>,
-    /// What to answer if no candidate is left.
-    refusal: CoordinateError,
+/// The plan of a write that `node` coordinates.
+///
+/// Only members of the read set mint dots, because every node has acknowledged the layout version that names them. A replica that
+/// did not know the minting node would find no owner for its actor, close the actor, and take its new values for dead.
+///
+/// # Errors
+/// [`WriteError::NoLayout`], or [`WriteError::NotHere`] if `node` is not in the read set.
+pub fn write_plan(layout: &Layout, node: NodeId, shard: ShardIndex) -> Result<WritePlan, WriteError> {
+    if !layout.is_assigned() {
+        return Err(WriteError::NoLayout);
+    }
+    let mints_early = is_on(Mutation::ReceivingReplicaCoordinates) && layout.is_holder(node, shard);
+    if !layout.read_set(shard).nodes.contains(&node) && !mints_early {
+        return Err(WriteError::NotHere);
+    }
+    Ok(WritePlan::new(layout.clone()))
 }
 
-impl Coordination {
-    /// Begins with the first of the [`candidates`]. `readers` are those that are read. Others refuse (`crate::replication::write::plan`), unless they have heard
-    /// before this node that reads have moved to them.
-    pub fn start(mut candidates: Vec<NodeId>, readers: &[NodeId]) -> (Coordination, Effect) {
-        candidates.sort_by_key(|candidate| !readers.contains(candidate));
-        let mut coordination =
-            Coordination { candidates: candidates.into(), refusal: CoordinateError::NoReplica };
-        let first = coordination.next();
-        (coordination, first)
-    }
-
-    /// What follows from a candidate's answer.
-    pub fn step(&mut self, outcome: Outcome) -> Effect {
-        match outcome {
-            Outcome::Own(Ok(())) | Outcome::Stored => Effect::Answer(Ok(())),
-            Outcome::Own(Err(error)) if error.is_the_replicas() => self.next_unless(error.into()),
-            Outcome::Own(Err(error)) => Effect::Answer(Err(error.into())),
-            Outcome::Refused(refusal) => self.refused(refusal),
-            Outcome::NoAnswer(RequestError::NotSent(_) | RequestError::Refused(_)) => self.next(),
-            Outcome::NoAnswer(RequestError::Unknown(_)) if is_on(Mutation::SecondCoordinatorAfterSilence) => {
-                self.next()
-            }
-            Outcome::NoAnswer(RequestError::Unknown(_)) => Effect::Answer(Err(CoordinateError::Unknown)),
-        }
-    }
-
-    fn refused(&mut self, refusal: WriteRefusal) -> Effect {
-        let limit = |max: u64| usize::try_from(max).unwrap_or(usize::MAX);
-        let error = match refusal {
-            WriteRefusal::TooManyConcurrentValues(max) => {
-                WriteError::TooManyConcurrentValues { max: limit(max) }
-            }
-            WriteRefusal::TooManyConcurrentBytes(max) => {
-                WriteError::TooManyConcurrentBytes { bytes_max: limit(max) }
-            }
-            WriteRefusal::BatchTooLarge(max) => WriteError::BatchTooLarge { bytes_max: limit(max) },
-            WriteRefusal::QuotaExceeded(quota) => quota.into(),
-            WriteRefusal::InsufficientStorage => return self.next_unless(CoordinateError::NoRoom),
-            WriteRefusal::NotRead => return self.next_unless(CoordinateError::NotRead),
-            WriteRefusal::Overloaded => return self.next_unless(WriteError::Overloaded.into()),
-            WriteRefusal::Stopping | WriteRefusal::NotCoordinator => return self.next(),
-            WriteRefusal::Unknown => return Effect::Answer(Err(CoordinateError::Unknown)),
-        };
-        Effect::Answer(Err(error.into()))
-    }
-
-    /// The next candidate. Without one, the answer is what the first candidate that said something gave as its reason.
-    fn next_unless(&mut self, refusal: CoordinateError) -> Effect {
-        if self.refusal == CoordinateError::NoReplica {
-            self.refusal = refusal;
-        }
-        self.next()
-    }
-
-    fn next(&mut self) -> Effect {
-        match self.candidates.pop_front() {
-            Some(node) => Effect::Ask(node),
-            None => Effect::Answer(Err(self.refusal.clone())),
-        }
-    }
+/// Whether `node` has links to a write quorum of every live layout version. Without them the write would fail after it was stored
+/// here, and reads that need fewer replicas would still return it.
+pub fn reaches_write_quorum(
+    layout: &Layout,
+    node: NodeId,
+    shard: ShardIndex,
+    links: &BTreeMap<NodeId, LinkState>,
+) -> bool {
+    let is_up = |replica: &&NodeId| **replica == node || links.get(replica).is_some_and(|link| link.is_up);
+    layout.write_sets(shard).iter().all(|set| set.nodes.iter().filter(is_up).count() >= set.write_quorum)
 }

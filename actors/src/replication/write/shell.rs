@@ -1,19 +1,26 @@
-//! Writes as any node takes them: each by itself, and batches over many shards.
+//! Writes as any node accepts them: to one shard, or in batches over many shards.
 
+use super::core::{Attempt, Coordination, Effect, candidates, reaches_write_quorum, write_plan};
 use crate::ids::{NodeId, ShardIndex};
 use crate::layout::Layout;
 use crate::limits::COORDINATE_TIMEOUT_S;
-use crate::replication::message::{Message, WireWrite, WriteAnswer, WriteRefusal};
+use crate::replication::message::{Message, WireWrite, WriteAnswer};
 use crate::replication::router::Router;
-use crate::replication::write::core::{CoordinateError, Coordination, Effect, Outcome, candidates};
-use crate::replication::write::plan::{can_be_acknowledged, write_plan};
-use crate::shard::{BatchPart, ItemWrite, WriteError, WritePlan};
+use crate::shard::{BatchPart, ItemWrite, UnknownCause, WriteError, WritePlan};
 use crate::store::totals::Growth;
-use crate::transport::{Link, Subsystem};
+use crate::transport::{Link, RequestError, Subsystem};
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
 use std::sync::Arc;
 use std::time::Duration;
+
+/// What a coordinator does with a write.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum WriteMode {
+    Commit,
+    /// Store nothing, and report whether the write would be refused and how much of the quota it needs.
+    DryRun,
+}
 
 /// Routes writes to their coordinators.
 pub(crate) struct Writer<'r> {
@@ -28,182 +35,161 @@ impl<'r> Writer<'r> {
     /// Writes items of one shard in one transaction, at whichever replica can coordinate them.
     ///
     /// # Errors
-    /// [`CoordinateError`] says what may have happened.
+    /// [`WriteError`].
     pub(crate) async fn write(
         &self,
         layout: &Layout,
         shard: ShardIndex,
         writes: Arc<Vec<ItemWrite>>,
-    ) -> Result<(), CoordinateError> {
-        self.coordinate(layout, BatchPart { shard, writes }, None).await
+    ) -> Result<(), WriteError> {
+        self.coordinate(layout, BatchPart { shard, writes }, WriteMode::Commit, None).await.map(drop)
     }
 
-    /// Writes the parts of one client's batch, each as [`Writer::write`] does. What became of each, in no order.
+    /// Writes each part of one client's batch as [`Writer::write`] does. Returns the outcomes in no particular order.
     ///
-    /// This node's shards take theirs together, and answer together: what a part costs beside its shard's work is little.
+    /// The parts that this node coordinates go to their shards together and are answered together, which keeps the cost per part low.
     pub(crate) async fn write_all(
         &self,
         layout: &Layout,
         parts: Vec<BatchPart>,
-    ) -> Vec<Result<(), CoordinateError>> {
-        let (mut here, mut elsewhere) = (Vec::with_capacity(parts.len()), Vec::new());
-        for part in parts {
-            match self.plan_here(layout, part.shard) {
-                Some(plan) => here.push((part, plan)),
-                None => elsewhere.push(self.coordinate(layout, part, None)),
-            }
-        }
-        let of_here: Vec<BatchPart> = here.iter().map(|(part, _)| part.clone()).collect();
-        let (written, mut outcomes) = join(self.router.shards().write_all(here), join_all(elsewhere)).await;
-        let mut refused = Vec::new();
-        for (outcome, part) in written.into_iter().zip(of_here) {
+    ) -> Vec<Result<(), WriteError>> {
+        let commit =
+            async |part, refusal| self.coordinate(layout, part, WriteMode::Commit, refusal).await.map(drop);
+        let (here, elsewhere): (Vec<_>, Vec<_>) =
+            parts.into_iter().partition(|part| self.is_first_coordinator(layout, part.shard));
+        let (written, mut outcomes) = join(
+            self.router.shards().write_all(&here, WritePlan::new(layout.clone())),
+            join_all(elsewhere.into_iter().map(|part| commit(part, None))),
+        )
+        .await;
+        let mut retries = Vec::new();
+        for (outcome, part) in written.into_iter().zip(here) {
             match outcome {
                 Ok(()) => outcomes.push(Ok(())),
-                Err(error) => refused.push(self.after_this_node(layout, part, error)),
+                Err(error) => retries.push(commit(part, Some(error))),
             }
         }
-        outcomes.extend(join_all(refused).await);
+        outcomes.extend(join_all(retries).await);
         outcomes
     }
 
-    /// Whether any part of a batch would be refused as things stand, or all of them together exceed the bucket's quota. New items of a
-    /// bucket without a quota are not refused: snapshots say so, and save the way to their shards and back.
+    /// A dry run of a batch: fails if any part would be refused, or if all parts together exceed the bucket's quota. A part that only
+    /// creates one item in a bucket without a quota is checked against a snapshot, which saves a round trip to its shard.
     ///
     /// # Errors
     /// As [`Writer::write`].
-    pub(crate) async fn check_all(
-        &self,
-        layout: &Layout,
-        parts: &[BatchPart],
-    ) -> Result<(), CoordinateError> {
-        let single = |part: &&BatchPart| {
+    pub(crate) async fn check_all(&self, layout: &Layout, parts: &[BatchPart]) -> Result<(), WriteError> {
+        let shards = self.router.shards();
+        let is_single = |part: &&BatchPart| {
             part.writes.len() == 1 && layout.replicas(part.shard).contains(&self.router.node())
         };
-        let (single, mut asked): (Vec<_>, Vec<_>) = parts.iter().partition(single);
-        let are_new = self.router.shards().take_as_new(single.iter().map(|part| &part.writes[0]));
-        asked.extend(single.into_iter().zip(are_new).filter(|(_, is_new)| !is_new).map(|(part, _)| part));
-        let mut growths = vec![Growth::default(); asked.len()];
-        let checks = asked
-            .into_iter()
-            .zip(&mut growths)
-            .map(|(part, growth)| self.coordinate(layout, part.clone(), Some(growth)));
-        join_all(checks).await.into_iter().collect::<Result<(), _>>()?;
-        let Some(room) = parts.first().and_then(|part| self.router.shards().room_of(&part.writes)) else {
-            return Ok(());
-        };
-        // Parts commit in any order, or fail: one that shrinks makes no room for the others.
-        let growths = growths.into_iter().map(|growth| Growth { bytes: growth.bytes.max(0), ..growth });
-        Ok(room.check(growths.fold(Growth::default(), Growth::and)).map_err(WriteError::from)?)
-    }
-
-    /// The plan of a write that this node is the first to coordinate, and can at once.
-    fn plan_here(&self, layout: &Layout, shard: ShardIndex) -> Option<WritePlan> {
-        let node = self.router.node();
-        // As `Coordination::start` has it: this node is the nearest one.
-        let is_first = layout.replicas(shard).contains(&node) && layout.read_set(shard).nodes.contains(&node);
-        if !is_first || !self.router.shards().is_looked_through(shard) {
-            return None;
+        let (single, mut checked): (Vec<_>, Vec<_>) = parts.iter().partition(is_single);
+        let skips = shards.can_skip_check(single.iter().map(|part| &part.writes[0]));
+        checked.extend(single.into_iter().zip(skips).filter(|(_, skips)| !skips).map(|(part, _)| part));
+        let checks =
+            checked.into_iter().map(|part| self.coordinate(layout, part.clone(), WriteMode::DryRun, None));
+        let mut total = Growth::default();
+        for growth in join_all(checks).await {
+            // Parts commit in any order, or fail. So a part that shrinks frees no quota for the others.
+            let growth = growth?;
+            total = total.and(Growth { bytes: growth.bytes.max(0), ..growth });
         }
-        write_plan(layout, node, shard).ok().filter(|plan| self.reaches_enough(plan))
+        match parts.first().and_then(|part| shards.quota_of(&part.writes)) {
+            Some(quota) => Ok(quota.check(total)?),
+            None => Ok(()),
+        }
     }
 
-    fn reaches_enough(&self, plan: &WritePlan) -> bool {
+    /// Whether [`Coordination::start`] would ask this node first, and this node can coordinate without waiting.
+    fn is_first_coordinator(&self, layout: &Layout, shard: ShardIndex) -> bool {
         let node = self.router.node();
-        plan.is_sole_replica(node) || can_be_acknowledged(plan, node, &self.router.peers().links())
+        layout.replicas(shard).contains(&node)
+            && layout.read_set(shard).nodes.contains(&node)
+            && self.router.shards().is_verified(shard)
+            && self.has_quorum(layout, shard)
     }
 
-    /// With `check` nothing is written, and it receives what the part needs of the quota.
+    /// Asks the candidates in turn. `local_refusal` is this node's answer if it was the first candidate and has been asked already.
     async fn coordinate(
         &self,
         layout: &Layout,
         part: BatchPart,
-        check: Option<&mut Growth>,
-    ) -> Result<(), CoordinateError> {
-        let (coordination, first) = self.coordination(layout, part.shard);
-        self.go_on(layout, part, check, coordination, first).await
-    }
-
-    /// This node was the first to be asked, and refused.
-    async fn after_this_node(
-        &self,
-        layout: &Layout,
-        part: BatchPart,
-        error: WriteError,
-    ) -> Result<(), CoordinateError> {
-        let (mut coordination, _) = self.coordination(layout, part.shard);
-        let next = coordination.step(Outcome::Own(Err(error)));
-        self.go_on(layout, part, None, coordination, next).await
-    }
-
-    fn coordination(&self, layout: &Layout, shard: ShardIndex) -> (Coordination, Effect) {
-        let candidates = candidates(layout, shard, |nodes| self.router.nearest(nodes));
-        Coordination::start(candidates, &layout.read_set(shard).nodes)
-    }
-
-    async fn go_on(
-        &self,
-        layout: &Layout,
-        part: BatchPart,
-        mut check: Option<&mut Growth>,
-        mut coordination: Coordination,
-        mut effect: Effect,
-    ) -> Result<(), CoordinateError> {
-        let mut body = None;
+        mode: WriteMode,
+        local_refusal: Option<WriteError>,
+    ) -> Result<Growth, WriteError> {
+        if !layout.is_assigned() {
+            return Err(WriteError::NoLayout);
+        }
+        let candidates = candidates(layout, part.shard, |nodes| self.router.nearest(nodes));
+        let (mut coordination, mut effect) =
+            Coordination::start(candidates, &layout.read_set(part.shard).nodes);
+        if let Some(error) = local_refusal {
+            effect = coordination.step(Attempt::Local(Err(error)));
+        }
+        let (mut body, mut growth) = (None, Growth::default());
         loop {
-            let node = match effect {
-                Effect::Ask(node) => node,
+            let attempt = match effect {
+                Effect::Ask(node) if node == self.router.node() => {
+                    let outcome = self.write_here(layout, part.clone(), mode).await;
+                    Attempt::Local(outcome.map(|needed| growth = needed))
+                }
+                Effect::Ask(node) => {
+                    let body = body.get_or_insert_with(|| encode_request(layout, &part.writes, mode));
+                    match self.write_at(node, body.clone()).await {
+                        Ok(outcome) => Attempt::Remote(outcome.map(|needed| growth = needed)),
+                        Err(error) => Attempt::NoAnswer(error),
+                    }
+                }
                 Effect::Answer(outcome) => {
                     self.router.counts().written(&outcome);
-                    return outcome;
+                    return outcome.map(|()| growth);
                 }
             };
-            let outcome = if node == self.router.node() {
-                self.write_here(layout, part.clone(), check.as_deref_mut()).await
-            } else {
-                let body = body.get_or_insert_with(|| coordinate_body(layout, &part.writes, check.is_some()));
-                self.write_at(node, body.clone(), check.as_deref_mut()).await
-            };
-            effect = coordination.step(outcome);
+            effect = coordination.step(attempt);
         }
     }
 
-    async fn write_here(&self, layout: &Layout, part: BatchPart, check: Option<&mut Growth>) -> Outcome {
-        let BatchPart { shard, writes } = part;
-        // A layout that does not give this node the shard does not name it as a candidate.
-        let plan =
-            write_plan(layout, self.router.node(), shard).ok().filter(|plan| self.reaches_enough(plan));
-        let Some(plan) = plan else { return Outcome::Refused(WriteRefusal::NotCoordinator) };
-        let shards = self.router.shards();
-        Outcome::Own(if let Some(check) = check {
-            shards.check(shard, writes, plan).await.map(|growth| *check = growth)
-        } else {
-            shards.write(shard, writes, plan).await
-        })
-    }
-
-    async fn write_at(&self, node: NodeId, body: Bytes, check: Option<&mut Growth>) -> Outcome {
+    async fn write_at(&self, node: NodeId, body: Bytes) -> Result<Result<Growth, WriteError>, RequestError> {
         let deadline = Duration::from_secs(COORDINATE_TIMEOUT_S);
         let answer = self.router.peers().request(node, Link::Request, Subsystem::Replication, body, deadline);
-        match answer.await.map(|answer| WriteAnswer::decode(&answer)) {
-            Ok(Ok(WriteAnswer::Stored)) => Outcome::Stored,
-            Ok(Ok(WriteAnswer::Fits(growth))) => match check {
-                Some(check) => {
-                    *check = growth;
-                    Outcome::Stored
-                }
-                None => Outcome::Refused(WriteRefusal::Unknown),
-            },
-            Ok(Ok(WriteAnswer::Refused(refusal))) => Outcome::Refused(refusal),
-            Ok(Err(_)) => Outcome::Refused(WriteRefusal::Unknown),
-            Err(error) => Outcome::NoAnswer(error),
+        let answer = WriteAnswer::decode(&answer.await?);
+        Ok(answer.map_or(Err(WriteError::Unknown(UnknownCause::Remote)), |answer| answer.0))
+    }
+
+    /// Coordinates a write at this node's replica, for this node's gateway or for another node's. Only a dry run returns a
+    /// growth other than zero.
+    pub(crate) async fn write_here(
+        &self,
+        layout: &Layout,
+        part: BatchPart,
+        mode: WriteMode,
+    ) -> Result<Growth, WriteError> {
+        let BatchPart { shard, writes } = part;
+        let plan =
+            write_plan(layout, self.router.node(), shard).ok().filter(|_| self.has_quorum(layout, shard));
+        let plan = plan.ok_or(WriteError::NoCoordinator)?;
+        match mode {
+            WriteMode::Commit => {
+                self.router.shards().write(shard, writes, plan).await.map(|()| Growth::default())
+            }
+            WriteMode::DryRun => self.router.shards().check(shard, writes, plan).await,
         }
+    }
+
+    /// A sole replica does not need to consult the links.
+    fn has_quorum(&self, layout: &Layout, shard: ShardIndex) -> bool {
+        let node = self.router.node();
+        layout.is_sole_holder(node, shard)
+            || reaches_write_quorum(layout, node, shard, &self.router.peers().links())
     }
 }
 
-fn coordinate_body(layout: &Layout, writes: &[ItemWrite], is_check: bool) -> Bytes {
+fn encode_request(layout: &Layout, writes: &[ItemWrite], mode: WriteMode) -> Bytes {
     let version = layout.version().number;
     let writes = writes.iter().map(WireWrite::of).collect();
-    let message =
-        if is_check { Message::Check { version, writes } } else { Message::Coordinate { version, writes } };
+    let message = match mode {
+        WriteMode::Commit => Message::Coordinate { version, writes },
+        WriteMode::DryRun => Message::Check { version, writes },
+    };
     message.encode().into()
 }

@@ -1,4 +1,4 @@
-//! What a request may take, and what it costs to find out.
+//! The limits on a request, and the cost of checking them.
 
 use super::writes::{batch, item_write};
 use super::*;
@@ -7,13 +7,13 @@ use crate::limits::{BATCH_BYTES_MAX, SHARD_BYTES_IN_FLIGHT_MAX};
 const MIB: usize = 1 << 20;
 static LARGE: [u8; MIB] = [7; MIB];
 
-/// A shard that lets one item hold so many bytes.
+/// A shard with this limit on the bytes of one item.
 fn shard_with(item_bytes_max: usize) -> ShardCore {
     let limits = ShardLimits { item_bytes_max, ..ShardLimits::default() };
     ShardCore::open(index(), NODE, None, Epoch(1), limits, FENCE, [7; 32])
 }
 
-/// What staging says, and which keys it read.
+/// The result of staging, and the keys that it read.
 fn stage(shard: &mut ShardCore, request: Request) -> (Result<Staged, WriteError>, Vec<String>) {
     let mut read = Vec::new();
     let Request { writes, stored, plan, .. } = request;
@@ -28,7 +28,8 @@ fn refusal(request: u64, error: WriteError) -> Vec<Effect> {
     vec![Effect::Answer { request: RequestId(request), outcome: Err(error) }]
 }
 
-/// 200 kB that named one item of 1 MiB 10,000 times had it loaded 10,000 times, before any limit was looked at.
+/// Regression: a request of 200 kB that named one item of 1 MiB 10,000 times loaded it 10,000 times before any limit
+/// was checked.
 #[test]
 fn an_item_is_read_once_however_often_a_request_names_it() {
     let mut shard = shard_with(MIB);
@@ -45,12 +46,12 @@ fn nothing_is_read_after_the_first_refusal() {
     let none = Context::empty();
     let names: Vec<_> = ["a", "b", "b", "b", "c"].map(|key| (key, &none, b"v".as_slice())).to_vec();
     let (staged, read) = stage(&mut shard, batch(1, &names));
-    assert_eq!(staged, Err(WriteError::TooManyConcurrentValues { max: 2 }));
+    assert_eq!(staged.err(), Some(WriteError::TooManyConcurrentValues { max: 2 }));
     assert_eq!(read, ["a", "b"]);
 }
 
 #[test]
-fn an_item_is_not_read_while_a_batch_of_it_is_under_way() {
+fn an_item_is_not_read_while_a_batch_of_it_is_in_flight() {
     let mut shard = shard();
     let none = Context::empty();
     let reads = |shard: &mut ShardCore| stage(shard, write(9, "k", &none, b"c", None)).1.len();
@@ -67,7 +68,7 @@ fn a_batch_is_checked_as_it_would_be_written() {
     let mut shard = shard();
     let none = Context::empty();
     let check = |shard: &mut ShardCore, writes: &[ItemWrite]| {
-        shard.check(NOW, writes, &WritePlan::sole_replica(NODE), &mut |_| Ok(None)).map(drop)
+        shard.check(NOW, writes, &sole_plan(), &mut |_| Ok(None)).map(drop)
     };
     let adding = |count: usize| vec![item_write("k", &none, b"v"); count];
     assert_eq!(check(&mut shard, &adding(2)), Ok(()));
@@ -76,7 +77,7 @@ fn a_batch_is_checked_as_it_would_be_written() {
     let full = stored_item(&shard.feed(NOW, write(2, "k", &none, b"b", None)));
     assert_eq!(check(&mut shard, &adding(1)), Err(WriteError::TooManyConcurrentValues { max: 2 }));
 
-    // The first write covers both values, and makes room for the second.
+    // The first write covers both values, so the second one fits.
     let covering = [item_write("k", &full.token_context(), b"c"), item_write("k", &none, b"d")];
     assert_eq!(check(&mut shard, &covering), Ok(()));
     let request = Request { writes: covering.to_vec(), ..write(3, "k", &none, b"", None) };
@@ -94,7 +95,7 @@ fn concurrent_values_of_too_many_bytes_are_refused_and_a_single_one_never_is() {
     shard.feed(NOW, write(4, "k", &none, b"more", None));
     assert_eq!(shard.feed(NOW, write(5, "k", &none, b"x", None)), refusal(5, too_many));
     let merged = stored_item(&shard.feed(NOW, write(6, "k", &small.token_context(), b"1234", None)));
-    assert_eq!(values(&merged), [b"more", b"1234"], "what the token covers makes room");
+    assert_eq!(values(&merged), [b"more", b"1234"], "covered values do not count");
 }
 
 #[test]
@@ -105,14 +106,14 @@ fn a_batch_of_more_bytes_than_are_held_at_once_is_refused_and_one_item_is_not() 
     let keys: Vec<_> = (0..=count).map(|number| format!("{number:04}")).collect();
     let writes: Vec<_> = keys.iter().map(|key| (key.as_str(), &none, LARGE.as_slice())).collect();
     let (staged, read) = stage(&mut shard, batch(1, &writes));
-    assert_eq!(staged, Err(WriteError::BatchTooLarge { bytes_max: BATCH_BYTES_MAX }));
+    assert_eq!(staged.err(), Some(WriteError::BatchTooLarge { bytes_max: BATCH_BYTES_MAX }));
     assert_eq!(read.len(), count);
     let (staged, _) = stage(&mut shard, batch(2, &vec![("k", &none, LARGE.as_slice()); count + 1]));
     assert!(staged.is_ok_and(|staged| staged.bytes() > BATCH_BYTES_MAX));
 }
 
 #[test]
-fn what_a_shard_has_on_its_way_to_the_disk_is_bounded_in_bytes() {
+fn the_bytes_that_a_shard_has_in_flight_are_bounded() {
     let mut shard = shard_with(MIB);
     let none = Context::empty();
     let put = |shard: &mut ShardCore, number: usize| {
@@ -132,15 +133,15 @@ fn what_a_shard_has_on_its_way_to_the_disk_is_bounded_in_bytes() {
     let keys: Vec<_> = (0..=fits).map(|number| format!("{number:04}")).collect();
     let larger: Vec<_> = keys.iter().map(|key| (key.as_str(), &none, LARGE.as_slice())).collect();
     let covered = shard.feed(NOW, batch(90, &larger));
-    assert!(matches!(covered[0], Effect::Persist { .. }), "by itself it is let in");
+    assert!(matches!(covered[0], Effect::Persist { .. }), "it is admitted if nothing else is in flight");
     assert_eq!(shard.feed(NOW, write(91, "k", &none, b"v", None)), refusal(91, WriteError::Overloaded));
 }
 
-/// A new state was copied for the overlay, for the lane, and for each other replica.
+/// Regression: a new state was copied for the overlay, for the lane, and for each other replica.
 #[test]
-fn a_new_state_is_made_once_for_everybody() {
+fn a_new_state_is_encoded_once_for_the_lane_and_all_peers() {
     let mut shard = shard();
-    let plan = WritePlan::majority_of(&[NODE, NodeId([2; 32]), NodeId([3; 32])]);
+    let plan = replicated_plan();
     let effects = shard.feed(NOW, Request { plan, ..write(1, "k", &Context::empty(), &LARGE, None) });
     let bytes = |writes: &[Write]| match &writes[0] {
         Write::PutItem { row, .. } => row.item().as_ptr(),

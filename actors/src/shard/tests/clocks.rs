@@ -12,7 +12,7 @@ const C: NodeId = NodeId([3; 32]);
 const OWN: ActorId = ActorId(1);
 const OF_B: ActorId = ActorId(2);
 const OF_C: ActorId = ActorId(3);
-/// Of nobody any more.
+/// An actor that no replica mints under any more.
 const ENDED: ActorId = ActorId(9);
 
 fn clock() -> ShardClock {
@@ -41,49 +41,50 @@ fn round_now(clock: &mut ShardClock, side: PeerSide) {
 fn a_round_raises_the_clock_to_what_the_peer_had_committed() {
     let mut clock = clock();
     round_now(&mut clock, side(B, OF_B, 7));
-    assert!(clock.has_more_to_store());
+    assert!(clock.is_dirty());
     assert_eq!(clock.for_row().time_of(OF_B), 7);
-    assert!(!clock.has_more_to_store());
+    assert!(!clock.is_dirty());
     round_now(&mut clock, side(B, OF_B, 5));
-    assert!(!clock.has_more_to_store());
-    assert_eq!(clock.shown().time_of(OF_B), 7);
+    assert!(!clock.is_dirty());
+    assert_eq!(clock.advertised().time_of(OF_B), 7);
 }
 
 #[test]
 fn the_own_entry_is_what_is_committed() {
     let mut clock = clock();
-    assert_eq!(clock.shown().time_of(OWN), 0);
+    assert_eq!(clock.advertised().time_of(OWN), 0);
     clock.committed_up_to(4);
-    assert_eq!(clock.shown().time_of(OWN), 4);
+    assert_eq!(clock.advertised().time_of(OWN), 4);
     assert_eq!(clock.known(9).time_of(OWN), 9, "what was minted is in a row or on its way to one");
     assert_eq!(clock.strips_by().time_of(OWN), 0, "it is not stored");
     assert_eq!(clock.for_row().time_of(OWN), 4);
     assert_eq!(clock.strips_by().time_of(OWN), 4);
 }
 
-/// Two rounds with each of the others: the first tells that the actor is none of theirs, the second brings what they have.
+/// It takes two rounds with each other replica: the first shows that it does not own the actor, the second brings its
+/// values.
 #[test]
-fn an_actor_under_which_nobody_mints_is_closed_after_another_round_with_everybody() {
+fn an_ended_actor_is_closed_after_a_second_round_with_every_replica() {
     let mut clock = clock();
-    clock.sighted(ENDED);
+    clock.observe(ENDED);
     let rounds = [side(B, OF_B, 1), side(C, OF_C, 1), side(B, OF_B, 1), side(C, OF_C, 1)];
     for side in rounds {
-        assert_eq!(clock.shown().time_of(ENDED), 0);
+        assert_eq!(clock.advertised().time_of(ENDED), 0);
         round_now(&mut clock, side);
     }
-    assert_eq!(clock.shown().time_of(ENDED), CLOSED);
-    assert_eq!(clock.shown().time_of(OF_B), 1);
+    assert_eq!(clock.advertised().time_of(ENDED), CLOSED);
+    assert_eq!(clock.advertised().time_of(OF_B), 1);
 }
 
 #[test]
-fn an_actor_under_which_somebody_mints_is_never_closed() {
+fn an_actor_that_a_replica_still_uses_is_never_closed() {
     let mut clock = clock();
-    clock.sighted(OF_B);
+    clock.observe(OF_B);
     for _ in 0..9 {
         round_now(&mut clock, side(B, OF_B, 1));
         round_now(&mut clock, side(C, OF_C, 1));
     }
-    assert_eq!(clock.shown().time_of(OF_B), 1);
+    assert_eq!(clock.advertised().time_of(OF_B), 1);
 }
 
 #[test]
@@ -91,21 +92,21 @@ fn a_round_that_began_before_the_end_of_an_actor_does_not_count() {
     let mut clock = ShardClock::open(Context::empty(), OWN, 5, &[]);
     let early = clock.moment();
     clock.actor_begins(ActorId(4));
-    assert_eq!(clock.shown().time_of(OWN), 5);
+    assert_eq!(clock.advertised().time_of(OWN), 5);
     round(&mut clock, early, side(B, OF_B, 1));
     round_now(&mut clock, side(C, OF_C, 1));
-    assert_eq!(clock.shown().time_of(OWN), 5);
+    assert_eq!(clock.advertised().time_of(OWN), 5);
     round_now(&mut clock, side(B, OF_B, 1));
-    assert_eq!(clock.shown().time_of(OWN), CLOSED);
+    assert_eq!(clock.advertised().time_of(OWN), CLOSED);
 }
 
 #[test]
-fn a_replica_that_lacks_something_closes_no_actor() {
+fn a_round_with_an_incomplete_replica_closes_no_actor() {
     let closed = || {
         let mut clock = ShardClock::open(Context::empty(), OWN, 0, &[ENDED]);
         round_now(&mut clock, PeerSide { is_complete: false, ..side(B, OF_B, 1) });
         round_now(&mut clock, side(C, OF_C, 1));
-        clock.shown().time_of(ENDED) == CLOSED
+        clock.advertised().time_of(ENDED) == CLOSED
     };
     assert!(!closed());
     turn_on(Some(Mutation::IncompleteReplicaClosesActors));
@@ -121,9 +122,9 @@ fn an_actor_is_closed_by_no_round_that_missed_values_of_it() {
         let early = RoundEnd { under_way: [ENDED].into(), ..end(clock.moment(), side(B, OF_B, 1)) };
         clock.round_is_stored(&early);
         round_now(&mut clock, side(C, OF_C, 1));
-        let is_early = clock.shown().time_of(ENDED) == CLOSED;
+        let is_early = clock.advertised().time_of(ENDED) == CLOSED;
         round_now(&mut clock, side(B, OF_B, 1));
-        assert_eq!(clock.shown().time_of(ENDED), CLOSED, "the values have arrived");
+        assert_eq!(clock.advertised().time_of(ENDED), CLOSED, "the values have arrived");
         is_early
     };
     assert!(!closed());
@@ -133,39 +134,40 @@ fn an_actor_is_closed_by_no_round_that_missed_values_of_it() {
     assert!(is_found);
 }
 
-/// A replica asks, gets a value, and its question arrives: it shows a store without that value.
+/// A replica sends a request and then receives a value. Its request describes a store without that value.
 #[test]
-fn a_question_raises_the_clock_and_closes_nothing() {
+fn a_request_of_a_peer_raises_the_clock_and_closes_nothing() {
     let mut clock = ShardClock::open(Context::empty(), OWN, 0, &[ENDED]);
     for side in [side(B, OF_B, 4), side(C, OF_C, 1)] {
         let end = end(clock.moment(), side);
         clock.round_is_stored(&RoundEnd { is_answer: false, ..end });
     }
-    assert_eq!(clock.shown().time_of(OF_B), 4);
-    assert_eq!(clock.shown().time_of(ENDED), 0);
+    assert_eq!(clock.advertised().time_of(OF_B), 4);
+    assert_eq!(clock.advertised().time_of(ENDED), 0);
 }
 
 #[test]
 fn a_sole_replica_closes_what_has_ended() {
     let mut clock = ShardClock::open(Context::empty(), OWN, 0, &[ENDED]);
-    clock.sighted(OF_B);
-    clock.is_sole_replica();
+    clock.observe(OF_B);
+    clock.close_ended_actors();
     assert_eq!(clock.strips_by().time_of(ENDED), CLOSED);
     assert_eq!(clock.strips_by().time_of(OF_B), 0, "B may be a replica again, in a version that comes later");
 }
 
-/// The rows went with the copy: a clock that covers them in the next one would declare every other replica's values dead.
+/// The rows were removed with the copy. If the next copy's clock covered them, it would declare the other replicas'
+/// values dead.
 #[test]
-fn what_is_learned_late_of_a_removed_copy_does_not_count_for_the_next_one() {
+fn a_round_with_a_removed_copy_does_not_count_for_the_next_copy() {
     let mut clock = clock();
     round_now(&mut clock, side(B, OF_B, 7));
     let began = clock.moment();
-    clock.begin_anew(ActorId(4));
+    clock.reset(ActorId(4));
     assert!(!clock.is_of_this_copy(began), "it was with the copy before");
-    assert_eq!(clock.shown(), Context::empty());
+    assert_eq!(clock.advertised(), Context::empty());
     assert!(clock.is_of_this_copy(clock.moment()));
     round_now(&mut clock, side(B, OF_B, 8));
-    assert_eq!(clock.shown().time_of(OF_B), 8);
+    assert_eq!(clock.advertised().time_of(OF_B), 8);
 }
 
 #[test]
@@ -175,5 +177,5 @@ fn crashes_of_a_replica_leave_nothing_in_the_clock_of_an_idle_shard() {
         round_now(&mut clock, side(B, ActorId(100 + crash), 0));
         round_now(&mut clock, side(C, OF_C, 0));
     }
-    assert_eq!(clock.shown(), Context::empty());
+    assert_eq!(clock.advertised(), Context::empty());
 }

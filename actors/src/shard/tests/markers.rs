@@ -1,4 +1,4 @@
-//! Readers who come back to a replica with a marker, and what of its rows they are shown.
+//! Which rows a replica returns to a reader that comes back with a marker.
 
 use super::*;
 use crate::causality::SeenMarker;
@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const THEIRS: ActorId = ActorId(77);
 
-/// A replica, and what is on its disk: all that it was told so far.
+/// A replica and its disk, which commits every batch at once.
 #[derive(Clone)]
 struct Replica {
     core: ShardCore,
@@ -28,7 +28,7 @@ impl Replica {
         Replica { core: open(None, 1), rows, history, meta, epoch: 1 }
     }
 
-    /// It stops and starts again, cleanly if the epoch is the same.
+    /// Restarts the replica, cleanly if the epoch is the same.
     fn restart(&mut self, epoch: u64) {
         self.epoch = epoch;
         self.core = open(self.meta.clone(), epoch);
@@ -41,7 +41,7 @@ impl Replica {
         self.commit(effects);
     }
 
-    /// Takes in what another replica holds of an item.
+    /// Merges another replica's state of an item.
     fn merge(&mut self, key: &str, item: &Item<'_>) {
         let ItemWrite { partition, sort_key, .. } =
             write(0, key, &Context::empty(), b"", None).writes.remove(0);
@@ -49,7 +49,7 @@ impl Replica {
         let states = States { clock: Context::empty(), items: vec![state] };
         let stored = self.rows.get(key).cloned();
         let staged = self.core.stage_merge(NOW, &states, &mut |_| Ok(stored.clone())).unwrap();
-        let effects = self.core.step(Event::Merge { request: RequestId(0), staged });
+        let effects = self.core.step(Event::Submit { request: RequestId(0), staged });
         self.commit(effects);
     }
 
@@ -74,13 +74,14 @@ impl Replica {
         }
     }
 
-    /// The keys that a reader is shown, whether these are all, and the next marker.
-    fn shown(&self, marker: &SeenMarker) -> (Vec<String>, bool, SeenMarker) {
+    /// The keys that a reader receives, whether that is the whole range, and the next marker.
+    fn read(&self, marker: &SeenMarker) -> (Vec<String>, bool, SeenMarker) {
         let partition = Partition::new(BucketId([1; 32]), PartitionKey::new("p").unwrap()).hash;
         let Changes { marker, since, unseen } =
             self.core.changes(NOW, partition, &KeyRange::all(), marker).unwrap();
-        let is_shown = |stored: &StoredItem<'_>| unseen.is_none_or(|unseen| unseen.is_unseen(stored.changed));
-        let rows = self.rows.iter().filter(|(_, stored)| is_shown(stored));
+        let is_returned =
+            |stored: &StoredItem<'_>| unseen.is_none_or(|unseen| unseen.is_unseen(stored.changed));
+        let rows = self.rows.iter().filter(|(_, stored)| is_returned(stored));
         let rows: Vec<String> = rows.map(|(key, _)| key.clone()).collect();
         if let Since::Recent(keys) = &since {
             assert_eq!(keys.iter().map(SortKey::as_str).collect::<Vec<_>>(), rows, "the rows say the same");
@@ -89,11 +90,11 @@ impl Replica {
     }
 
     fn marker(&self) -> SeenMarker {
-        self.shown(&SeenMarker::default()).2
+        self.read(&SeenMarker::default()).2
     }
 
     fn keys(&self, marker: &SeenMarker) -> Vec<String> {
-        self.shown(marker).0
+        self.read(marker).0
     }
 }
 
@@ -109,13 +110,13 @@ fn theirs(time: u64) -> Item<'static> {
     item
 }
 
-/// Has the shard forget which keys changed last.
-fn forget_recent(replica: &mut Replica) {
+/// Pushes earlier keys out of the shard's recent changes.
+fn overflow_recent_changes(replica: &mut Replica) {
     ["x", "y", "z"].into_iter().for_each(|key| replica.write(key));
 }
 
 #[test]
-fn a_merge_that_only_removes_a_value_is_shown_to_a_marker_that_lags() {
+fn a_merge_that_only_removes_a_value_is_reported_to_a_marker_that_lags() {
     let mut replica = Replica::new();
     replica.write("k");
     let mine = replica.rows["k"].item.token_context();
@@ -125,35 +126,35 @@ fn a_merge_that_only_removes_a_value_is_shown_to_a_marker_that_lags() {
     removed.write(Dot { actor: THEIRS, time: 5 }, &mine, Value::Bytes(b"t".as_slice().into()));
     replica.merge("k", &removed);
     assert_eq!(replica.rows["k"].item.sibling_count(), 1);
-    forget_recent(&mut replica);
+    overflow_recent_changes(&mut replica);
     assert_eq!(replica.keys(&marker), ["k", "x", "y", "z"]);
 }
 
 #[test]
-fn a_merged_item_that_was_seen_is_not_shown_again() {
+fn a_merged_item_that_was_seen_is_not_reported_again() {
     let mut replica = Replica::new();
     replica.merge("k", &theirs(1 << 60));
     let marker = replica.marker();
-    forget_recent(&mut replica);
+    overflow_recent_changes(&mut replica);
     assert_eq!(replica.keys(&marker), ["x", "y", "z"], "their dots are no positions of this replica");
     replica.merge("k", &theirs(1 << 60));
     assert_eq!(replica.keys(&marker), ["x", "y", "z"], "nothing changed");
 }
 
 #[test]
-fn a_restart_within_an_epoch_keeps_the_place_of_a_marker() {
+fn a_restart_within_an_epoch_keeps_the_position_of_a_marker() {
     let mut replica = Replica::new();
     replica.write("a");
     let marker = replica.marker();
     replica.merge("b", &theirs(1));
     replica.restart(1);
-    assert_eq!(replica.shown(&marker), (vec!["b".to_owned()], false, replica.marker()));
+    assert_eq!(replica.read(&marker), (vec!["b".to_owned()], false, replica.marker()));
     replica.write("c");
     assert_eq!(replica.keys(&marker), ["b", "c"]);
 }
 
 #[test]
-fn a_new_epoch_goes_on_from_the_markers_of_the_one_before() {
+fn a_new_epoch_accepts_the_markers_of_the_previous_one() {
     let mut replica = Replica::new();
     replica.write("a");
     let marker = replica.marker();
@@ -161,9 +162,9 @@ fn a_new_epoch_goes_on_from_the_markers_of_the_one_before() {
     replica.restart(2);
     assert_eq!(replica.keys(&marker), ["b"]);
     replica.write("c");
-    assert_eq!(replica.shown(&marker), (vec!["b".to_owned(), "c".to_owned()], false, replica.marker()));
+    assert_eq!(replica.read(&marker), (vec!["b".to_owned(), "c".to_owned()], false, replica.marker()));
     replica.restart(3);
-    assert!(replica.shown(&marker).1, "where the epoch before the last one was cut off is not known");
+    assert!(replica.read(&marker).1, "where the epoch before the last one was cut off is not known");
 }
 
 #[test]
@@ -181,25 +182,25 @@ fn a_marker_counts_in_an_older_image_as_far_as_the_image_reaches() {
     image.merge("b", &theirs(1));
     assert!(image.rows["b"].changed.0 <= marker.seen[0].1, "the position was another row's before");
     assert_eq!(image.keys(&marker), ["b"]);
-    // The next epoch does not know any more where the image ended.
+    // The next epoch no longer knows where the image ended.
     image.restart(3);
     assert_eq!(image.keys(&marker), ["a", "b"]);
 }
 
 #[test]
-fn a_position_of_one_replica_is_none_of_another() {
+fn a_position_of_one_replica_means_nothing_at_another() {
     let mut replica = Replica::new();
     replica.write("a");
     let marker = SeenMarker { seen: vec![(THEIRS, NOW.0 + 1_000)] };
     assert_eq!(replica.keys(&marker), ["a"]);
     turn_on(Some(Mutation::MarkerOfAnotherReplica));
-    let shown = replica.keys(&marker);
+    let keys = replica.keys(&marker);
     turn_on(None);
-    assert_eq!(shown, [""; 0]);
+    assert_eq!(keys, [""; 0]);
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Step {
+enum Action {
     Write(usize),
     Merge(usize, u64),
     Restart,
@@ -209,54 +210,54 @@ enum Step {
     Poll,
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn action() -> impl Strategy<Value = Action> {
     prop_oneof![
-        4 => (0..5_usize).prop_map(Step::Write),
-        4 => (0..5_usize, 1..9_u64).prop_map(|(key, time)| Step::Merge(key, time)),
-        1 => Just(Step::Restart),
-        1 => Just(Step::Crash),
-        1 => Just(Step::Image),
-        1 => Just(Step::Restore),
-        4 => Just(Step::Poll),
+        4 => (0..5_usize).prop_map(Action::Write),
+        4 => (0..5_usize, 1..9_u64).prop_map(|(key, time)| Action::Merge(key, time)),
+        1 => Just(Action::Restart),
+        1 => Just(Action::Crash),
+        1 => Just(Action::Image),
+        1 => Just(Action::Restore),
+        4 => Just(Action::Poll),
     ]
 }
 
 proptest! {
-    /// A reader is shown each state that a row is found in, unless it was shown that state or a later one before; and once
-    /// only, as long as the marker is known and no older image was put back.
+    /// A reader receives each state of a row, unless it has received that state or a later one before. It receives it
+    /// only once, as long as the marker is known and no older image was restored.
     #[test]
-    fn a_reader_misses_nothing_and_is_shown_each_change_once(steps in proptest::collection::vec(step(), 1..60)) {
+    fn a_reader_misses_nothing_and_receives_each_change_once(steps in proptest::collection::vec(action(), 1..60)) {
         let mut replica = Replica::new();
         let (mut image, mut epoch) = (replica.clone(), 1);
         let (mut marker, mut copy) = (SeenMarker::default(), BTreeMap::new());
         let (mut outdated, mut was_restored) = (Vec::new(), false);
-        for step in steps.into_iter().chain([Step::Poll]) {
+        for step in steps.into_iter().chain([Action::Poll]) {
             match step {
-                Step::Write(key) => replica.write(&key.to_string()),
-                Step::Merge(key, time) => replica.merge(&key.to_string(), &theirs(time)),
-                Step::Restart => replica.restart(replica.epoch),
-                Step::Crash => {
+                Action::Write(key) => replica.write(&key.to_string()),
+                Action::Merge(key, time) => replica.merge(&key.to_string(), &theirs(time)),
+                Action::Restart => replica.restart(replica.epoch),
+                Action::Crash => {
                     epoch += 1;
                     replica.restart(epoch);
                 }
-                Step::Image => image = replica.clone(),
-                Step::Restore => {
+                Action::Image => image = replica.clone(),
+                Action::Restore => {
                     epoch += 1;
                     replica = image.clone();
                     replica.restart(epoch);
-                    // What is older than what it was shown is no news.
+                    // A state that is older than one the reader has received need not be returned.
                     copy.clone_from(&replica.rows);
                     copy.retain(|key, stored| outdated.contains(&(key.clone(), stored.clone())));
                     was_restored = true;
                 }
-                Step::Poll => {
-                    let (shown, is_everything, next) = replica.shown(&marker);
-                    let shown: BTreeSet<String> = shown.into_iter().collect();
+                Action::Poll => {
+                    let (keys, is_everything, next) = replica.read(&marker);
+                    let keys: BTreeSet<String> = keys.into_iter().collect();
                     for (key, stored) in &replica.rows {
                         let is_new = copy.get(key) != Some(stored);
-                        prop_assert!(shown.contains(key) || !is_new, "{} is missed", key);
+                        prop_assert!(keys.contains(key) || !is_new, "{} is missed", key);
                         let may_repeat = is_everything || was_restored;
-                        prop_assert!(may_repeat || is_new || !shown.contains(key), "{} again", key);
+                        prop_assert!(may_repeat || is_new || !keys.contains(key), "{} again", key);
                     }
                     copy.clone_from(&replica.rows);
                     outdated.extend(replica.history.clone());

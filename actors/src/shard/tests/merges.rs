@@ -1,16 +1,17 @@
-//! What a replica makes of the states that others send, and when it says that it holds them.
+//! How a replica merges the states that others send, and when it acknowledges them.
 
-mod forgetting;
-mod standing;
+mod states;
+mod tombstones;
 mod under_way;
 
 use super::*;
 use crate::ids::ActorId;
+use crate::layout::Layout;
+use crate::layout::tests::versions;
 use crate::mutation::{Mutation, turn_on};
 use crate::shard::{Moment, PeerSide, Removal, RoundEnd};
 use crate::store::{Position, ShardState, StoredItem};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 const B: NodeId = NodeId([2; 32]);
 const C: NodeId = NodeId([3; 32]);
@@ -22,7 +23,7 @@ struct Replica {
     core: ShardCore,
     rows: BTreeMap<ItemKey, Item<'static>>,
     meta: Option<ShardMeta>,
-    /// What is on its way to the disk.
+    /// The batches that are not committed yet.
     pending: Vec<(BatchId, Vec<Write>)>,
     requests: u64,
 }
@@ -34,26 +35,26 @@ impl Replica {
     }
 
     fn step(&mut self, event: Event) -> Vec<Effect> {
-        let mut told = Vec::new();
+        let mut effects = Vec::new();
         for effect in self.core.step(event) {
             match effect {
                 Effect::Persist { batch, writes, .. } => self.pending.push((batch, writes)),
                 other @ (Effect::SendMerge { .. }
                 | Effect::Answer { .. }
                 | Effect::ScheduleTick
-                | Effect::Wake { .. }) => told.push(other),
+                | Effect::Wake { .. }) => effects.push(other),
             }
         }
-        told
+        effects
     }
 
     fn write(&mut self, key: &str, context: &Context, value: &'static [u8]) -> Vec<Effect> {
         self.requests += 1;
         let Request { writes, .. } = write(0, key, context, value, None);
-        let plan = WritePlan::majority_of(&[NODE, B, C]);
+        let plan = replicated_plan();
         let rows = &self.rows;
         let staged = self.core.stage(NOW, &writes, plan, &mut |key| Ok(rows.get(key).cloned())).unwrap();
-        self.step(Event::Write { request: RequestId(self.requests), staged })
+        self.step(Event::Submit { request: RequestId(self.requests), staged })
     }
 
     fn merge(&mut self, states: &States) -> Vec<Effect> {
@@ -61,12 +62,12 @@ impl Replica {
         let stored = |item: &Item<'static>| StoredItem { changed: Position(0), item: item.clone() };
         let rows = &self.rows;
         let staged = self.core.stage_merge(NOW, states, &mut |key| Ok(rows.get(key).map(stored))).unwrap();
-        self.step(Event::Merge { request: RequestId(self.requests), staged })
+        self.step(Event::Submit { request: RequestId(self.requests), staged })
     }
 
-    /// The disk takes everything.
+    /// Commits every pending batch.
     fn commit(&mut self) -> Vec<Effect> {
-        let mut told = Vec::new();
+        let mut effects = Vec::new();
         for (batch, writes) in std::mem::take(&mut self.pending) {
             for write in writes {
                 match write {
@@ -81,9 +82,9 @@ impl Replica {
                     Write::PutControl { .. } | Write::Recount { .. } => panic!("a shard has no such row"),
                 }
             }
-            told.extend(self.step(persisted(batch.0)));
+            effects.extend(self.step(persisted(batch.0)));
         }
-        told
+        effects
     }
 
     fn row(&self, key: &str) -> Item<'static> {
@@ -114,7 +115,7 @@ fn states(key: &str, item: &Item<'_>, clock: Context) -> States {
     States { clock, items: vec![ItemState::new(partition, sort_key, item.encode().into()).unwrap()] }
 }
 
-fn told(request: u64) -> Effect {
+fn ok(request: u64) -> Effect {
     Effect::Answer { request: RequestId(request), outcome: Ok(()) }
 }
 
@@ -134,8 +135,8 @@ fn a_merge_is_acknowledged_after_its_commit_and_so_is_one_that_changes_nothing()
     assert_eq!(replica.merge(&sent), vec![]);
     assert_eq!(replica.merge(&sent), vec![], "what it found is not stored yet");
     assert_eq!(replica.pending.len(), 1);
-    assert_eq!(replica.commit(), vec![told(1), told(2)]);
-    assert_eq!(replica.merge(&sent), vec![told(3)], "nothing is left to be stored");
+    assert_eq!(replica.commit(), vec![ok(1), ok(2)]);
+    assert_eq!(replica.merge(&sent), vec![ok(3)], "nothing is left to be stored");
     assert_eq!(values(&replica.row("k")), [b"v"]);
 }
 
@@ -144,7 +145,7 @@ fn a_merge_wakes_pollers_after_its_commit() {
     let mut replica = Replica::new();
     replica.step(Event::Subscribe { poll: PollId(4), watched: Watched::Item(item_key("k")) });
     assert_eq!(replica.merge(&states("k", &value(THEIRS, 5, b"v"), Context::empty())), vec![]);
-    assert_eq!(replica.commit(), vec![told(1), Effect::Wake { poll: PollId(4) }]);
+    assert_eq!(replica.commit(), vec![ok(1), Effect::Wake { poll: PollId(4) }]);
 }
 
 #[test]
@@ -155,12 +156,12 @@ fn more_values_than_a_client_may_write_are_merged() {
         many.write(Dot { actor: THEIRS, time }, &Context::empty(), Value::Bytes(vec![time as u8].into()));
     }
     replica.merge(&states("k", &many, Context::empty()));
-    assert_eq!(replica.commit(), vec![told(1)]);
+    assert_eq!(replica.commit(), vec![ok(1)]);
     assert_eq!(replica.row("k").sibling_count(), 19);
 }
 
 #[test]
-fn a_refused_merge_is_told_and_what_builds_on_it_goes_with_it() {
+fn a_refused_merge_fails_together_with_the_merges_that_wait_for_it() {
     let mut replica = Replica::new();
     let sent = states("k", &value(THEIRS, 5, b"v"), Context::empty());
     replica.merge(&sent);
@@ -171,7 +172,7 @@ fn a_refused_merge_is_told_and_what_builds_on_it_goes_with_it() {
     let refused = |request| Effect::Answer { request: RequestId(request), outcome: Err(full.clone().into()) };
     assert_eq!(effects, vec![refused(1), refused(2)]);
     replica.merge(&sent);
-    assert_eq!(replica.commit(), vec![told(3)]);
+    assert_eq!(replica.commit(), vec![ok(3)]);
     assert_eq!(values(&replica.row("k")), [b"v"]);
 }
 
@@ -184,10 +185,11 @@ fn a_value_that_was_overwritten_here_does_not_come_back_with_a_late_message() {
     let token = replica.row("k").token_context();
     replica.write("k", &token, b"new");
     replica.commit();
-    assert_eq!(replica.merge(&late), vec![told(3)]);
+    assert_eq!(replica.merge(&late), vec![ok(3)]);
     assert_eq!(values(&replica.row("k")), [b"new"]);
 
-    // Once everything that their node had committed is here, the item need not say so itself.
+    // Once this replica has everything that the actor's node committed, the clock covers the actor and the item can
+    // drop its entry.
     let began = replica.core.clock().moment();
     replica.step(round(side(B, THEIRS, 9), began));
     assert!(replica.core.has_row_to_store());
@@ -203,7 +205,7 @@ fn a_value_that_was_overwritten_here_does_not_come_back_with_a_late_message() {
 }
 
 #[test]
-fn a_batch_is_stripped_by_nothing_that_is_not_stored_with_it_or_before() {
+fn a_batch_is_stripped_only_by_a_clock_that_is_stored_with_it_or_before() {
     let mut replica = Replica::new();
     replica.merge(&states("k", &value(THEIRS, 5, b"old"), Context::empty()));
     replica.commit();
@@ -216,7 +218,7 @@ fn a_batch_is_stripped_by_nothing_that_is_not_stored_with_it_or_before() {
     };
     assert_eq!(Item::decode(&row.item()).unwrap().branches().len(), 1);
     assert_eq!(meta.clock.time_of(THEIRS), 9);
-    // The batch is refused, and the clock with it: the next one takes it along again.
+    // The batch is refused, and the clock with it. The next batch stores the clock again.
     let (batch, _) = replica.pending.pop().unwrap();
     let outcome = Err(PersistError::Full(CommitError::MapFull));
     replica.step(Event::Persisted { batch, outcome });
@@ -228,7 +230,7 @@ fn a_batch_is_stripped_by_nothing_that_is_not_stored_with_it_or_before() {
 }
 
 #[test]
-fn states_leave_whole_and_with_the_clock_that_they_were_stripped_by() {
+fn states_are_sent_whole_and_with_the_clock_that_stripped_them() {
     let mut replica = Replica::new();
     replica.write("k", &Context::empty(), b"one");
     replica.commit();
@@ -238,12 +240,12 @@ fn states_leave_whole_and_with_the_clock_that_they_were_stripped_by() {
     assert_eq!(values(&states.items[0].item()), [b"one", b"two"]);
     let clock = replica.core.clock();
     assert_eq!(states.clock, context(&[(clock.actor(), NOW.0)]), "of the own actor what is committed");
-    assert_eq!(*states, States { clock: clock.shown(), items: states.items.clone() });
+    assert_eq!(*states, States { clock: clock.advertised(), items: states.items.clone() });
 }
 
-/// The disk went back in a way that the store did not notice, or a batch was refused after it was sent.
+/// The disk was rolled back without the store noticing, or a batch was refused after it was sent.
 #[test]
-fn an_unknown_dot_of_mine_retires_my_actor_and_is_kept() {
+fn a_merged_unknown_dot_of_the_own_actor_retires_it_and_is_kept() {
     let mut replica = Replica::new();
     let mine = replica.core.clock().actor();
     replica.merge(&states("k", &value(mine, 500, b"lost"), Context::empty()));
@@ -257,8 +259,8 @@ fn an_unknown_dot_of_mine_retires_my_actor_and_is_kept() {
     assert_ne!(replica.core.clock().actor(), mine, "their clock knows of dots of mine that were lost");
 }
 
-/// The lane refused a merge, and so will it refuse the write behind it. Peers have that write by now: what is written before the second
-/// refusal comes must not cover it.
+/// The lane refused a merge, and will also refuse the write queued behind it. Peers already have that write, so a write
+/// made before the second refusal arrives must not cover it.
 #[test]
 fn a_write_does_not_cover_an_earlier_one_that_only_peers_hold() {
     let mut replica = Replica::new();
@@ -285,39 +287,37 @@ fn a_batch_that_was_refused_here_and_sent_to_peers_retires_the_actor() {
     let outcome = Err(PersistError::Full(CommitError::MapFull));
     replica.step(Event::Persisted { batch: BatchId(0), outcome });
     assert_ne!(replica.core.clock().actor(), mine);
-    // It is at the peers, and comes back from there.
+    // The peers have the write, and send it back.
     replica.merge(states);
     replica.commit();
     assert_eq!(values(&replica.row("k")), [b"sent"]);
 }
 
 #[test]
-fn what_a_peer_said_before_it_lost_its_memory_does_not_count() {
+fn an_acknowledgement_from_before_a_data_loss_does_not_count() {
     let answered = |peer| Event::PeerAnswered { batch: BatchId(0), peer, durable: true };
     let mut replica = Replica::new();
     replica.write("k", &Context::empty(), b"v");
     assert_eq!(replica.step(answered(B)), vec![]);
-    assert_eq!(replica.step(Event::PeerReborn { peer: B }), vec![]);
+    assert_eq!(replica.step(Event::PeerLostData { peer: B }), vec![]);
     assert_eq!(replica.commit(), vec![]);
-    assert_eq!(replica.step(answered(B)), vec![], "it was asked before, and is asked no more");
-    assert_eq!(replica.step(answered(C)), vec![told(1)]);
+    assert_eq!(replica.step(answered(B)), vec![], "it answers a request from before the loss");
+    assert_eq!(replica.step(answered(C)), vec![ok(1)]);
 
     let mut replica = Replica::new();
     replica.write("k", &Context::empty(), b"v");
     replica.step(answered(B));
     turn_on(Some(Mutation::AckOfAnEarlierIncarnationCounted));
-    replica.step(Event::PeerReborn { peer: B });
+    replica.step(Event::PeerLostData { peer: B });
     turn_on(None);
-    assert_eq!(replica.commit(), vec![told(1)], "the mistake is found");
+    assert_eq!(replica.commit(), vec![ok(1)], "the mutation is detected");
 }
 
 #[test]
 fn the_quorum_of_each_layout_version_has_to_be_durable() {
     const D: NodeId = NodeId([4; 32]);
-    let set = |nodes: [NodeId; 3]| ReplicaSet { nodes: nodes.into(), quorum: 2 };
-    let sets = Arc::from([set([NODE, B, C]), set([B, C, D])]);
-    let plan = WritePlan { version: 2, sets, ..WritePlan::sole_replica(NODE) };
-    let standing = |answers: &[(NodeId, bool)]| {
+    let plan = WritePlan::new(Layout::of(versions(&[&[1, 2, 3], &[2, 3, 4]]), BTreeMap::new(), 0));
+    let outcome_after = |answers: &[(NodeId, bool)]| {
         let mut shard = shard();
         let request = Request { plan: plan.clone(), ..write(1, "k", &Context::empty(), b"v", None) };
         shard.feed(NOW, request);
@@ -333,13 +333,13 @@ fn the_quorum_of_each_layout_version_has_to_be_durable() {
             | Effect::Wake { .. } => None,
         })
     };
-    assert_eq!(standing(&[(B, true)]), None, "two of the old version, one of the new one");
-    assert_eq!(standing(&[(B, true), (D, true)]), Some(true));
-    assert_eq!(standing(&[(B, true), (C, true)]), Some(true));
-    assert_eq!(standing(&[(B, false), (C, false)]), Some(false));
-    assert_eq!(standing(&[(D, true), (B, false), (C, false)]), Some(false), "the old version lacks one");
+    assert_eq!(outcome_after(&[(B, true)]), None, "two of the old version, one of the new one");
+    assert_eq!(outcome_after(&[(B, true), (D, true)]), Some(true));
+    assert_eq!(outcome_after(&[(B, true), (C, true)]), Some(true));
+    assert_eq!(outcome_after(&[(B, false), (C, false)]), Some(false));
+    assert_eq!(outcome_after(&[(D, true), (B, false), (C, false)]), Some(false), "the old version lacks one");
     turn_on(Some(Mutation::QuorumCountedOverVersionsTogether));
-    assert_eq!(standing(&[(D, true)]), Some(true), "the mistake is found");
+    assert_eq!(outcome_after(&[(D, true)]), Some(true), "the mutation is detected");
     turn_on(None);
 }
 
@@ -352,7 +352,7 @@ fn only_a_replica_of_the_shard_coordinates() {
     assert_eq!(shard.feed(NOW, request), vec![Effect::Answer { request: RequestId(1), outcome }]);
 }
 
-/// The rows were on the disk once, and the disk lost some.
+/// The disk has lost some of the rows that it once stored.
 #[test]
 fn what_a_distrusted_clock_covered_is_not_dead_because_it_is_missing() {
     let mut replica = Replica::new();

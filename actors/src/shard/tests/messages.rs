@@ -1,9 +1,9 @@
-//! Bytes between nodes: they are the same on every node, and whatever else comes is refused.
+//! The wire format of merges: it is stable, and anything else is refused.
 
 use super::*;
 use crate::ids::ActorId;
 use crate::limits::MERGES_PER_MESSAGE_MAX;
-use crate::shard::message::{MalformedMessage, MergeAnswer, MergeRefusal, MergeRequest};
+use crate::shard::message::{MalformedMessage, MergeAnswer, MergeRequest};
 use bytes::Bytes;
 use proptest::prelude::*;
 
@@ -69,15 +69,15 @@ fn the_bytes_of_an_answer_never_change() {
         assert_eq!(MergeAnswer::decode(&hex::decode(expected).unwrap()), Ok(answer));
     };
     check(MergeAnswer::Stored, "00");
-    check(MergeAnswer::Refused(MergeRefusal::Overloaded), "0100");
-    check(MergeAnswer::Refused(MergeRefusal::NoRoom), "0101");
-    check(MergeAnswer::Refused(MergeRefusal::NotHere), "0102");
-    check(MergeAnswer::Refused(MergeRefusal::Failed), "0103");
+    check(MergeAnswer::Refused(WriteError::Overloaded), "0105");
+    check(MergeAnswer::Refused(WriteError::InsufficientStorage(None)), "0104");
+    check(MergeAnswer::Refused(WriteError::NotHere), "0107");
+    check(MergeAnswer::Refused(WriteError::Unknown(UnknownCause::Remote)), "010b");
     check(MergeAnswer::OtherClosedActors(vec![ActorId(5), ActorId(9)]), "02020509");
 }
 
 #[test]
-fn a_state_of_another_shard_and_one_that_is_no_item_are_refused() {
+fn a_state_of_another_shard_and_a_malformed_item_are_refused() {
     let good = MergeRequest::encode(index(), &states(vec![state("k", &[0])]));
     let other = ShardIndex::new(index().index() + 1).unwrap();
     let wrong = Bytes::from(MergeRequest::encode(other, &states(vec![state("k", &[0])])));
@@ -94,7 +94,7 @@ fn a_state_of_another_shard_and_one_that_is_no_item_are_refused() {
 }
 
 #[test]
-fn merges_that_share_a_message_are_read_in_their_order_and_are_not_without_number() {
+fn merges_that_share_a_message_are_decoded_in_order_and_limited_in_number() {
     let merge = |key| MergeRequest { shard: index(), states: states(vec![state(key, &[0])]), omitted: None };
     let encoded = |merge: &MergeRequest| MergeRequest::encode(merge.shard, &merge.states);
     let merges = vec![merge("a"), merge("b"), merge("a")];
@@ -109,7 +109,7 @@ fn merges_that_share_a_message_are_read_in_their_order_and_are_not_without_numbe
 
 #[test]
 fn each_merge_of_a_message_has_its_answer() {
-    let answers = [MergeAnswer::Stored, MergeAnswer::Refused(MergeRefusal::NotHere), MergeAnswer::Stored];
+    let answers = [MergeAnswer::Stored, MergeAnswer::Refused(WriteError::NotHere), MergeAnswer::Stored];
     let body = MergeAnswer::encode_all(answers.clone());
     assert_eq!(MergeAnswer::decode_all(&body, 3), Ok(answers.to_vec()));
     assert_eq!(MergeAnswer::decode_all(&body, 2), Err(MalformedMessage), "one is left");
@@ -125,7 +125,7 @@ proptest! {
     }
 
     #[test]
-    fn bytes_that_are_no_merge_are_refused_without_a_crash(body in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn arbitrary_bytes_are_decoded_without_a_panic(body in prop::collection::vec(any::<u8>(), 0..200)) {
         let _ = MergeRequest::decode(&Bytes::from(body.clone()));
         let _ = MergeAnswer::decode(&body);
     }

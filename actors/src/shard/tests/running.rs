@@ -1,9 +1,9 @@
-//! Shards as running actors: what they hold when the disk does not answer, and that none keeps the others waiting.
+//! Shards as running actors: their memory while the disk hangs, and fairness between them.
 
 use super::*;
 use crate::ids::ActorId;
 use crate::limits::{SHARD_BYTES_IN_FLIGHT_MAX, SHARD_YIELD_MESSAGES};
-use crate::shard::mail::Request;
+use crate::shard::mailbox::ShardRequest;
 use crate::store::journalled::{Durability, JournalOptions, NodeStore};
 use crate::store::lane::{LaneHandle, Persist, PersistAll, Persisted};
 use crate::store::lmdb::LmdbOptions;
@@ -19,11 +19,11 @@ use tokio::sync::{mpsc, oneshot};
 
 const MIB: usize = 1 << 20;
 
-/// Tasks of this thread that a write passes through until it is answered, generously: shard, lane, shard, client. The
-/// flooded shard has one turn at each.
+/// A generous bound on the tasks of this thread that a write passes through until it is answered: shard, lane, shard,
+/// client. The flooded shard gets one time slice at each.
 const HOPS_MAX: usize = 10;
 
-/// A lane that hands what it is sent to the test.
+/// A lane that forwards its batches to the test.
 struct TestLane(mpsc::UnboundedSender<Persist>);
 
 impl Actor for TestLane {
@@ -38,7 +38,7 @@ impl Handler<PersistAll> for TestLane {
     }
 }
 
-/// All shards on this thread, over a lane whose batches come out at the other end.
+/// Starts all shards on this thread. Returns them with the batches that they send to the lane.
 fn start(limits: ShardLimits) -> (Shards, mpsc::UnboundedReceiver<Persist>) {
     start_over(MemoryStore::new(Epoch(1)), limits)
 }
@@ -63,17 +63,17 @@ fn write_to(partition: &str, key: &str, value: &[u8]) -> ItemWrite {
     }
 }
 
-/// Puts a write into its shard's queue, and does not wait.
+/// Queues a write at its shard without waiting.
 fn enqueue(shards: &Shards, write: ItemWrite) -> oneshot::Receiver<Result<(), WriteError>> {
     let (answer, answered) = oneshot::channel();
-    let (shard, plan) = (write.partition.shard(), WritePlan::sole_replica(NODE));
+    let (shard, plan) = (write.partition.shard(), sole_plan());
     let request =
-        Request::Write { writes: Arc::new(vec![write]), plan, followed: None, answer: answer.into() };
-    assert!(shards.queue(shard).try_send(request).is_ok(), "there is a place");
+        ShardRequest::Write { writes: Arc::new(vec![write]), plan, timing: None, answer: answer.into() };
+    assert!(shards.mailbox(shard).try_send(request).is_ok(), "the queue is full");
     answered
 }
 
-/// It kept the whole node from starting.
+/// Regression: a damaged row kept the whole node from starting.
 #[test]
 fn a_shard_whose_row_is_damaged_starts_without_a_vote() {
     let dir = tempfile::tempdir().unwrap();
@@ -102,8 +102,8 @@ fn a_shard_whose_row_is_damaged_starts_without_a_vote() {
     assert!(matches!(store.snapshot().unwrap().shard_meta(damaged), Err(StoreError::Corrupt { .. })));
     System::new().block_on(async {
         let (shards, _batches) = start_over(store, ShardLimits::default());
-        assert!(shards.is_amnesiac(damaged) && !shards.may_vote(damaged));
-        assert!(!shards.is_amnesiac(intact) && shards.may_vote(intact));
+        assert!(shards.is_recovering(damaged) && !shards.may_vote(damaged));
+        assert!(!shards.is_recovering(intact) && shards.may_vote(intact));
     });
 }
 
@@ -112,15 +112,15 @@ fn a_write_that_the_disk_never_answers_ends_with_an_unknown_outcome() {
     System::new().block_on(async {
         let (shards, _batches) = start(ShardLimits::default());
         let write = write_to("p", "k", b"v");
-        // With nothing else to do, a paused clock runs ahead to the next timer.
+        // When idle, a paused clock jumps to the next timer.
         tokio::time::pause();
         let shard = write.partition.shard();
-        let outcome = shards.write(shard, Arc::new(vec![write]), WritePlan::sole_replica(NODE)).await;
+        let outcome = shards.write(shard, Arc::new(vec![write]), sole_plan()).await;
         assert!(matches!(&outcome, Err(WriteError::Unknown(UnknownCause::Timeout))), "{outcome:?}");
     });
 }
 
-/// Each batch carries the whole item: they held 2 GiB.
+/// Regression: each batch carries the whole item, and together they held 2 GiB.
 #[test]
 fn a_disk_that_hangs_holds_a_bounded_number_of_bytes_of_one_item() {
     System::new().block_on(async {
@@ -143,8 +143,8 @@ fn a_disk_that_hangs_holds_a_bounded_number_of_bytes_of_one_item() {
     });
 }
 
-/// Floods the shard of one partition, then asks that of another one. How many writes of the flood the lane had seen
-/// when the other was answered, and when the flood's own first one was.
+/// Floods the shard of one partition, then writes to another shard. Returns how many writes of the flood the lane had
+/// seen when the other write was answered, and when the flood's first write was.
 fn flood(count: usize, value: &[u8]) -> (usize, usize) {
     System::new().block_on(async {
         let (shards, mut batches) = start(ShardLimits::default());
@@ -172,43 +172,43 @@ fn flood(count: usize, value: &[u8]) -> (usize, usize) {
     })
 }
 
-/// A mailbox is drained before anything else on the thread has its turn: both waited for the whole flood.
+/// Regression: an actix mailbox is drained before anything else on the thread runs, so both waited for the whole flood.
 #[test]
-fn a_flooded_shard_hears_of_its_commits_and_lets_others_have_their_turn() {
+fn a_flooded_shard_handles_its_commits_and_yields_to_other_shards() {
     let (at_other, at_first) = flood(2_000, b"v");
     assert!(at_other <= HOPS_MAX * SHARD_YIELD_MESSAGES, "the other shard waited for {at_other} writes");
     assert!(
         at_first <= HOPS_MAX * SHARD_YIELD_MESSAGES,
-        "the first commit was heard of after {at_first} writes"
+        "the first commit was handled after {at_first} writes"
     );
 }
 
 #[test]
-fn a_shard_that_is_flooded_with_large_values_takes_shorter_turns() {
+fn a_shard_that_is_flooded_with_large_values_yields_sooner() {
     let (at_other, at_first) = flood(30, &[7; MIB]);
     assert!(at_other <= HOPS_MAX, "the other shard waited for {at_other} MiB");
-    assert!(at_first <= HOPS_MAX, "the first commit was heard of after {at_first} MiB");
+    assert!(at_first <= HOPS_MAX, "the first commit was handled after {at_first} MiB");
 }
 
-/// A batch over many shards asks no shard about such an item before it writes.
+/// A batch over many shards skips the dry run for such an item.
 #[test]
-fn an_item_is_taken_as_new_until_it_has_a_row() {
+fn an_item_needs_no_dry_run_until_it_has_a_row() {
     System::new().block_on(async {
         let (shards, mut batches) = start(ShardLimits::default());
         let write = write_to("p", "k", b"v");
         let _answered = enqueue(&shards, write.clone());
         let persist = batches.recv().await.unwrap();
-        assert_eq!(shards.take_as_new([&write]), [true]);
+        assert_eq!(shards.can_skip_check([&write]), [true]);
         shards.store(write.partition.shard()).commit(&mut persist.writes.iter()).unwrap();
         let other = write_to("p", "other", b"v");
-        assert_eq!(shards.take_as_new([&write, &other]), [false, true]);
-        shards.hold_to_quotas(Arc::new(|_| Some(BucketRoom::default())));
-        assert_eq!(shards.take_as_new([&other]), [false], "the bucket has a quota");
+        assert_eq!(shards.can_skip_check([&write, &other]), [false, true]);
+        shards.enforce_quotas(Arc::new(|_| Some(BucketQuota::default())));
+        assert_eq!(shards.can_skip_check([&other]), [false], "the bucket has a quota");
     });
 }
 
-/// A store with two items of one partition, of which the disk hides one.
-fn hiding() -> (MemoryStore, ShardIndex) {
+/// A store with two items in one partition, one of which has lost its row.
+fn store_with_missing_row() -> (MemoryStore, ShardIndex) {
     let store = MemoryStore::new(Epoch(1));
     let writes = ["hidden", "shown"].map(|key| {
         let ItemWrite { partition, sort_key, value, .. } = write_to("p", key, b"old");
@@ -226,16 +226,16 @@ fn hiding() -> (MemoryStore, ShardIndex) {
 }
 
 #[test]
-fn a_shard_with_hidden_rows_is_used_only_once_it_is_stored_that_it_lacks_some() {
+fn a_shard_with_missing_rows_is_used_only_after_the_loss_is_recorded() {
     System::new().block_on(async {
-        let (store, shard) = hiding();
+        let (store, shard) = store_with_missing_row();
         let (shards, mut batches) = start_over(store, ShardLimits::default());
-        shards.look_through_first(Arc::new(|_| true));
+        shards.require_row_checks(Arc::new(|_| true));
         assert!(shards.view(shard).is_err() && shards.rows(shard).is_err());
         let mut answered = enqueue(&shards, write_to("p", "hidden", b"new"));
         let Persist { batch, permit, done, writes, .. } = batches.recv().await.unwrap();
         assert!(matches!(&writes[..], [Write::Recount { .. }, Write::PutShardMeta { .. }]), "{writes:?}");
-        assert!(shards.is_amnesiac(shard) && shards.view(shard).is_err());
+        assert!(shards.is_recovering(shard) && shards.view(shard).is_err());
         shards.store(shard).commit(&mut writes.iter()).unwrap();
         done.persisted(Persisted { batch, outcome: Ok(()), permit });
         let Persist { batch, permit, done, writes, .. } = batches.recv().await.unwrap();
@@ -248,15 +248,15 @@ fn a_shard_with_hidden_rows_is_used_only_once_it_is_stored_that_it_lacks_some() 
 }
 
 #[test]
-fn a_shard_that_nobody_else_holds_is_not_looked_through() {
+fn a_shard_without_other_replicas_gets_no_row_check() {
     System::new().block_on(async {
-        let (store, shard) = hiding();
+        let (store, shard) = store_with_missing_row();
         let (shards, mut batches) = start_over(store, ShardLimits::default());
-        shards.look_through_first(Arc::new(move |other| other != shard));
+        shards.require_row_checks(Arc::new(move |other| other != shard));
         assert!(shards.view(shard).is_ok());
         let _answered = enqueue(&shards, write_to("p", "hidden", b"new"));
         let Persist { writes, .. } = batches.recv().await.unwrap();
         assert!(matches!(&writes[..], [Write::PutItem { .. }, ..]), "{writes:?}");
-        assert!(!shards.is_amnesiac(shard));
+        assert!(!shards.is_recovering(shard));
     });
 }

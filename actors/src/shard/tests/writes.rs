@@ -9,7 +9,7 @@ use crate::store::{FailureCause, Position};
 pub(super) fn batch(request: u64, writes: &[(&str, &Context, &'static [u8])]) -> Request {
     let writes: Vec<ItemWrite> =
         writes.iter().map(|(key, context, value)| item_write(key, context, value)).collect();
-    Request { id: RequestId(request), writes, stored: None, plan: WritePlan::sole_replica(NODE) }
+    Request { id: RequestId(request), writes, stored: None, plan: sole_plan() }
 }
 
 pub(super) fn item_write(key: &str, context: &Context, value: &'static [u8]) -> ItemWrite {
@@ -80,7 +80,7 @@ fn a_request_that_is_refused_half_way_leaves_nothing_behind() {
 }
 
 #[test]
-fn what_is_stored_is_built_upon_where_nothing_newer_is_held() {
+fn a_write_builds_on_the_stored_item_unless_the_overlay_has_a_newer_one() {
     let mut shard = shard();
     let mut stored = Item::empty();
     stored.write(
@@ -100,7 +100,7 @@ fn what_is_stored_is_built_upon_where_nothing_newer_is_held() {
 }
 
 #[test]
-fn a_failure_of_the_store_is_an_unknown_outcome_and_a_refusal_is_none() {
+fn a_failure_of_the_store_is_an_unknown_outcome_and_a_refusal_is_not() {
     let mut shard = shard();
     shard.feed(NOW, write(1, "a", &Context::empty(), b"a", None));
     shard.feed(NOW, write(2, "b", &Context::empty(), b"b", None));
@@ -125,7 +125,7 @@ fn a_refusal_here_is_an_unknown_outcome_if_other_replicas_were_sent_the_write() 
 }
 
 #[test]
-fn an_outcome_that_comes_twice_is_told_once() {
+fn an_outcome_that_comes_twice_is_reported_once() {
     let mut shard = shard();
     shard.feed(NOW, write(1, "k", &Context::empty(), b"v", None));
     assert_eq!(shard.feed(NOW, persisted(0)).len(), 1);
@@ -150,7 +150,7 @@ fn more_writes_in_flight_than_the_limit_are_refused_unminted() {
     );
 }
 
-/// An item keeps what it needs to tell which dots of other actors are dead. Its token names live dots alone.
+/// An item keeps the entries that say which dots of other actors are dead. Its token names only live dots.
 #[test]
 fn no_item_outgrows_its_own_token() {
     let mut shard = shard();
@@ -183,7 +183,7 @@ fn an_item_that_lives_through_many_epochs_stays_as_short_as_a_new_one() {
 }
 
 #[test]
-fn a_write_that_a_broken_disk_took_has_the_systems_error_among_its_sources() {
+fn a_write_to_a_broken_disk_has_the_io_error_among_its_sources() {
     let broken = PersistError::Broken(FailureCause::Io(std::io::ErrorKind::BrokenPipe.into()).into());
     let error = WriteError::from(broken);
     let sources = std::iter::successors(Some(&error as &dyn std::error::Error), |error| error.source());

@@ -31,10 +31,10 @@ impl Cluster {
                 // As anti-entropy decides it while the layout stays.
                 let others = self.copies() - 1;
                 let replica = &mut self.replicas[at];
-                if replica.core.is_amnesiac() && is_complete {
+                if replica.core.is_recovering() && is_complete {
                     replica.compared.insert(other);
                     if replica.compared.len() == others {
-                        self.learns(at, Event::Standing(ShardState::Live));
+                        self.learns(at, Event::SetState(ShardState::Live));
                     }
                 }
             }

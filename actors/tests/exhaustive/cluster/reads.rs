@@ -18,7 +18,7 @@ impl Cluster {
     pub(crate) fn view(&self, at: usize) -> View {
         let replica = &self.replicas[at];
         let mut item = replica.disk.row.clone().unwrap_or_default();
-        item.fill(&replica.core.clock().shown());
+        item.fill(&replica.core.clock().advertised());
         View { item }
     }
 

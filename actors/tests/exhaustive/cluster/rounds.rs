@@ -11,7 +11,7 @@ impl Cluster {
         for (one, other) in [(a, b), (b, a)] {
             if !self.votes(one) {
                 self.heard.insert(Heard::Reborn(self.replicas[other].life, one, self.spent.rounds));
-                self.learns(other, Event::PeerReborn { peer: node(one) });
+                self.learns(other, Event::PeerLostData { peer: node(one) });
             }
         }
         for (to, other) in [(a, b), (b, a)] {
@@ -28,7 +28,7 @@ impl Cluster {
             let item = shows.disk.row.clone().unwrap_or_default();
             let state = ItemState::new(partition(), sort_key(), item.encode().into());
             let state = state.expect("it was encoded as an item");
-            let states = Rc::new(States { clock: clock.shown(), items: vec![state] });
+            let states = Rc::new(States { clock: clock.advertised(), items: vec![state] });
             self.halves.push(Half { to, life: self.replicas[to].life, asked, states });
         }
     }

@@ -203,7 +203,7 @@ impl Cluster {
         let Some(process) = &machine.process else { return Vec::new() };
         let is_amnesiac = |shard| match process.entropy.wanted.get(&number_of(shard)) {
             Some(state) => *state == ShardState::Recovering,
-            None => process.shards[number_of(shard)].is_amnesiac(),
+            None => process.shards[number_of(shard)].is_recovering(),
         };
         let is_held = |shard| SHARDS.contains(&shard) && is_amnesiac(shard);
         process.entropy.core.look_at_memory(is_held, process.memory.answered())

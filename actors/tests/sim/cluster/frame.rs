@@ -17,9 +17,10 @@ use troupe_actors::antientropy::AskId;
 use troupe_actors::causality::Context;
 use troupe_actors::ids::{NodeId, ShardIndex};
 use troupe_actors::replication::item_read::state::ReplicaItem;
-use troupe_actors::replication::message::{WireWatched, WriteRefusal};
+use troupe_actors::replication::message::WireWatched;
 use troupe_actors::replication::range_read::merge::ReplicaPage;
-use troupe_actors::replication::write::core::Outcome;
+use troupe_actors::replication::write::core::Attempt;
+use troupe_actors::shard::WriteError;
 use troupe_actors::shard::{Event, States};
 use troupe_actors::store::lane::BatchId;
 use troupe_actors::transport::{RequestError, UnknownOutcome};
@@ -88,7 +89,7 @@ pub(crate) enum Ask {
 #[derive(Clone)]
 pub(crate) enum Answer {
     /// What became of the writes.
-    Coordinated(Result<(), WriteRefusal>),
+    Coordinated(Result<(), WriteError>),
     /// Whether the states are durable.
     Merged(bool),
     /// An item and what the oracle says the replica knows of it; `None` if the replica may not vote.
@@ -199,7 +200,7 @@ impl Cluster {
             Ask::Coordinate { shard, version, writes } => {
                 let layout = self.layout_of(node);
                 if layout.version().number < version || !self.is_holder(node, shard) {
-                    let refused = Answer::Coordinated(Err(WriteRefusal::NotCoordinator));
+                    let refused = Answer::Coordinated(Err(WriteError::NoCoordinator));
                     self.answer_call(node, from, call, refused);
                     return Ok(());
                 }
@@ -252,9 +253,8 @@ impl Cluster {
         match then {
             Then::Coordinated { request, shard } => {
                 let outcome = match answer {
-                    Some(Answer::Coordinated(Ok(()))) => Outcome::Stored,
-                    Some(Answer::Coordinated(Err(refusal))) => Outcome::Refused(refusal),
-                    _ => Outcome::NoAnswer(RequestError::Unknown(UnknownOutcome::Deadline)),
+                    Some(Answer::Coordinated(outcome)) => Attempt::Remote(outcome),
+                    _ => Attempt::NoAnswer(RequestError::Unknown(UnknownOutcome::Deadline)),
                 };
                 self.coordination_goes_on(node, request, shard, outcome)
             }

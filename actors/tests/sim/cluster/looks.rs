@@ -6,7 +6,7 @@ use super::world::Cluster;
 use crate::invariants::Violation;
 use crate::keyspace::{ItemIndex, SHARDS};
 use troupe_actors::coverage::{self, Situation};
-use troupe_actors::shard::{Effect, Event, look_through};
+use troupe_actors::shard::{Effect, Event, verify_rows};
 use troupe_actors::store::Write;
 
 const LOOKED_THROUGH: &str = "a shard that lacks rows is looked through, and says so";
@@ -17,7 +17,7 @@ impl Cluster {
         let shared: Vec<usize> =
             (0..SHARDS.len()).filter(|shard| !self.is_sole_replica(node, *shard)).collect();
         for shard in shared {
-            let found = look_through(&*self.machines[node].disk.store, SHARDS[shard]);
+            let found = verify_rows(&*self.machines[node].disk.store, SHARDS[shard]);
             let recounts =
                 found.map_err(|error| Violation { invariant: LOOKED_THROUGH, what: error.to_string() })?;
             if !recounts.is_empty() {
@@ -35,7 +35,7 @@ impl Cluster {
         self.free_disks();
         let request = self.request_to_shard(node, shard, Origin::Look);
         let Some(process) = &mut self.machines[node].process else { return Ok(()) };
-        for effect in process.shards[shard].step(Event::Lacking { request, recounts }) {
+        for effect in process.shards[shard].step(Event::RowsMissing { request, recounts }) {
             let Effect::Persist { batch, writes, .. } = effect else { continue };
             let mut held = self.machines[node].disk.held;
             for at in ItemIndex::all().filter(|at| at.shard() == shard) {

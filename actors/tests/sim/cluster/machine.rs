@@ -171,7 +171,7 @@ impl Machine {
 
     /// Whether it waits for others as if it had lost something. A disk that was put back as it had been does that, too.
     pub(super) fn is_in_doubt(&self) -> bool {
-        let waits = |process: &Process| process.shards.iter().any(ShardCore::is_amnesiac);
+        let waits = |process: &Process| process.shards.iter().any(ShardCore::is_recovering);
         self.ended_in_doubt || self.process.as_ref().is_some_and(waits)
     }
 

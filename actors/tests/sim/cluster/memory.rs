@@ -109,7 +109,7 @@ impl Cluster {
         let Some(process) = &mut self.machines[node].process else { return Ok(()) };
         let memory = &mut process.memory;
         memory.stores = vec![environment];
-        let is_complete = memory.is_comparing && !process.shards.iter().any(shard::ShardCore::is_amnesiac);
+        let is_complete = memory.is_comparing && !process.shards.iter().any(shard::ShardCore::is_recovering);
         memory.is_comparing &= !is_complete;
         if memory.replicas != replicas {
             memory.replicas.clone_from(&replicas);
@@ -189,7 +189,7 @@ impl Cluster {
                 let peer = self.node_id(other);
                 for shard in 0..SHARDS.len() {
                     if self.is_holder(node, shard) && self.layout_of(node).is_holder(peer, SHARDS[shard]) {
-                        self.shard_steps(node, shard, shard::Event::PeerReborn { peer }, Vec::new())?;
+                        self.shard_steps(node, shard, shard::Event::PeerLostData { peer }, Vec::new())?;
                     }
                 }
                 if let Some(loss) = &mut self.machines[other].loss {
@@ -199,8 +199,8 @@ impl Cluster {
             }
             Later::StopWaiting => (0..SHARDS.len()).try_for_each(|shard| {
                 let process = self.machines[node].process.as_ref();
-                if process.is_some_and(|process| process.shards[shard].is_amnesiac()) {
-                    let live = shard::Event::Standing(ShardState::Live);
+                if process.is_some_and(|process| process.shards[shard].is_recovering()) {
+                    let live = shard::Event::SetState(ShardState::Live);
                     self.shard_steps(node, shard, live, Vec::new())?;
                 }
                 self.stores_row(node, shard)
@@ -208,7 +208,7 @@ impl Cluster {
             Later::Lost => {
                 for shard in 0..SHARDS.len() {
                     if self.is_holder(node, shard) && !self.is_sole_replica(node, shard) {
-                        let amnesiac = shard::Event::Standing(ShardState::Recovering);
+                        let amnesiac = shard::Event::SetState(ShardState::Recovering);
                         self.shard_steps(node, shard, amnesiac, Vec::new())?;
                         self.stores_row(node, shard)?;
                     }

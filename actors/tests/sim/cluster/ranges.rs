@@ -130,7 +130,7 @@ impl Cluster {
         }
         let machine = &self.machines[node];
         let core = &machine.process.as_ref()?.shards[shard_of(ask.partition)];
-        let clock = core.clock().shown();
+        let clock = core.clock().advertised();
         let snapshot = machine.disk.store.snapshot().ok()?;
         let mut budget = PageBudget::new(self.page_limits);
         let wanted = troupe_actors::replication::range_read::core::PageQuery {

@@ -80,7 +80,7 @@ impl Cluster {
             return Ok(None);
         }
         held::check(&self.oracle, &machine.disk, at)?;
-        let clock = core.clock().shown();
+        let clock = core.clock().advertised();
         let item = stored_item(&machine.disk, at.key()).unwrap_or_default();
         Ok(Some((ReplicaItem { item, clock }, *machine.disk.held.of(at))))
     }

@@ -17,9 +17,7 @@ use troupe_actors::coverage::{self, Situation};
 use troupe_actors::ids::ItemKey;
 use troupe_actors::layout::Layout;
 use troupe_actors::limits::PEER_TICK_MS;
-use troupe_actors::replication::message::WriteRefusal;
-use troupe_actors::replication::write::core::Outcome;
-use troupe_actors::replication::write::plan::write_plan;
+use troupe_actors::replication::write::core::{Attempt, write_plan};
 use troupe_actors::shard::{Effect, Event, ItemWrite, RequestId, States, WriteError};
 use troupe_actors::store::Write;
 use troupe_actors::store::lane::{Batch, BatchId, Fence, Owner, PersistError};
@@ -82,8 +80,7 @@ impl Cluster {
         let machine = &mut self.machines[node];
         let Some(process) = &mut machine.process else { return Ok(()) };
         let mut read = |key: &ItemKey| Ok(stored_item(&machine.disk, key));
-        let staged = plan.map_err(|_| WriteError::NotHere);
-        let staged = staged.and_then(|plan| process.shards[shard].stage(now, &writes, plan, &mut read));
+        let staged = plan.and_then(|plan| process.shards[shard].stage(now, &writes, plan, &mut read));
         process.requests_to_shards += 1;
         let request = RequestId(process.requests_to_shards);
         let changes = ids.iter().map(|id| Change::Write(*id)).collect();
@@ -93,7 +90,7 @@ impl Cluster {
             &[node as u64, shard as u64, request.0, writes.len() as u64],
         );
         match staged {
-            Ok(staged) => self.shard_steps(node, shard, Event::Write { request, staged }, changes),
+            Ok(staged) => self.shard_steps(node, shard, Event::Submit { request, staged }, changes),
             Err(error) => self.shard_answers(node, shard, request, Err(error)),
         }
     }
@@ -120,7 +117,7 @@ impl Cluster {
             &[node as u64, shard as u64, request.0, states.items.len() as u64],
         );
         match staged {
-            Ok(staged) => self.shard_steps(node, shard, Event::Merge { request, staged }, changes),
+            Ok(staged) => self.shard_steps(node, shard, Event::Submit { request, staged }, changes),
             Err(error) => self.shard_answers(node, shard, request, Err(error)),
         }
     }
@@ -301,7 +298,9 @@ impl Cluster {
             }
         }
         match origin {
-            Origin::Client(request) => self.coordination_goes_on(node, request, shard, Outcome::Own(outcome)),
+            Origin::Client(request) => {
+                self.coordination_goes_on(node, request, shard, Attempt::Local(outcome))
+            }
             Origin::Repair(request) => self.repaired(node, request, node, outcome.is_ok()),
             Origin::Changes(place) => self.changes_stored(node, place, outcome.is_ok()),
             Origin::Entropy(merge) => {
@@ -318,9 +317,7 @@ impl Cluster {
             Origin::Node { from, call } => {
                 let answer = match (ids, outcome) {
                     (None, outcome) => Answer::Merged(outcome.is_ok()),
-                    (Some(_), outcome) => {
-                        Answer::Coordinated(outcome.map_err(|error| WriteRefusal::of(&error)))
-                    }
+                    (Some(_), outcome) => Answer::Coordinated(outcome),
                 };
                 self.answer_call(node, from, call, answer);
                 Ok(())

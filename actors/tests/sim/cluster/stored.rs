@@ -49,7 +49,7 @@ impl Cluster {
         let origin = if why == Removal::Dropped { Origin::Removal } else { Origin::Forgetting };
         let request = self.request_to_shard(node, shard, origin);
         match staged {
-            Ok(staged) => self.shard_steps(node, shard, shard::Event::Merge { request, staged }, Vec::new()),
+            Ok(staged) => self.shard_steps(node, shard, shard::Event::Submit { request, staged }, Vec::new()),
             Err(error) => self.shard_answers(node, shard, request, Err(error)),
         }
     }
@@ -74,14 +74,14 @@ impl Cluster {
                     "node {}, shard {}: forgets {} deletions",
                     &[node as u64, shard as u64, rows.len() as u64],
                 );
-                self.removes_rows(node, shard, Removal::Forgotten, &rows)?;
+                self.removes_rows(node, shard, Removal::Collected, &rows)?;
             }
             let is_sole_replica = self.is_sole_replica(node, shard);
             if !self.is_holder(node, shard) {
                 continue;
             }
             if next > Position(0) || is_sole_replica {
-                let forget = shard::Event::Forget { upto: next, is_sole_replica };
+                let forget = shard::Event::AllowCollection { upto: next, is_sole_replica };
                 self.shard_steps(node, shard, forget, Vec::new())?;
                 self.stores_row(node, shard)?;
             }

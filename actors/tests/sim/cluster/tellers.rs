@@ -94,7 +94,7 @@ impl Cluster {
                 Told::Keys(ChangedKeys { keys, upto: page.upto.map(Cow::into_owned) })
             }
             Question::Page { selection, .. } => {
-                let page = ReplicaPage { clock: core.clock().shown(), page: page(selection, None)? };
+                let page = ReplicaPage { clock: core.clock().advertised(), page: page(selection, None)? };
                 Told::Page(Box::new(page), Box::new(machine.disk.held))
             }
         })

@@ -1,4 +1,4 @@
-//! Values that a comparison does not show, and that are going to be stored all the same.
+//! Values that a comparison does not see, but that some replica will store.
 
 use super::*;
 use crate::causality::CLOSED;
@@ -16,7 +16,7 @@ impl Replica {
         self.core.under_way().collect()
     }
 
-    /// A comparison with each of the others, begun now, that finds nothing that differs.
+    /// Compares with each of the other replicas now, and finds no difference.
     fn is_compared(&mut self) {
         for side in [side(B, THEIRS, 0), side(C, ActorId(78), 0)] {
             let (others, under_way, clock) =
@@ -42,7 +42,8 @@ fn values_are_under_way_until_they_are_stored() {
     assert_eq!(replica.under_way(), vec![], "nothing is new");
 }
 
-/// A replica that closed its actor at once declared the value dead that another one was about to store and to show.
+/// Regression: a replica closed its actor at once, and so declared dead a value that another replica was about to store
+/// and return.
 #[test]
 fn an_actor_stays_open_while_other_replicas_may_store_what_was_refused_here() {
     let mut replica = Replica::new();
@@ -52,11 +53,11 @@ fn an_actor_stays_open_while_other_replicas_may_store_what_was_refused_here() {
     replica.step(answered(0, C));
     replica.is_compared();
     assert_eq!(replica.under_way(), [mine], "B has not answered");
-    assert_ne!(replica.core.clock().shown().time_of(mine), CLOSED);
+    assert_ne!(replica.core.clock().advertised().time_of(mine), CLOSED);
     replica.step(answered(0, B));
     assert_eq!(replica.under_way(), vec![]);
     replica.is_compared();
-    assert_eq!(replica.core.clock().shown().time_of(mine), CLOSED);
+    assert_eq!(replica.core.clock().advertised().time_of(mine), CLOSED);
 }
 
 #[test]

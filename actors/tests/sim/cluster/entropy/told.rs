@@ -52,10 +52,10 @@ impl Cluster {
                 {
                     process.entropy.wanted.remove(&shard);
                 }
-                self.shard_steps(node, shard, shard::Event::Standing(state), Vec::new())?;
+                self.shard_steps(node, shard, shard::Event::SetState(state), Vec::new())?;
             }
             Told::Remove => {
-                let dropping = shard::Event::Standing(ShardState::Dropping);
+                let dropping = shard::Event::SetState(ShardState::Dropping);
                 self.note("node {} removes shard {}", &[node as u64, shard as u64]);
                 self.shard_steps(node, shard, dropping, Vec::new())?;
                 self.removes_rows(node, shard, Removal::Dropped, &[])?;

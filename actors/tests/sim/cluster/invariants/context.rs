@@ -18,7 +18,7 @@ fn claims(cluster: &Cluster, node: usize, at: ItemIndex) -> Option<Context> {
         return None;
     }
     let core = &machine.process.as_ref()?.shards[at.shard()];
-    let mut context = core.clock().shown();
+    let mut context = core.clock().advertised();
     let item = stored_item(&machine.disk, at.key()).unwrap_or_default();
     for branch in item.branches() {
         context.raise(branch.actor, branch.seen);

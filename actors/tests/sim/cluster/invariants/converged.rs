@@ -4,7 +4,7 @@ use crate::keyspace::{ItemIndex, SHARDS};
 use crate::limits::SHARD_LIMITS;
 use crate::node::{stored_item, stored_row};
 use troupe_actors::antientropy::ShardTask;
-use troupe_actors::shard::may_forget;
+use troupe_actors::shard::may_collect;
 use troupe_actors::store::{Position, StoredItem};
 
 pub(crate) const EQUAL: &str = "replicas that were compared in calm are equal";
@@ -25,7 +25,8 @@ pub(crate) fn check(cluster: &Cluster, replicas: &[usize], at: ItemIndex) -> Res
             return Err(Violation { invariant: EQUAL, what });
         }
         let process = cluster.machines[*node].process.as_ref();
-        let clock = process.map(|process| process.shards[at.shard()].clock().shown()).unwrap_or_default();
+        let clock =
+            process.map(|process| process.shards[at.shard()].clock().advertised()).unwrap_or_default();
         let mut stripped = other.clone();
         stripped.strip(&clock);
         // An actor that only an item at rest remembers is not looked after before somebody touches it.
@@ -48,11 +49,11 @@ pub(crate) fn check_forgotten(cluster: &Cluster, replicas: &[usize], at: ItemInd
         let Some(StoredItem { changed, item }) = stored_row(&cluster.machines[*node].disk, at.key()) else {
             continue;
         };
-        let clock = process.shards[at.shard()].clock().shown();
+        let clock = process.shards[at.shard()].clock().advertised();
         // A clock that was set back makes it young for a while. It has to be old before the last passes.
         let then = cluster.machines[*node].wall(cluster.forgetting_us);
         let upto = Position(then.0.saturating_sub(2 * SHARD_LIMITS.tombstone_delay_ms));
-        is_known &= may_forget(&item, changed, upto, &clock);
+        is_known &= may_collect(&item, changed, upto, &clock);
         // A row without a dot is what a merge left that brought another replica's clock: it goes after a time of its own.
         left.extend((item.sibling_count() > 0).then_some((*node, item)));
     }

@@ -1,9 +1,10 @@
-//! What the shards of one thread send: batches to the lanes, merges to other nodes.
+//! Sends the output of all shards of one thread: batches to the lanes, and merges to other nodes.
 //!
-//! A batch over many partitions is one of each for each of its shards. What is sent at about the same time shares a message, and a merge its
-//! answer, too: what a message costs on its way, at both ends, is shared by all of them.
+//! A client's batch over many partitions produces one of each for every shard that it touches. Those that are produced
+//! at about the same time share one message, and merges also share one answer. That spreads the cost of a message over
+//! all of them, at both ends.
 
-use super::mail::{Mail, PeerAnswered};
+use super::mailbox::{Mailbox, PeerAnswered};
 use super::message::{MergeAnswer, MergeRequest};
 use super::short_clock::Omitted;
 use super::{BatchId, States, short_clock};
@@ -23,47 +24,52 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::runtime::Handle;
 
-/// Takes what the shards of one thread send.
-pub(super) struct Courier {
+/// Collects what the shards of one thread send, until the next flush.
+pub(super) struct BatchSender {
     sender: Arc<MergeSender>,
-    bags: RefCell<BTreeMap<NodeId, Bag>>,
+    peer_batches: RefCell<BTreeMap<NodeId, PeerBatch>>,
     /// A node has few lanes.
     batches: RefCell<Vec<(LaneHandle, Vec<Persist>)>>,
-    /// Whether it is about to set out.
-    sets_out: Cell<bool>,
+    /// Whether a flush is scheduled.
+    is_flush_scheduled: Cell<bool>,
 }
 
-/// What goes to one node next.
+/// The next message to one node.
 #[derive(Default)]
-struct Bag {
+struct PeerBatch {
     body: Vec<u8>,
-    merges: Vec<Sent>,
+    merges: Vec<PendingMerge>,
 }
 
-/// A merge that was sent. When it is dropped, its shard is told what became of it.
-struct Sent {
+/// A merge that awaits its answer. Dropping it reports the outcome to its shard.
+struct PendingMerge {
     batch: BatchId,
     peer: NodeId,
     is_durable: bool,
-    shard: Arc<Mail>,
+    shard: Arc<Mailbox>,
     /// What to send again if the peer cannot restore a shortened clock.
     whole: Option<(ShardIndex, Arc<States>)>,
 }
 
-impl Drop for Sent {
+impl Drop for PendingMerge {
     fn drop(&mut self) {
-        let Sent { batch, peer, is_durable: durable, .. } = *self;
+        let PendingMerge { batch, peer, is_durable: durable, .. } = *self;
         self.shard.answered(PeerAnswered { batch, peer, durable });
     }
 }
 
-impl Courier {
-    pub(super) fn new(peers: Peers) -> Courier {
+impl BatchSender {
+    pub(super) fn new(peers: Peers) -> BatchSender {
         let sender = Arc::new(MergeSender { peers, unshared: Mutex::default() });
-        Courier { sender, bags: RefCell::default(), batches: RefCell::default(), sets_out: Cell::new(false) }
+        BatchSender {
+            sender,
+            peer_batches: RefCell::default(),
+            batches: RefCell::default(),
+            is_flush_scheduled: Cell::new(false),
+        }
     }
 
-    /// Has a lane store a batch. Call it on a thread of actors.
+    /// Queues a batch for a lane. Call it on an actor thread.
     pub(super) fn persist(self: &Rc<Self>, lane: &LaneHandle, persist: Persist) {
         let mut batches = self.batches.borrow_mut();
         match batches.iter_mut().find(|(of, _)| of.is_same(lane)) {
@@ -71,26 +77,26 @@ impl Courier {
             None => batches.push((lane.clone(), vec![persist])),
         }
         drop(batches);
-        self.set_out_soon();
+        self.schedule_flush();
     }
 
-    /// Has its turn after every shard that has something to do now.
-    fn set_out_soon(self: &Rc<Self>) {
-        if !self.sets_out.replace(true) {
-            let courier = Rc::clone(self);
-            actix_rt::spawn(async move { courier.set_out() });
+    /// The flush runs after every shard that is ready now.
+    fn schedule_flush(self: &Rc<Self>) {
+        if !self.is_flush_scheduled.replace(true) {
+            let this = Rc::clone(self);
+            actix_rt::spawn(async move { this.flush() });
         }
     }
 
-    fn set_out(&self) {
-        self.sets_out.set(false);
-        for (peer, bag) in self.bags.take() {
-            self.carry(peer, bag.body.into(), bag.merges);
+    fn flush(&self) {
+        self.is_flush_scheduled.set(false);
+        for (peer, peer_batch) in self.peer_batches.take() {
+            self.send_now(peer, peer_batch.body.into(), peer_batch.merges);
         }
-        self.hand_over_batches();
+        self.flush_lanes();
     }
 
-    fn hand_over_batches(&self) {
+    fn flush_lanes(&self) {
         for (lane, batches) in &mut *self.batches.borrow_mut() {
             if !batches.is_empty() {
                 lane.send_all(std::mem::take(batches));
@@ -98,14 +104,14 @@ impl Courier {
         }
     }
 
-    /// Has other replicas of a shard merge a batch. Call it on a thread of actors.
+    /// Queues a merge for the other replicas of a shard. Call it on an actor thread.
     pub(super) fn send(
         self: &Rc<Self>,
         shard: ShardIndex,
         states: States,
         batch: BatchId,
         to: Vec<NodeId>,
-        mail: &Arc<Mail>,
+        mailbox: &Arc<Mailbox>,
     ) {
         let states = Arc::new(states);
         // Peers that get the same clock share the bytes.
@@ -117,33 +123,33 @@ impl Courier {
                 body = MergeRequest::encode_short(shard, &states, short.clone()).into();
                 encoded = Some(short);
             }
-            let merge = Sent { batch, peer, is_durable: false, shard: Arc::clone(mail), whole };
+            let merge = PendingMerge { batch, peer, is_durable: false, shard: Arc::clone(mailbox), whole };
             if body.len() > PIECE_BYTES_MAX {
-                self.carry(peer, body.clone(), vec![merge]);
+                self.send_now(peer, body.clone(), vec![merge]);
             } else {
-                self.put(peer, &body, merge);
+                self.enqueue(peer, &body, merge);
             }
         }
     }
 
-    fn put(self: &Rc<Self>, peer: NodeId, body: &[u8], merge: Sent) {
-        let mut bags = self.bags.borrow_mut();
-        let bag = bags.entry(peer).or_default();
-        let is_full =
-            bag.body.len() + body.len() > PIECE_BYTES_MAX || bag.merges.len() >= MERGES_PER_MESSAGE_MAX;
-        let full = if is_full { std::mem::take(bag) } else { Bag::default() };
-        bag.body.extend_from_slice(body);
-        bag.merges.push(merge);
-        drop(bags);
+    fn enqueue(self: &Rc<Self>, peer: NodeId, body: &[u8], merge: PendingMerge) {
+        let mut peer_batches = self.peer_batches.borrow_mut();
+        let peer_batch = peer_batches.entry(peer).or_default();
+        let is_full = peer_batch.body.len() + body.len() > PIECE_BYTES_MAX
+            || peer_batch.merges.len() >= MERGES_PER_MESSAGE_MAX;
+        let full = if is_full { std::mem::take(peer_batch) } else { PeerBatch::default() };
+        peer_batch.body.extend_from_slice(body);
+        peer_batch.merges.push(merge);
+        drop(peer_batches);
         if is_full {
-            self.carry(peer, full.body.into(), full.merges);
+            self.send_now(peer, full.body.into(), full.merges);
         }
-        self.set_out_soon();
+        self.schedule_flush();
     }
 
-    fn carry(&self, peer: NodeId, body: Bytes, merges: Vec<Sent>) {
-        // What other nodes are told of is on its way to this node's disk, even if the thread stops now.
-        self.hand_over_batches();
+    fn send_now(&self, peer: NodeId, body: Bytes, merges: Vec<PendingMerge>) {
+        // Whatever other nodes receive must already be on its way to this node's disk, even if this thread stops now.
+        self.flush_lanes();
         self.sender.send(peer, body, merges);
     }
 }
@@ -151,11 +157,11 @@ impl Courier {
 /// Sends merges, and repeats those whose shortened clock the peer cannot restore.
 struct MergeSender {
     peers: Peers,
-    unshared: Mutex<BTreeMap<(NodeId, ShardIndex), Unshared>>,
+    unshared: Mutex<BTreeMap<(NodeId, ShardIndex), UnsharedActors>>,
 }
 
-/// The actors of a shard that either this node or a peer had closed when the peer last listed its own.
-struct Unshared {
+/// The actors of a shard that only one of this node and a peer had closed when the peer last listed its own.
+struct UnsharedActors {
     actors: BTreeSet<ActorId>,
     merges_left: u32,
 }
@@ -174,7 +180,7 @@ impl MergeSender {
         short
     }
 
-    fn send(self: &Arc<Self>, peer: NodeId, body: Bytes, merges: Vec<Sent>) {
+    fn send(self: &Arc<Self>, peer: NodeId, body: Bytes, merges: Vec<PendingMerge>) {
         let link = if body.len() < MERGE_BULK_BYTES_MIN { Link::Request } else { Link::Bulk };
         let deadline = Duration::from_secs(WRITE_TIMEOUT_S);
         let (sender, runtime) = (Arc::clone(self), Handle::current());
@@ -188,15 +194,15 @@ impl MergeSender {
                 }
             }
         });
-        // What is not sent is dropped: its shards hear that it is not durable.
+        // Merges that cannot be sent are dropped, which reports them to their shards as not durable.
         let _ = self.peers.ask(peer, link, Subsystem::Merge, body, deadline, on_outcome);
     }
 
     /// Sends a merge once more, with the whole clock, to a peer that has closed `theirs`.
-    fn repeat(self: &Arc<Self>, mut merge: Sent, theirs: Vec<ActorId>) {
+    fn repeat(self: &Arc<Self>, mut merge: PendingMerge, theirs: Vec<ActorId>) {
         let Some((shard, states)) = merge.whole.take() else { return };
         let actors = short_clock::unshared(&states.clock, theirs);
-        let unshared = Unshared { actors, merges_left: UNSHARED_ACTORS_MERGES_MAX };
+        let unshared = UnsharedActors { actors, merges_left: UNSHARED_ACTORS_MERGES_MAX };
         self.unshared.lock().unwrap_or_else(PoisonError::into_inner).insert((merge.peer, shard), unshared);
         self.send(merge.peer, MergeRequest::encode(shard, &states).into(), vec![merge]);
     }

@@ -1,16 +1,16 @@
-//! Deletions that are forgotten.
+//! Tombstone collection.
 
 use super::*;
 
-/// A deletion whose clock is only in memory is forgotten: the rows that this makes.
-fn forget(replica: &mut Replica) -> Vec<Write> {
+/// Collects a tombstone, and returns the writes of that batch.
+fn collect(replica: &mut Replica) -> Vec<Write> {
     let mut deleted = Item::empty();
     deleted.write(Dot { actor: THEIRS, time: 5 }, &context(&[(THEIRS, 4)]), Value::Tombstone);
     replica.merge(&states("k", &deleted, Context::empty()));
     replica.commit();
     let began = replica.core.clock().moment();
     replica.step(round(side(B, THEIRS, 9), began));
-    replica.step(Event::Forget { upto: Position(u64::MAX), is_sole_replica: false });
+    replica.step(Event::AllowCollection { upto: Position(u64::MAX), is_sole_replica: false });
     replica.step(Event::StoreRow);
     replica.commit();
 
@@ -18,15 +18,15 @@ fn forget(replica: &mut Replica) -> Vec<Write> {
     let item = replica.row("k");
     let mut read = |_: &ItemKey| Ok(Some(StoredItem { changed: Position(1), item: item.clone() }));
     let staged =
-        replica.core.stage_removal(NOW, Removal::Forgotten, &[(partition, sort_key)], &mut read).unwrap();
-    replica.step(Event::Merge { request: RequestId(9), staged });
+        replica.core.stage_removal(NOW, Removal::Collected, &[(partition, sort_key)], &mut read).unwrap();
+    replica.step(Event::Submit { request: RequestId(9), staged });
     replica.pending.last().unwrap().1.clone()
 }
 
 #[test]
-fn a_deletion_is_forgotten_together_with_the_clock_that_stands_for_it() {
+fn a_tombstone_is_collected_in_the_batch_that_stores_the_clock_covering_it() {
     let mut replica = Replica::new();
-    let writes = forget(&mut replica);
+    let writes = collect(&mut replica);
     let [Write::RemoveItem { .. }, Write::PutShardMeta { meta, .. }] = writes.as_slice() else {
         panic!("{writes:?}")
     };
@@ -36,7 +36,7 @@ fn a_deletion_is_forgotten_together_with_the_clock_that_stands_for_it() {
     assert!(replica.pending.is_empty(), "what was deleted stays so");
 
     turn_on(Some(Mutation::DroppedWithoutTheClock));
-    let writes = forget(&mut Replica::new());
+    let writes = collect(&mut Replica::new());
     turn_on(None);
     assert!(
         matches!(writes.as_slice(), [Write::RemoveItem { .. }]),

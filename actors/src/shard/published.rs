@@ -1,4 +1,4 @@
-//! What any thread may know of a shard without asking its actor.
+//! The state of a shard that any thread may read without asking its actor.
 
 use super::clock::Moment;
 use super::{ShardClock, ShardCore};
@@ -9,39 +9,39 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// The clock of one shard, as its actor last published it: after a commit and before its answer, and before the first row
-/// that is stripped by it is on its way to the disk.
-pub(super) struct Shown {
-    clock: ArcSwap<ShownClock>,
+/// The clock and status of one shard, as its actor last published them. The actor publishes a clock after a commit and
+/// before its answer, and before it hands the lane any row that was stripped by that clock.
+pub(super) struct PublishedShard {
+    clock: ArcSwap<PublishedClock>,
     moment: AtomicU64,
     may_vote: AtomicBool,
-    is_amnesiac: AtomicBool,
+    is_recovering: AtomicBool,
     is_clockless: AtomicBool,
     under_way: Mutex<Vec<ActorId>>,
-    is_looked_through: AtomicBool,
+    is_verified: AtomicBool,
 }
 
-struct ShownClock {
+struct PublishedClock {
     taken_in: Context,
     actor: ActorId,
     committed: AtomicU64,
 }
 
-/// A consistent view of one shard: its rows, and the clock that they are filled with when they leave for another node.
+/// A consistent view of one shard: its rows, and the clock that fills them when they are sent to another node.
 pub struct View<T> {
     /// The snapshot.
     pub snapshot: T,
     /// The clock.
     pub clock: Context,
-    /// Who minted when the snapshot was taken.
+    /// The actor that was minting when the snapshot was taken.
     pub actor: ActorId,
     /// Every dot of `actor` up to this time is in the snapshot, or dead.
     pub committed: u64,
 }
 
-impl ShownClock {
-    fn of(clock: &ShardClock) -> ShownClock {
-        ShownClock {
+impl PublishedClock {
+    fn of(clock: &ShardClock) -> PublishedClock {
+        PublishedClock {
             taken_in: clock.strips_by().clone(),
             actor: clock.actor(),
             committed: AtomicU64::new(clock.committed()),
@@ -49,34 +49,35 @@ impl ShownClock {
     }
 }
 
-impl Shown {
-    pub(super) fn of(core: &ShardCore) -> Shown {
-        Shown {
-            clock: ArcSwap::from_pointee(ShownClock::of(core.clock())),
+impl PublishedShard {
+    pub(super) fn of(core: &ShardCore) -> PublishedShard {
+        PublishedShard {
+            clock: ArcSwap::from_pointee(PublishedClock::of(core.clock())),
             moment: AtomicU64::new(core.clock().moment().0),
             may_vote: AtomicBool::new(core.may_vote()),
-            is_amnesiac: AtomicBool::new(core.is_amnesiac()),
+            is_recovering: AtomicBool::new(core.is_recovering()),
             is_clockless: AtomicBool::new(core.is_clockless()),
             under_way: Mutex::default(),
-            is_looked_through: AtomicBool::new(false),
+            is_verified: AtomicBool::new(false),
         }
     }
 
-    /// Whether its rows are known to be there that its partitions are kept with.
-    pub(super) fn is_looked_through(&self) -> bool {
-        self.is_looked_through.load(Ordering::Acquire)
+    /// Whether the row check has passed, or was not needed.
+    pub(super) fn is_verified(&self) -> bool {
+        self.is_verified.load(Ordering::Acquire)
     }
 
-    /// After what came of it was published.
-    pub(super) fn looked_through(&self) {
-        self.is_looked_through.store(true, Ordering::Release);
+    /// Call this after the result of the check has been published.
+    pub(super) fn set_verified(&self) {
+        self.is_verified.store(true, Ordering::Release);
     }
 
-    /// After every event of the core, and before its effects are run.
+    /// Call this after every event of the core, before running its effects.
     pub(super) fn publish(&self, core: &ShardCore) {
         let clock = core.clock();
         {
-            // Before the clock: whoever sees the next actor sees what is left of this one.
+            // Publish this before the clock: a reader that sees the next actor must also see the values under way of
+            // this one.
             let mut under_way = self.under_way.lock().unwrap_or_else(PoisonError::into_inner);
             if !core.under_way().eq(under_way.iter().copied()) {
                 under_way.clear();
@@ -84,13 +85,13 @@ impl Shown {
             }
         }
         self.may_vote.store(core.may_vote(), Ordering::Release);
-        self.is_amnesiac.store(core.is_amnesiac(), Ordering::Release);
+        self.is_recovering.store(core.is_recovering(), Ordering::Release);
         self.is_clockless.store(core.is_clockless(), Ordering::Release);
-        let shown = self.clock.load();
-        if self.moment.load(Ordering::Relaxed) == clock.moment().0 && shown.actor == clock.actor() {
-            shown.committed.store(clock.committed(), Ordering::Release);
+        let current = self.clock.load();
+        if self.moment.load(Ordering::Relaxed) == clock.moment().0 && current.actor == clock.actor() {
+            current.committed.store(clock.committed(), Ordering::Release);
         } else {
-            self.clock.store(Arc::new(ShownClock::of(clock)));
+            self.clock.store(Arc::new(PublishedClock::of(clock)));
             self.moment.store(clock.moment().0, Ordering::Release);
         }
     }
@@ -103,8 +104,8 @@ impl Shown {
         self.may_vote.load(Ordering::Acquire)
     }
 
-    pub(super) fn is_amnesiac(&self) -> bool {
-        self.is_amnesiac.load(Ordering::Acquire)
+    pub(super) fn is_recovering(&self) -> bool {
+        self.is_recovering.load(Ordering::Acquire)
     }
 
     pub(super) fn is_clockless(&self) -> bool {
@@ -116,15 +117,15 @@ impl Shown {
     }
 
     pub(super) fn clock(&self) -> Context {
-        let shown = self.clock.load();
-        let mut clock = shown.taken_in.clone();
-        clock.raise(shown.actor, shown.committed.load(Ordering::Acquire));
+        let current = self.clock.load();
+        let mut clock = current.taken_in.clone();
+        clock.raise(current.actor, current.committed.load(Ordering::Acquire));
         clock
     }
 
-    /// Takes a snapshot together with its clock. The own entry is read before the snapshot is taken: what is committed
-    /// meanwhile is not in it. The others must be the same before and afterwards: a clock from before does not cover what
-    /// the rows were stripped by, and one from afterwards covers what the rows lack.
+    /// Takes a snapshot together with its clock. The own entry is read before the snapshot is taken, so it covers no
+    /// commit that the snapshot lacks. The other entries must be the same before and after: an older clock does not
+    /// cover what the rows were stripped by, and a newer one covers values that the rows lack.
     pub(super) fn view<T, E>(&self, snapshot: impl Fn() -> Result<T, E>) -> Result<View<T>, E> {
         loop {
             let before = self.clock.load_full();

@@ -1,17 +1,16 @@
-//! Quotas: what a bucket may still take.
+//! Bucket quotas, as the coordinator of a write enforces them.
 
 use crate::ids::BucketId;
 use crate::store::totals::Growth;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// The bounds of a bucket, and what it holds as far as the coordinator of a write knows. Writes that are under way are not
-/// counted yet.
+/// The limits of a bucket, and its usage as far as the coordinator knows. Writes in flight are not counted yet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct BucketRoom {
-    /// Most items, deleted ones included.
+pub struct BucketQuota {
+    /// The limit on items, deleted ones included.
     pub items_max: Option<u64>,
-    /// Most bytes of keys, values and overhead.
+    /// The limit on bytes of keys, values and overhead.
     pub bytes_max: Option<u64>,
     /// Items that it holds.
     pub items: u64,
@@ -19,10 +18,10 @@ pub struct BucketRoom {
     pub bytes: u64,
 }
 
-/// What a bucket may still take; `None` for one without a quota.
-pub type Rooms = Arc<dyn Fn(BucketId) -> Option<BucketRoom> + Send + Sync>;
+/// Returns the quota of a bucket, or `None` if it has none.
+pub type QuotaLookup = Arc<dyn Fn(BucketId) -> Option<BucketQuota> + Send + Sync>;
 
-/// A write would have a bucket hold more than it may.
+/// A write would take a bucket over its quota.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum QuotaExceeded {
     /// Too many items.
@@ -33,7 +32,7 @@ pub enum QuotaExceeded {
     Items {
         /// The quota.
         max: u64,
-        /// What it holds.
+        /// The bucket's usage.
         used: u64,
     },
     /// Too many bytes.
@@ -44,18 +43,18 @@ pub enum QuotaExceeded {
     Bytes {
         /// The quota.
         max: u64,
-        /// What it holds.
+        /// The bucket's usage.
         used: u64,
     },
 }
 
-impl BucketRoom {
-    /// Refuses what the bucket grows by, if it does not fit. What makes it smaller always fits.
+impl BucketQuota {
+    /// Refuses growth that does not fit. Shrinking always fits.
     pub(crate) fn check(self, growth: Growth) -> Result<(), QuotaExceeded> {
         let fits = |max: Option<u64>, used: u64, growth: i64| {
             growth <= 0 || max.is_none_or(|max| used.saturating_add_signed(growth) <= max)
         };
-        let BucketRoom { items_max, bytes_max, items, bytes } = self;
+        let BucketQuota { items_max, bytes_max, items, bytes } = self;
         if !fits(items_max, items, growth.items) {
             return Err(QuotaExceeded::Items { max: items_max.unwrap_or_default(), used: items });
         }
@@ -71,13 +70,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn growth_must_fit_and_whatever_shrinks_does() {
-        let room = BucketRoom { items_max: Some(10), bytes_max: Some(100), items: 9, bytes: 200 };
+    fn growth_must_fit_and_shrinking_always_does() {
+        let quota = BucketQuota { items_max: Some(10), bytes_max: Some(100), items: 9, bytes: 200 };
         let growth = |items, bytes| Growth { items, bytes };
-        assert_eq!(room.check(growth(1, 0)), Ok(()));
-        assert_eq!(room.check(growth(2, 0)), Err(QuotaExceeded::Items { max: 10, used: 9 }));
-        assert_eq!(room.check(growth(0, 1)), Err(QuotaExceeded::Bytes { max: 100, used: 200 }));
-        assert_eq!(room.check(growth(-1, -50)), Ok(()));
-        assert_eq!(BucketRoom::default().check(growth(i64::MAX, i64::MAX)), Ok(()), "there is no quota");
+        assert_eq!(quota.check(growth(1, 0)), Ok(()));
+        assert_eq!(quota.check(growth(2, 0)), Err(QuotaExceeded::Items { max: 10, used: 9 }));
+        assert_eq!(quota.check(growth(0, 1)), Err(QuotaExceeded::Bytes { max: 100, used: 200 }));
+        assert_eq!(quota.check(growth(-1, -50)), Ok(()));
+        assert_eq!(BucketQuota::default().check(growth(i64::MAX, i64::MAX)), Ok(()), "there is no quota");
     }
 }

@@ -1,17 +1,17 @@
-//! What becomes of a replica that is told how far it is.
+//! How a replica reacts when its state is set.
 
 use super::*;
 
 #[test]
-fn a_replica_that_lost_its_memory_votes_once_it_is_told_that_it_is_complete() {
+fn a_recovering_replica_votes_again_once_its_state_is_set_to_live() {
     let mut replica = Replica::new();
     assert!(replica.core.may_vote());
-    replica.step(Event::Standing(ShardState::Recovering));
+    replica.step(Event::SetState(ShardState::Recovering));
     assert!(!replica.core.may_vote());
     replica.step(Event::StoreRow);
     replica.commit();
     assert_eq!(replica.meta.as_ref().unwrap().state, ShardState::Recovering);
-    // Who has to be compared with it is not the shard's to know.
+    // The shard does not decide which comparisons are enough.
     let began = replica.core.clock().moment();
     replica.step(round(side(B, THEIRS, 9), began));
     replica.step(round(side(C, ActorId(78), 9), began));
@@ -20,34 +20,34 @@ fn a_replica_that_lost_its_memory_votes_once_it_is_told_that_it_is_complete() {
     let meta = replica.meta.clone();
     replica.core = ShardCore::open(index(), NODE, meta, Epoch(2), ShardLimits::default(), FENCE, [1; 32]);
     assert!(!replica.core.may_vote(), "a restart does not forget what is missing");
-    replica.step(Event::Standing(ShardState::Live));
+    replica.step(Event::SetState(ShardState::Live));
     assert!(replica.core.may_vote());
 }
 
-/// Otherwise it would be compared as if its rows said what they had overwritten.
+/// Otherwise it would be compared as if its rows still recorded what they had overwritten.
 #[test]
-fn a_replica_without_its_clock_is_so_until_it_is_complete() {
+fn a_clockless_replica_stays_clockless_until_it_is_complete() {
     let mut replica = Replica::new();
-    replica.step(Event::Standing(ShardState::Recovering));
+    replica.step(Event::SetState(ShardState::Recovering));
     assert!(!replica.core.is_clockless());
     replica.step(Event::Distrusted);
-    // Anti-entropy answers that it lost its memory.
-    replica.step(Event::Standing(ShardState::Recovering));
-    assert!(replica.core.is_clockless() && replica.core.is_amnesiac() && !replica.core.may_vote());
+    // Anti-entropy then reports the data loss.
+    replica.step(Event::SetState(ShardState::Recovering));
+    assert!(replica.core.is_clockless() && replica.core.is_recovering() && !replica.core.may_vote());
     replica.step(Event::StoreRow);
     replica.commit();
     assert_eq!(replica.meta.as_ref().unwrap().state, ShardState::Clockless);
-    replica.step(Event::Standing(ShardState::Live));
+    replica.step(Event::SetState(ShardState::Live));
     assert!(!replica.core.is_clockless() && replica.core.may_vote());
 }
 
-/// A replica that went by the layout version before did not count this node, and may have closed the first one.
+/// A replica that used the previous layout version did not count this node, and may have closed its first actor.
 #[test]
 fn a_replica_that_received_its_shard_mints_under_a_new_actor() {
-    let actor_after = |stands: &[ShardState]| {
+    let actor_after = |states: &[ShardState]| {
         let mut replica = Replica::new();
         let before = replica.core.clock().actor();
-        stands.iter().for_each(|&state| drop(replica.step(Event::Standing(state))));
+        states.iter().for_each(|&state| drop(replica.step(Event::SetState(state))));
         replica.step(Event::StoreRow);
         replica.commit();
         let actors = replica.meta.expect("the row was stored").actors;
@@ -58,6 +58,6 @@ fn a_replica_that_received_its_shard_mints_under_a_new_actor() {
     assert!(!actor_after(&[ShardState::Receiving]), "it has not been compared with everybody yet");
     assert!(!actor_after(&[ShardState::Recovering, ShardState::Live]), "it was a replica all the time");
     turn_on(Some(Mutation::ReceivedUnderTheSameActor));
-    assert!(!actor_after(&[ShardState::Receiving, ShardState::Live]), "the mistake is found");
+    assert!(!actor_after(&[ShardState::Receiving, ShardState::Live]), "the mutation is detected");
     turn_on(None);
 }

@@ -1,0 +1,407 @@
+//! The queues of one shard, and the order in which the shard handles them.
+//!
+//! An actix mailbox is drained before anything else runs: a flooded shard did not see its commits for seconds, and
+//! neither did the other shards of its thread. So requests wait in a bounded queue of their own. The shard handles
+//! commits first, then answers of peers, then one request at a time. After a bounded number of messages or bytes it
+//! yields to the other shards of its thread.
+//!
+//! A node has a thousand shards, so a shard's memory is mostly out of the cache by the time it runs again. All its
+//! queues therefore share one lock and reuse their few slots. Three Tokio channels per shard touched new memory with
+//! every message, and a shard spent a fifteenth of its time waiting for that memory.
+
+use super::reply::ReplyTo;
+use super::{
+    BatchId, Changes, Event, ItemWrite, PollError, PollId, Removal, States, Watched, WriteError, WritePlan,
+};
+use crate::causality::SeenMarker;
+use crate::ids::{NodeId, Partition, PartitionHash, SortKey};
+use crate::limits::{SHARD_REQUESTS_MAX, SHARD_YIELD_BYTES, SHARD_YIELD_MESSAGES};
+use crate::request_timing::TimedWrite;
+use crate::store::lane::{OnPersisted, Persisted};
+use crate::store::range::KeyRange;
+use crate::store::totals::Growth;
+use futures_util::Stream;
+use std::cell::Cell;
+use std::collections::VecDeque;
+use std::fmt;
+use std::pin::{Pin, pin};
+use std::rc::Rc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, Waker};
+use tokio::sync::{Notify, oneshot};
+
+/// A request to a shard, with the channel for its answer if it has one.
+pub(super) enum ShardRequest {
+    /// Write items, all in one transaction.
+    Write { writes: Arc<Vec<ItemWrite>>, plan: WritePlan, timing: Option<TimedWrite>, answer: ReplyTo },
+    /// A dry run of a write.
+    Check {
+        writes: Arc<Vec<ItemWrite>>,
+        plan: WritePlan,
+        answer: oneshot::Sender<Result<Growth, WriteError>>,
+    },
+    /// Merge what another replica sent, and answer once it is durable.
+    Merge { states: States, answer: ReplyTo },
+    /// A merge that replaces damaged rows.
+    Replace { states: States, answer: ReplyTo },
+    /// Remove rows, and answer once they are gone from the disk.
+    Remove { why: Removal, rows: Vec<(Partition, SortKey)>, answer: ReplyTo },
+    /// An event about the shard's replicas. It is answered once it is handled.
+    Replica(Box<(Event, oneshot::Sender<()>)>),
+    /// Add a poller.
+    Subscribe(Box<SubscribeRequest>),
+    /// Remove a poller.
+    Unsubscribe(PollId),
+    /// Return the changes in a range since a marker.
+    Changes(Box<ChangesRequest>),
+    /// Answer once the shard's rows are verified.
+    VerifyRows(oneshot::Sender<()>),
+}
+
+impl ShardRequest {
+    /// Whether it relies on the stored rows, and on what the shard clock implies about rows that are absent.
+    pub(super) fn relies_on_rows(&self) -> bool {
+        match self {
+            ShardRequest::Write { .. }
+            | ShardRequest::Check { .. }
+            | ShardRequest::Merge { .. }
+            | ShardRequest::Replace { .. }
+            | ShardRequest::Remove { .. }
+            | ShardRequest::Changes(_)
+            | ShardRequest::VerifyRows(_) => true,
+            ShardRequest::Replica(_) | ShardRequest::Subscribe(_) | ShardRequest::Unsubscribe(_) => false,
+        }
+    }
+}
+
+/// A new poller.
+pub(super) struct SubscribeRequest {
+    pub(super) poll: PollId,
+    pub(super) watched: Watched,
+    pub(super) signal: Arc<Notify>,
+    pub(super) answer: oneshot::Sender<Result<(), PollError>>,
+}
+
+/// A request for the changes in a range.
+pub(super) struct ChangesRequest {
+    pub(super) partition: PartitionHash,
+    pub(super) range: KeyRange,
+    pub(super) marker: SeenMarker,
+    pub(super) answer: oneshot::Sender<Result<Changes, PollError>>,
+}
+
+/// The next thing that a shard handles.
+pub(super) enum ShardInput {
+    Persisted(Persisted),
+    PeerAnswered(PeerAnswered),
+    Request(ShardRequest),
+}
+
+/// Another replica has stored a batch, or has failed to.
+pub(super) struct PeerAnswered {
+    pub(super) batch: BatchId,
+    pub(super) peer: NodeId,
+    pub(super) durable: bool,
+}
+
+/// An empty queue with more capacity than this is freed, so that one burst does not pin memory.
+const CAPACITY_KEPT_MAX: usize = 64;
+
+/// The queues of one shard. Any thread may send; only the shard takes.
+#[derive(Default)]
+pub(super) struct Mailbox {
+    state: Mutex<QueueState>,
+    /// Wakes senders that found the request queue full.
+    has_capacity: Notify,
+}
+
+#[derive(Default)]
+struct QueueState {
+    persisted: VecDeque<Persisted>,
+    answered: VecDeque<PeerAnswered>,
+    requests: VecDeque<ShardRequest>,
+    /// The shard's task, if it is waiting for input.
+    waker: Option<Waker>,
+    /// Whether answers of other replicas wake it.
+    awaits_answers: bool,
+    is_stopped: bool,
+}
+
+/// Why a request was not queued. The request is handed back.
+pub(super) enum TrySendError {
+    /// The queue is full.
+    Full(Box<ShardRequest>),
+    /// The shard has stopped.
+    Stopped(Box<ShardRequest>),
+}
+
+impl TrySendError {
+    /// The error for the caller, and the request.
+    pub(super) fn into_parts(self) -> (WriteError, ShardRequest) {
+        match self {
+            TrySendError::Full(request) => (WriteError::Overloaded, *request),
+            TrySendError::Stopped(request) => (WriteError::Stopping, *request),
+        }
+    }
+}
+
+/// The shard has stopped.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ShardStopped;
+
+impl Mailbox {
+    /// Queues a request, unless the queue is full.
+    pub(super) fn try_send(&self, request: ShardRequest) -> Result<(), TrySendError> {
+        let mut state = self.state();
+        if state.is_stopped {
+            return Err(TrySendError::Stopped(Box::new(request)));
+        }
+        if state.requests.len() >= SHARD_REQUESTS_MAX {
+            return Err(TrySendError::Full(Box::new(request)));
+        }
+        state.requests.push_back(request);
+        wake(state);
+        Ok(())
+    }
+
+    /// Queues a request, and waits for capacity if the queue is full.
+    pub(super) async fn send(&self, mut request: ShardRequest) -> Result<(), ShardStopped> {
+        loop {
+            // Register before trying, so that a slot that becomes free in between is not missed.
+            let mut has_capacity = pin!(self.has_capacity.notified());
+            has_capacity.as_mut().enable();
+            match self.try_send(request) {
+                Ok(()) => return Ok(()),
+                Err(TrySendError::Stopped(_)) => return Err(ShardStopped),
+                Err(TrySendError::Full(again)) => request = *again,
+            }
+            has_capacity.await;
+        }
+    }
+
+    /// Queues the answer of another replica.
+    pub(super) fn answered(&self, answered: PeerAnswered) {
+        let mut state = self.state();
+        if !state.is_stopped {
+            state.answered.push_back(answered);
+            if state.awaits_answers {
+                wake(state);
+            }
+        }
+    }
+
+    /// The number of queued requests.
+    pub(super) fn requests(&self) -> usize {
+        self.state().requests.len()
+    }
+
+    /// The next input: commits first, then answers of peers, then requests if `takes_requests`. If there is none, the
+    /// next input wakes `task`; an answer does so only if `awaits_answers`.
+    fn take(&self, task: &Context<'_>, takes_requests: bool, awaits_answers: bool) -> Option<ShardInput> {
+        let mut state = self.state();
+        if let Some(persisted) = pop(&mut state.persisted) {
+            return Some(ShardInput::Persisted(persisted));
+        }
+        if let Some(answered) = pop(&mut state.answered) {
+            return Some(ShardInput::PeerAnswered(answered));
+        }
+        let was_full = state.requests.len() >= SHARD_REQUESTS_MAX;
+        if takes_requests && let Some(request) = pop(&mut state.requests) {
+            drop(state);
+            if was_full {
+                self.has_capacity.notify_waiters();
+            }
+            return Some(ShardInput::Request(request));
+        }
+        state.waker = Some(task.waker().clone());
+        state.awaits_answers = awaits_answers;
+        None
+    }
+
+    /// Called when the shard stops. Drops everything that is queued, and accepts nothing more.
+    fn stop(&self) {
+        let left =
+            std::mem::replace(&mut *self.state(), QueueState { is_stopped: true, ..QueueState::default() });
+        self.has_capacity.notify_waiters();
+        drop(left);
+    }
+
+    fn state(&self) -> MutexGuard<'_, QueueState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl OnPersisted for Mailbox {
+    fn persisted(&self, persisted: Persisted) {
+        let mut state = self.state();
+        if !state.is_stopped {
+            state.persisted.push_back(persisted);
+            wake(state);
+        }
+    }
+}
+
+impl fmt::Debug for Mailbox {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Mailbox").field("requests", &self.requests()).finish_non_exhaustive()
+    }
+}
+
+/// The receiving end of a [`Mailbox`]: a stream that regularly yields to the other shards of its thread.
+pub(super) struct Inbox {
+    mailbox: Arc<Mailbox>,
+    control: Rc<InboxControl>,
+}
+
+/// The state that a shard's actor shares with its [`Inbox`].
+#[derive(Default)]
+pub(super) struct InboxControl {
+    /// Messages handled since the inbox last yielded.
+    messages: Cell<usize>,
+    /// Bytes of new states that they produced.
+    bytes: Cell<usize>,
+    awaits_answers: Cell<bool>,
+    is_paused: Cell<bool>,
+    /// The task to wake when requests resume.
+    paused_task: Cell<Option<Waker>>,
+}
+
+impl InboxControl {
+    /// Counts the bytes of new states that the current message produced.
+    pub(super) fn spend(&self, bytes: usize) {
+        self.bytes.set(self.bytes.get().saturating_add(bytes));
+    }
+
+    /// Sets whether an answer of a peer wakes the shard. If not, the shard finds the answer when it next runs: the last replica mostly
+    /// answers long after the client was answered.
+    pub(super) fn set_awaits_answers(&self, awaits_answers: bool) {
+        self.awaits_answers.set(awaits_answers);
+    }
+
+    /// Holds back requests. Commits and answers of other replicas still pass.
+    pub(super) fn pause_requests(&self) {
+        self.is_paused.set(true);
+    }
+
+    pub(super) fn resume_requests(&self) {
+        self.is_paused.set(false);
+        if let Some(task) = self.paused_task.take() {
+            task.wake();
+        }
+    }
+}
+
+impl Inbox {
+    pub(super) fn new(mailbox: Arc<Mailbox>, control: Rc<InboxControl>) -> Inbox {
+        Inbox { mailbox, control }
+    }
+}
+
+impl Stream for Inbox {
+    type Item = ShardInput;
+
+    fn poll_next(self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<Option<ShardInput>> {
+        let InboxControl { messages, bytes, awaits_answers, is_paused, paused_task } = &*self.control;
+        if messages.get() >= SHARD_YIELD_MESSAGES || bytes.get() >= SHARD_YIELD_BYTES {
+            // The stream is polled again after every other ready task of this thread.
+            task.waker().wake_by_ref();
+        } else {
+            paused_task.set(is_paused.get().then(|| task.waker().clone()));
+            if let Some(input) = self.mailbox.take(task, !is_paused.get(), awaits_answers.get()) {
+                messages.set(messages.get() + 1);
+                return Poll::Ready(Some(input));
+            }
+        }
+        messages.set(0);
+        bytes.set(0);
+        Poll::Pending
+    }
+}
+
+impl Drop for Inbox {
+    fn drop(&mut self) {
+        self.mailbox.stop();
+    }
+}
+
+fn wake(mut state: MutexGuard<'_, QueueState>) {
+    let waker = state.waker.take();
+    drop(state);
+    if let Some(waker) = waker {
+        waker.wake();
+    }
+}
+
+fn pop<T>(queue: &mut VecDeque<T>) -> Option<T> {
+    let first = queue.pop_front();
+    if queue.is_empty() && queue.capacity() > CAPACITY_KEPT_MAX {
+        *queue = VecDeque::new();
+    }
+    first
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::FutureExt;
+    use futures_util::task::noop_waker_ref;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::task::Wake;
+
+    #[derive(Default)]
+    struct Woken(AtomicUsize);
+
+    impl Wake for Woken {
+        fn wake(self: Arc<Self>) {
+            self.0.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    fn answer(batch: u64) -> PeerAnswered {
+        PeerAnswered { batch: BatchId(batch), peer: NodeId([1; 32]), durable: true }
+    }
+
+    fn request(number: u64) -> ShardRequest {
+        ShardRequest::Unsubscribe(PollId(number))
+    }
+
+    #[test]
+    fn answers_come_before_requests_and_wake_the_shard_only_if_they_are_awaited() {
+        let (mailbox, woken) = (Mailbox::default(), Arc::new(Woken::default()));
+        let waker = Waker::from(Arc::clone(&woken));
+        let task = Context::from_waker(&waker);
+        let wakes = || woken.0.load(Ordering::Relaxed);
+        assert!(mailbox.take(&task, true, false).is_none());
+        mailbox.answered(answer(1));
+        assert_eq!(wakes(), 0);
+        assert!(mailbox.try_send(request(1)).is_ok() && mailbox.try_send(request(2)).is_ok());
+        assert_eq!(wakes(), 1, "only once until it takes again");
+        assert!(matches!(mailbox.take(&task, true, false), Some(ShardInput::PeerAnswered(_))));
+        assert!(mailbox.take(&task, false, true).is_none(), "it takes no requests now");
+        mailbox.answered(answer(2));
+        assert_eq!(wakes(), 2);
+        assert!(matches!(mailbox.take(&task, true, false), Some(ShardInput::PeerAnswered(_))));
+        assert!(matches!(
+            mailbox.take(&task, true, false),
+            Some(ShardInput::Request(ShardRequest::Unsubscribe(PollId(1))))
+        ));
+    }
+
+    #[test]
+    fn a_request_waits_for_capacity_and_fails_when_the_shard_stops() {
+        let mailbox = Mailbox::default();
+        let task = Context::from_waker(noop_waker_ref());
+        (0..SHARD_REQUESTS_MAX as u64).for_each(|number| assert!(mailbox.try_send(request(number)).is_ok()));
+        assert!(matches!(mailbox.try_send(request(0)), Err(TrySendError::Full(_))));
+        let (mut first, mut second) =
+            (Box::pin(mailbox.send(request(1))), Box::pin(mailbox.send(request(2))));
+        assert!(first.as_mut().now_or_never().is_none() && second.as_mut().now_or_never().is_none());
+        assert!(mailbox.take(&task, true, false).is_some());
+        assert!(matches!(first.as_mut().now_or_never(), Some(Ok(()))), "a slot is free");
+        assert!(second.as_mut().now_or_never().is_none());
+        mailbox.stop();
+        assert!(matches!(second.as_mut().now_or_never(), Some(Err(ShardStopped))));
+        assert!(matches!(mailbox.try_send(request(0)), Err(TrySendError::Stopped(_))));
+        assert!(mailbox.take(&task, true, false).is_none(), "queued requests are dropped");
+    }
+}

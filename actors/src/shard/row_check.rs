@@ -1,0 +1,82 @@
+//! The row check: a replica treats an absent row as deleted only after it has verified that it lost no rows.
+//!
+//! ```text
+//! first request that ─▶ the queue waits ─▶ check on another thread ─┬─ nothing is missing ────────────────┬─▶ the queue resumes
+//! relies on rows                                                    └─ rows are missing ─▶ store recount ─┘
+//! ```
+//!
+//! The shard clock declares an absent value dead. That is wrong for rows that the disk lost while the store was closed,
+//! and a read, merge or write that relies on it spreads the loss. So before a shard with other replicas is first used,
+//! the counters and digests of its partitions are checked against their rows. Until then the replica returns nothing.
+//!
+//! A shard without other replicas cannot be repaired, so it is checked only if it gains replicas later. A shard that
+//! was empty when the store was opened needs no check.
+
+use super::published::PublishedShard;
+use crate::blocking;
+use crate::ids::ShardIndex;
+use crate::limits::{ROW_CHECK_ROWS_MAX, ROW_CHECKS_MAX};
+use crate::store::{Snapshot, Store, StoreError, Write};
+use std::sync::{Arc, OnceLock};
+use tokio::sync::Semaphore;
+
+/// Whether other nodes hold replicas of a shard.
+pub type HasPeers = Arc<dyn Fn(ShardIndex) -> bool + Send + Sync>;
+
+/// Runs the row checks of a node's shards.
+pub(super) struct RowChecker {
+    /// No check is due until this is set.
+    has_peers: OnceLock<HasPeers>,
+    permits: Semaphore,
+}
+
+impl Default for RowChecker {
+    fn default() -> RowChecker {
+        RowChecker { has_peers: OnceLock::new(), permits: Semaphore::new(ROW_CHECKS_MAX) }
+    }
+}
+
+impl RowChecker {
+    /// Only the first call has an effect.
+    pub(super) fn enable(&self, has_peers: HasPeers) {
+        let _ = self.has_peers.set(has_peers);
+    }
+
+    /// Whether a shard has to be verified before it is used.
+    pub(super) fn is_due(&self, shard: ShardIndex, published: &PublishedShard) -> bool {
+        !published.is_verified() && self.has_peers.get().is_some_and(|has_peers| has_peers(shard))
+    }
+
+    /// Waits for a permit and checks a shard. Returns the corrections for partitions with missing rows, or `None` if
+    /// nothing is missing. A shard that cannot be read counts as missing an unknown part.
+    pub(super) async fn check(&self, store: Arc<dyn Store>, shard: ShardIndex) -> Option<Vec<Write>> {
+        // The semaphore is never closed.
+        let _permit = self.permits.acquire().await;
+        let checked = blocking::run_or_inline(move || verify_rows(&*store, shard)).await;
+        let checked = checked.map_err(|error| error.to_string());
+        match checked.and_then(|corrections| corrections.map_err(|error| error.to_string())) {
+            Ok(corrections) => (!corrections.is_empty()).then_some(corrections),
+            Err(error) => {
+                log::error!("shard {shard} cannot be checked for missing rows: {error}");
+                Some(Vec::new())
+            }
+        }
+    }
+}
+
+/// Checks a shard for missing rows, and returns the corrections for their partitions. Each step takes a new snapshot,
+/// so that a large shard does not pin old pages of the store.
+///
+/// # Errors
+/// [`StoreError`] if the shard cannot be read.
+pub fn verify_rows(store: &dyn Store, shard: ShardIndex) -> Result<Vec<Write>, StoreError> {
+    let (mut corrections, mut after) = (Vec::new(), None);
+    loop {
+        let checked = store.snapshot()?.verify_rows(shard, after, ROW_CHECK_ROWS_MAX)?;
+        corrections.extend(checked.corrections);
+        match checked.next {
+            Some(next) => after = Some(next),
+            None => return Ok(corrections),
+        }
+    }
+}
