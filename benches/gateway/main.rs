@@ -58,7 +58,7 @@ struct Options {
     /// Be the bare server, and write its port here
     #[arg(long, value_name = "FILE", hide = true)]
     bare_server: Option<PathBuf>,
-    /// Cargo says so to every benchmark
+    /// Cargo passes this to every benchmark
     #[arg(long = "bench", hide = true)]
     _is_benchmark: bool,
 }

@@ -1,4 +1,4 @@
-//! The table of `Accept`: what the client can read decides what it gets.
+//! Content negotiation: the `Accept` header decides the format of a read.
 
 use crate::harness::{Client, Item, check_error, shared_node, unique};
 

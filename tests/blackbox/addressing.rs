@@ -1,4 +1,4 @@
-//! Addressing: which request means which call, and that any key comes back as it went in.
+//! Addressing: which request maps to which call, and that every key round-trips.
 
 use crate::harness::admin::{READ, WRITE};
 use crate::harness::percent::encoded;
@@ -76,7 +76,7 @@ fn the_path_is_matched_raw_and_decoded_once() {
     let node = shared_node();
     let client = node.client();
     let unique = unique("raw");
-    // (as the path has it, as it is then called)
+    // (as written in the path, as decoded)
     for (raw, key) in [
         (format!("{unique}/a//b"), format!("{unique}/a//b")),
         (format!("{unique}/a/../b"), format!("{unique}/a/../b")),

@@ -1,4 +1,4 @@
-//! The command line against a running node, in the words that operators know.
+//! The command line against a running node.
 
 use crate::harness::node::{free_address, run, troupe};
 use crate::harness::{Client, Credentials, Home, Node, check_error};
@@ -44,7 +44,7 @@ impl Operated {
         Operated { node, file }
     }
 
-    /// Without a role in a layout a node stores nothing: the two commands that every operator starts with.
+    /// Assigns and applies a layout. A node without a role stores nothing.
     fn with_layout() -> Operated {
         let operated = Operated::start(Home::new(), &[]);
         let id = operated.run(&["node", "id", "-q"]);
@@ -71,7 +71,7 @@ impl Operated {
         stdout.into_owned()
     }
 
-    /// What it says when it fails.
+    /// What the command prints when it fails.
     #[track_caller]
     fn fail(&self, arguments: &[&str]) -> String {
         let output = self.output(arguments);
@@ -204,7 +204,7 @@ fn a_default_key_with_another_secret_is_an_error_and_not_a_new_secret() {
     let operated =
         Operated::start(Home::new(), &["--single-node", "--default-bucket", "first", "--default-key", &key]);
     let file = operated.file.clone();
-    // Connections wait for the key to be made: only an answer says that it is there.
+    // The node accepts connections before it has created the key: only a response shows that the key exists.
     operated.node.client().put("pk", "sk", None, "x").expect(204);
     let home = operated.node.kill();
     let other = format!("{KEY_ID}:{}", "0".repeat(64));

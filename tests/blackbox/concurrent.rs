@@ -1,4 +1,4 @@
-//! Many clients at once on the same items: nobody's write is lost, and nobody sees half of a batch.
+//! Many concurrent clients on the same items: no write is lost, and no reader sees half of a batch.
 
 use crate::harness::{Client, base64, shared_node, unique};
 use serde_json::{Value, json};

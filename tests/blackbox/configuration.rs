@@ -1,4 +1,4 @@
-//! Mistakes in the configuration are found before anything starts, and are said with their place.
+//! Configuration errors are found before anything starts, and are reported with their location.
 
 use crate::harness::node::{free_address, run, troupe};
 use crate::harness::{Credentials, Home, Node, check_error};

@@ -1,4 +1,4 @@
-//! Connections that take and do not give: each has its time, and all of them together their number.
+//! Idle and stalled connections: each has a deadline, and their total number is limited.
 
 use crate::harness::admin::wait_for_pollers;
 use crate::harness::memory::anonymous_kib;
@@ -7,21 +7,21 @@ use std::io::Write;
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-/// The longest that a head may take, and some more for a machine that has other things to do.
-const HEAD_PATIENCE: Duration = Duration::from_secs(40);
+/// The deadline for a request head, plus a margin for a busy machine.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(40);
 
 fn connect(addr: SocketAddr) -> TcpStream {
     let stream = TcpStream::connect(addr).unwrap();
-    stream.set_read_timeout(Some(HEAD_PATIENCE)).unwrap();
-    stream.set_write_timeout(Some(HEAD_PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(HEAD_TIMEOUT)).unwrap();
+    stream.set_write_timeout(Some(HEAD_TIMEOUT)).unwrap();
     stream
 }
 
-/// Reads to the end; `false` if there is none.
+/// Reads until the connection ends. Returns `false` on a timeout.
 fn ends(stream: TcpStream) -> bool {
     let mut connection = Connection::of(stream);
     connection.is_closed_by_server() || {
-        // It was told why first.
+        // The server sends the reason first.
         let mut rest = Vec::new();
         connection.read_to_end(&mut rest).is_ok() || connection.is_closed_by_server()
     }
@@ -48,7 +48,7 @@ fn the_second_head_of_a_connection_has_a_deadline_too_on_either_port() {
     });
 }
 
-/// Sends a body to who refuses it until that is no longer taken; the bytes that were.
+/// Sends a body that the server refuses, until the server stops reading. Returns the bytes that were sent.
 fn send_unwanted(addr: SocketAddr, framing: &str, piece: &[u8], most: usize) -> usize {
     let mut stream = connect(addr);
     write!(stream, "PUT /b/pk?sort_key=sk HTTP/1.1\r\nhost: x\r\n{framing}\r\n\r\n").unwrap();
@@ -85,8 +85,8 @@ fn a_body_that_nobody_reads_is_cut_off_however_slowly_it_comes() {
             .unwrap();
         std::thread::scope(|scope| {
             scope.spawn(move || {
-                // A hundredth of the pace that a wanted body must have.
-                let pieces = HEAD_PATIENCE.as_millis() / 10;
+                // A hundredth of the minimum rate for an accepted body.
+                let pieces = HEAD_TIMEOUT.as_millis() / 10;
                 for _ in (0..pieces).take_while(|_| (&trickle).write_all(b"5\r\nhello\r\n").is_ok()) {
                     std::thread::sleep(Duration::from_millis(10));
                 }
@@ -97,7 +97,7 @@ fn a_body_that_nobody_reads_is_cut_off_however_slowly_it_comes() {
 }
 
 #[test]
-fn idle_connections_and_unfinished_heads_make_room_and_who_waits_for_an_answer_stays() {
+fn idle_connections_and_unfinished_heads_are_shed_before_waiting_requests() {
     let node = Node::dev_in(Home::new(), &[("TROUPE_CONNECTIONS_MAX", "60")]);
     let client = node.client();
     let seen = client.write("pk", "sk", None, "seen");
@@ -126,7 +126,7 @@ fn idle_connections_and_unfinished_heads_make_room_and_who_waits_for_an_answer_s
         }
         crowd.push(stream);
         if i % 50 == 0 {
-            // A newcomer is served at once, however many have come before.
+            // A new connection is served at once, however many came before it.
             node.client().put("crowded", &i.to_string(), None, "x").expect(204);
         }
     }
@@ -137,7 +137,7 @@ fn idle_connections_and_unfinished_heads_make_room_and_who_waits_for_an_answer_s
 }
 
 #[test]
-fn the_limit_of_open_files_is_raised_to_what_it_may_be() {
+fn the_limit_of_open_files_is_raised_to_the_hard_limit() {
     let node = Node::dev_with_limit("-Sn 256");
     let client = node.client();
     let pk = unique("many");
@@ -147,31 +147,31 @@ fn the_limit_of_open_files_is_raised_to_what_it_may_be() {
     for connection in &mut connections {
         connection.call(&get).unwrap().expect(200);
     }
-    // None was shed for another.
+    // No connection was shed for another.
     for connection in &mut connections {
         connection.call(&get).unwrap().expect(200);
     }
 }
 
-/// A client that pipelined requests and took no answer was once read on for ever, and what it was to be told piled up.
+/// Regression: the node kept reading from a client that pipelined requests and read no response, so responses piled up.
 #[test]
-fn whoever_takes_no_answers_is_not_read_any_more_and_goes_on_where_it_stopped() {
+fn a_client_that_reads_no_responses_is_paused_and_resumes_where_it_stopped() {
     let node = shared_node();
     let request = Request::new("GET", &format!("/{}", "b".repeat(4_000)), "").with("host", "x").to_bytes();
     let mut connection = Connection::open_narrow(node.addr).unwrap();
-    connection.set_patience(Duration::from_secs(2)).unwrap();
-    // More than the kernel keeps on either way.
+    connection.set_timeout(Duration::from_secs(2)).unwrap();
+    // More than the kernel buffers in both directions.
     const REQUESTS_MAX: usize = 20_000;
     let taken = (0..REQUESTS_MAX).take_while(|_| connection.send(&request).is_ok()).count();
     assert!(taken < REQUESTS_MAX, "{taken} requests were read, and no answer was taken");
-    connection.set_patience(HEAD_PATIENCE).unwrap();
+    connection.set_timeout(HEAD_TIMEOUT).unwrap();
     for _ in 0..taken {
         // An unsigned request: the answer names the long path.
         connection.receive().unwrap().expect(403);
     }
 }
 
-/// Each of these connections once cost up to 2.5 MB: every request was taken out of what had come, and waited.
+/// Regression: each of these connections cost up to 2.5 MB, because every buffered request was parsed and queued.
 #[test]
 fn requests_behind_one_that_waits_are_kept_as_they_came() {
     const CONNECTIONS: u32 = 200;
@@ -184,7 +184,7 @@ fn requests_behind_one_that_waits_are_kept_as_they_came() {
     let open = || {
         let stream = connect(node.addr);
         stream.set_nonblocking(true).unwrap();
-        // What the kernel does not take at once never comes.
+        // Bytes that the kernel does not accept at once are not sent.
         let _ = (&stream).write(&pipelined).unwrap();
         stream
     };
@@ -197,7 +197,7 @@ fn requests_behind_one_that_waits_are_kept_as_they_came() {
     println!("{each} KiB for each connection");
     assert!(each < 200, "{each} KiB for each connection");
 
-    // Their turn comes. One connection is enough to show it.
+    // The queued requests are served in the end. Checking one connection is enough.
     let stream = connections.pop().unwrap();
     drop(connections);
     client.put("pk", "sk", Some(&seen.token), "news").expect(204);

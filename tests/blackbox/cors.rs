@@ -85,10 +85,10 @@ fn a_wildcard_origin_is_for_everybody() {
     let rules = json!([{ "allowedOrigins": ["*"], "allowedMethods": ["GET"], "allowedHeaders": ["*"] }]);
     admin.set_cors(&admin.bucket_id(&client.bucket), &rules);
     let path = format!("/{}/pk", client.bucket);
-    let answer = preflight(&client, &path, "https://whoever.example", "GET", "x-anything");
+    let answer = preflight(&client, &path, "https://any.example", "GET", "x-anything");
     assert!(matches!(answer.status, 200 | 204), "{answer}");
     let origin = answer.header("access-control-allow-origin");
-    assert!(matches!(origin, Some("*" | "https://whoever.example")), "{answer}");
+    assert!(matches!(origin, Some("*" | "https://any.example")), "{answer}");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Polls that nobody waits for any more cost nothing.
+//! Polls whose clients disconnected cost nothing.
 
 use crate::harness::admin::wait_for_pollers;
 use crate::harness::memory::anonymous_kib;
@@ -7,8 +7,8 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
 use std::time::Duration;
 
-/// What the allocator's pools may still grow by after they held a thousand polls several times: less than 4 KiB for
-/// each, which is less than any poll takes.
+/// How much the allocator's pools may still grow after several rounds of a thousand polls: less than 4 KiB a poll,
+/// which is less than any poll takes.
 const KEPT_KIB_MAX: u64 = 4 << 10;
 
 /// A thousand connections need more descriptors than some systems give at first; the processes started after this
@@ -18,7 +18,7 @@ fn allow_many_connections(count: usize) {
     let needed = count as u64 + 500;
     if limit.current.is_some_and(|current| current < needed) {
         let raised = Rlimit { current: Some(needed), maximum: limit.maximum };
-        setrlimit(Resource::Nofile, raised).expect("the system allows enough open files for this story");
+        setrlimit(Resource::Nofile, raised).expect("the system allows enough open files for this test");
     }
 }
 
@@ -46,7 +46,7 @@ fn a_thousand_polls_whose_clients_hang_up_are_gone_within_five_seconds_with_thei
     allow_many_connections(count);
     let node = Node::fresh(&[]);
     let client = node.client();
-    // The first thousands fill the allocator's pools; the last must find room in them.
+    // The first rounds fill the allocator's pools. The last round must fit in them.
     for _ in 0..3 {
         drop(open_polls(&node, &client, count));
         wait_for_pollers(&node, 0);

@@ -1,4 +1,4 @@
-//! The body of an error: one shape everywhere, with the request's own path and nothing of the server's inside.
+//! The body of an error: one shape everywhere, with the request's own path and no server internals.
 
 use crate::harness::{check_error, shared_node, unique};
 use serde_json::json;

@@ -9,7 +9,7 @@ use std::thread;
 const KEYS: usize = 500;
 const WRITERS: usize = 4;
 
-/// What a follower has been shown, per sort key the latest.
+/// The latest state of each sort key that a follower has received.
 #[derive(Default)]
 struct Follower {
     shown: BTreeMap<String, Item>,
@@ -17,7 +17,7 @@ struct Follower {
 }
 
 impl Follower {
-    /// Asks once; whether anything came.
+    /// Polls once, and returns whether there were changes.
     fn ask(&mut self, client: &Client, pk: &str, range: &Value, timeout_s: u64) -> bool {
         let mut body = range.clone();
         body["seenMarker"] = self.marker.clone();
@@ -34,7 +34,7 @@ impl Follower {
         true
     }
 
-    /// Asks until nothing is left, which must be soon when nobody writes: what was shown is not shown for ever.
+    /// Polls until no changes are left. Without writers that must be soon: a change is not delivered for ever.
     fn catch_up(&mut self, client: &Client, pk: &str, range: &Value) {
         for _ in 0..5 {
             if !self.ask(client, pk, range, 1) {
@@ -45,7 +45,7 @@ impl Follower {
     }
 }
 
-/// Writer `w` of several writes its share: batches and single writes by turns, each value a new one.
+/// Writer `w` of several writes its share, alternating batches and single writes. Every value is unique.
 fn write_share(client: &Client, pk: &str, w: usize, writes: usize) {
     let key = |i: usize| format!("{}/{:04}", ["a", "b"][i % 2], i % KEYS);
     let mut written = 0;

@@ -8,7 +8,7 @@ use std::process::Command;
 
 const VALUE_BYTES: usize = 20_000;
 
-/// Writes until there is no room, and returns how many values were acknowledged.
+/// Writes until the store is full, and returns how many values were acknowledged.
 fn fill_up(client: &Client, pk: &str) -> usize {
     let value = vec![b'v'; VALUE_BYTES];
     for i in 0..100_000 {
@@ -31,7 +31,7 @@ fn check_everything_is_there(client: &Client, pk: &str, count: usize) {
     }
 }
 
-/// The story, on a node whose store is small.
+/// Runs the checks on a node whose store is small.
 fn check_a_full_store(node: Node, start_again: impl Fn(Home) -> Node) {
     let client = node.client();
     let count = fill_up(&client, "first");
@@ -62,9 +62,9 @@ fn check_a_full_store(node: Node, start_again: impl Fn(Home) -> Node) {
     check_everything_is_there(&client, "second", again);
 }
 
-/// Each adds a row, and none counted as growth: they took the room that deletions need, down to the last page.
+/// Regression: each such tombstone adds a row but did not count as growth, so they used up the reserve for deletions.
 #[test]
-fn tombstones_for_keys_that_never_were_do_not_take_the_room_of_deletions() {
+fn tombstones_for_missing_keys_do_not_use_the_reserve_for_deletions() {
     let environment = [("TROUPE_LMDB_MAP_SIZE", "8MiB"), ("TROUPE_LANES", "1")];
     let node = Node::dev_in(Home::new(), &environment);
     let client = node.client();
@@ -84,7 +84,7 @@ fn tombstones_for_keys_that_never_were_do_not_take_the_room_of_deletions() {
     }
 }
 
-/// Who holds a key that leaked must not be able to keep it by filling the store.
+/// The holder of a leaked key must not be able to keep it by filling the store.
 #[test]
 fn on_a_full_store_a_key_can_be_revoked() {
     let environment = [("TROUPE_LMDB_MAP_SIZE", "8MiB"), ("TROUPE_LANES", "1")];
@@ -116,7 +116,7 @@ impl SmallDisk {
     fn mount(at: &Path) -> Option<SmallDisk> {
         std::fs::create_dir_all(at).unwrap();
         let status = Command::new("mount")
-            .args(["-t", "tmpfs", "-o", "size=12m,mode=0700", "troupe-story"])
+            .args(["-t", "tmpfs", "-o", "size=12m,mode=0700", "troupe-test"])
             .arg(at)
             .stderr(std::process::Stdio::null())
             .status();

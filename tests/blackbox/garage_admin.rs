@@ -1,5 +1,5 @@
-//! Tools that were made for Garage's admin API find it here: every call that it describes is sent, and what goes either way is
-//! held against the shapes of its description, `garage-admin-v2.json`, and of the one that the node itself serves.
+//! Compatibility with Garage's admin API. Every call that it describes is sent. Requests and responses are validated
+//! against its description, `garage-admin-v2.json`, and against the one that the node serves.
 
 use crate::harness::{Admin, Node};
 use jsonschema::Validator;

@@ -5,7 +5,7 @@ use crate::harness::{Client, Credentials, Home, check_error};
 use std::net::TcpStream;
 use std::process::Stdio;
 
-/// As the guide has it.
+/// The configuration, verbatim from the guide.
 const GUIDE: &str = r#"
 metadata_dir = "/var/lib/garage/meta"
 data_dir = "/var/lib/garage/data"
@@ -30,7 +30,7 @@ fn the_file_of_the_guide_starts_a_node_that_names_what_it_ignores() {
     let addr = free_address();
     let file = home.write("garage.toml", GUIDE);
     let mut command = troupe();
-    // The file stays as it is. Its directory and its ports belong to a machine that this one is not.
+    // The file stays unchanged. Its directory and ports are overridden, as they may not exist on this machine.
     command
         .env("TROUPE_METADATA_DIR", home.path().join("meta"))
         .env("TROUPE_K2V_API__API_BIND_ADDR", addr.to_string())
@@ -42,7 +42,7 @@ fn the_file_of_the_guide_starts_a_node_that_names_what_it_ignores() {
     let mut process = Process::start(command, &home.path().join("stderr.log"));
     while TcpStream::connect(addr).is_err() {
         assert!(process.has_ended().is_none(), "{}", process.log());
-        // A listening socket announces itself to nobody.
+        // Polling is the only way to see that a socket listens.
         std::thread::sleep(std::time::Duration::from_millis(10));
     }
     let log = process.log();

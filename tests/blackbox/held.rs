@@ -1,5 +1,5 @@
-//! Clients that have the node hold as much for them as they can: what that is has a bound, others have room beside it,
-//! and the memory goes back.
+//! Clients that make the node hold as much memory as they can. That memory is bounded, other clients are still served,
+//! and the memory is released afterwards.
 
 use crate::harness::admin::{READ, WRITE, wait_for_pollers, wait_until_pollers};
 use crate::harness::memory::{Watch, anonymous_kib, settled_kib};
@@ -7,12 +7,12 @@ use crate::harness::sign::Signing;
 use crate::harness::{Client, Connection, Node, Request, base64};
 use serde_json::json;
 
-/// What the process may keep a minute after an onslaught, beyond what it had before.
+/// How much more memory than before the process may keep a minute after an attack.
 const KEPT_KIB_MAX: u64 = 64 << 10;
 
 const MIB: usize = 1 << 20;
 
-/// Runs an attack that has a warmed-up node hold at most `growth_mib_max` more, all of which goes back after it.
+/// Runs an attack. A warmed-up node may grow by at most `growth_mib_max`, and must release all of it afterwards.
 fn check_bounded(node: &Node, growth_mib_max: u64, attack: impl FnOnce()) {
     let before = anonymous_kib(node.pid());
     let watch = Watch::begin(node.pid());
@@ -42,7 +42,7 @@ fn neighbour(node: &Node) -> Client {
     node.client().with_key(&key).in_bucket("neighbour")
 }
 
-/// Signed without a digest: digests of this much take their time in an unoptimised build, and are not what is tried.
+/// Signs without a digest: hashing this much is slow in an unoptimised build, and is not under test.
 fn sign(client: &Client, request: Request) -> Request {
     client.credentials.sign_as(request, &Signing { covers_body: false, ..Signing::default() })
 }
@@ -70,7 +70,7 @@ fn open(client: &Client, request: &Request) -> Connection {
 }
 
 #[test]
-fn answers_that_nobody_takes_hold_their_budget_and_leave_room_for_others() {
+fn unread_responses_stay_within_their_budget_and_others_are_served() {
     let node = node_of_large_values();
     let (client, neighbour) = (node.client(), neighbour(&node));
     put(&client, "large", 32 * MIB);
@@ -84,7 +84,7 @@ fn answers_that_nobody_takes_hold_their_budget_and_leave_room_for_others() {
         assert_eq!(own.body.len(), 8 * MIB);
         client.get("pk", "warm").expect(200);
     });
-    // Those who take theirs get it, one after the other.
+    // Clients that read their response get it, one after the other.
     let get = get_octets(&client, "large");
     std::thread::scope(|scope| {
         for mut reader in (0..6).map(|_| open(&client, &get)) {
@@ -103,7 +103,7 @@ fn a_batch_of_queries_is_counted_until_its_answer_is_taken() {
     let body = format!("[{}]", vec![query; 40_000].join(","));
     check_bounded(&node, 512, || {
         let request = sign(&client, client.request("SEARCH", None, &[]).with_body(body));
-        // Those for which there is no room are told so before they have sent everything.
+        // Requests over the budget are refused before their body is complete.
         let bytes = request.to_bytes();
         let unread: Vec<_> = (0..16)
             .map(|_| {
@@ -186,7 +186,7 @@ fn a_value_that_wakes_hundreds_of_polls_is_held_for_a_few_at_a_time() {
         let value = client.put_request("pk", "sk", Some(&seen.token), vec![b'v'; VALUE_BYTES]);
         client.exchange(&sign(&client, value)).expect(204);
         wait_until_pollers(&node, |waiting| waiting <= POLLS - 20);
-        // Others are served while hundreds wait for their turn.
+        // Other clients are served while hundreds of polls wait for memory.
         for i in 0..20 {
             neighbour.put("other", &i.to_string(), None, "x").expect(204);
             client.get("pk", "warm").expect(200);

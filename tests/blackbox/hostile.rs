@@ -1,4 +1,4 @@
-//! Hostile input: a clear refusal, a node that lives on, and memory that comes back.
+//! Hostile input: the node refuses it clearly, keeps running, and releases the memory.
 
 use crate::harness::memory::anonymous_kib;
 use crate::harness::sign::Signing;
@@ -8,7 +8,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-/// What the allocator may keep for later after an onslaught, beyond what it kept before.
+/// How much more memory than before the allocator may keep after an attack.
 const KEPT_KIB_MAX: u64 = 48 << 10;
 
 /// Runs `attack` twice on a node of its own: the first warms the allocator up, the second must not add to it.
@@ -26,7 +26,7 @@ fn check_memory_comes_back(attack: impl Fn(&mut Node)) {
     assert!(!node.log().contains("panicked"), "{}", node.log());
 }
 
-/// Sends bytes as they are; the answer, or `None` if the connection was closed without one.
+/// Sends raw bytes. Returns the response, or `None` if the connection was closed without one.
 fn raw(node: &Node, bytes: &[u8]) -> Option<Response> {
     let mut connection = Connection::open(node.addr).unwrap();
     // The server may close before it has read everything.
@@ -35,7 +35,7 @@ fn raw(node: &Node, bytes: &[u8]) -> Option<Response> {
     connection.receive().ok()
 }
 
-/// A refusal in HTTP, or a closed connection where there was no HTTP to answer to.
+/// Checks for an HTTP error, or for a closed connection if the input was not HTTP.
 #[track_caller]
 fn check_refused(answer: Option<Response>, what: &str) {
     if let Some(answer) = answer {
@@ -131,7 +131,7 @@ fn duplicate_headers_do_not_confuse_it() {
 }
 
 #[test]
-fn deep_and_huge_json_is_refused_and_forgotten() {
+fn deep_and_huge_json_is_refused_and_its_memory_is_released() {
     check_memory_comes_back(|node| {
         let client = node.client();
         let deep = "[".repeat(1 << 20);
@@ -155,7 +155,7 @@ fn deep_and_huge_json_is_refused_and_forgotten() {
             }
         }
         assert_eq!(send(("SEARCH", ""), &number).status, 400);
-        // A field that nobody knows is skipped, however deep it is.
+        // An unknown field is skipped, however deeply nested.
         for call in calls {
             let answer = send(call, &deep_ignored);
             assert!(matches!(answer.status, 200 | 400), "{answer}");
@@ -180,7 +180,7 @@ fn a_body_over_the_limit_is_refused_before_it_is_read() {
                 "{message}"
             );
         }
-        // The same without saying so beforehand.
+        // The same without a `Content-Length`.
         let request = client.request("POST", None, &[]).with("transfer-encoding", "chunked");
         let signed = client.credentials.sign_as(request, &signing);
         let mut connection = Connection::open(node.addr).unwrap();
@@ -239,7 +239,7 @@ fn a_body_longer_than_it_says_is_another_request_and_a_bad_one() {
 }
 
 #[test]
-fn slow_clients_hold_up_nobody_and_are_let_go() {
+fn slow_clients_delay_no_others_and_are_disconnected() {
     let node = shared_node();
     let client = node.client();
     let pk = unique("slow");
@@ -262,7 +262,7 @@ fn slow_clients_hold_up_nobody_and_are_let_go() {
     for round in 0..20 {
         client.put(&pk, "fast", None, round.to_string()).expect(204);
     }
-    // Each is told so, or hung up on, within the time that the server gives to slow ones.
+    // Each gets an error or is disconnected, within the deadline for slow clients.
     for stream in slow_heads.into_iter().chain(slow_bodies.drain(1..)) {
         stream.set_read_timeout(Some(Duration::from_secs(90))).unwrap();
         let mut answer = Vec::new();
@@ -322,7 +322,7 @@ fn more_connections_than_descriptors_leave_a_node_that_serves_again() {
     client.put("pk", "sk", None, "before").expect(204);
     let idle: Vec<_> = (0..400).filter_map(|_| TcpStream::connect(node.addr).ok()).collect();
     assert!(idle.len() > 256);
-    // Who is connected is served meanwhile.
+    // Connected clients are served meanwhile.
     assert!(client.read("pk", "sk").holds(&[Some("before")]));
     drop(idle);
     node.client().put("pk", "sk2", None, "after").expect(204);

@@ -1,4 +1,4 @@
-//! HTTP/2 beside TLS: the same answers, and the same bounds for who asks much at once.
+//! HTTP/2 over TLS: the same responses as HTTP/1.1, and the same limits on concurrent requests.
 
 use crate::harness::memory::{Watch, anonymous_kib};
 use crate::harness::tls::{Signed, client_config};
@@ -26,7 +26,7 @@ struct Caller {
 }
 
 impl Caller {
-    /// Answers have a window of so many bytes each.
+    /// Each response has a window of this many bytes.
     async fn open(secure: &Secure, signed: &Signed, window: u32) -> Caller {
         let tls = TlsConnector::from(Arc::new(client_config(signed, &[b"h2"])));
         let stream = TcpStream::connect(secure.k2v).await.unwrap();
@@ -65,7 +65,7 @@ impl Caller {
         get.with("accept", "application/octet-stream")
     }
 
-    /// Polls that wait for the next version of an item, as far as they are let in.
+    /// Starts polls for the next version of an item. The node may not admit all of them.
     async fn poll(&mut self, sk: &str, count: usize) -> Vec<ResponseFuture> {
         let seen = self.call(self.get(sk)).await;
         let token = seen.headers()["x-garage-causality-token"].to_str().unwrap().to_owned();
@@ -118,7 +118,7 @@ async fn requests_of_one_connection_are_served_side_by_side() {
     );
     let unsigned = caller.send(&caller.get("sk")).await.await.unwrap();
     assert!(String::from_utf8(read(unsigned.into_body()).await).unwrap().contains("AccessDenied"));
-    // One hangs up, and its stream with it; the other one hears the news.
+    // One poll is cancelled, which ends its stream. The other one receives the change.
     drop(polls.pop());
     wait_for_pollers(&secure, &signed, 1).await;
     assert_eq!(caller.call(put(&caller, b"news".to_vec())).await.status(), 204);
@@ -138,7 +138,7 @@ async fn each_request_beside_another_takes_the_place_of_a_connection() {
     }
     wait_for_pollers(&secure, &signed, 13).await;
     assert_eq!(caller.call(caller.get("sk")).await.status(), 200);
-    // Their connection ends, and all of them with it.
+    // Closing the connection ends all its polls.
     caller.driver.abort();
     drop(caller);
     wait_for_pollers(&secure, &signed, 0).await;
@@ -163,7 +163,7 @@ async fn a_node_that_stops_answers_what_waits_and_lets_its_clients_go() {
 }
 
 #[tokio::test]
-async fn answers_that_nobody_takes_hold_no_more_than_their_budget() {
+async fn unread_responses_hold_no_more_than_their_budget() {
     let signed = Signed::new();
     let secure = Secure::start(&signed, "");
     let mut caller = Caller::open(&secure, &signed, 1 << 20).await;
@@ -174,14 +174,14 @@ async fn answers_that_nobody_takes_hold_no_more_than_their_budget() {
     let watch = Watch::begin(secure.pid());
     let (mut unread, mut callers) = (Vec::new(), Vec::new());
     for at in 0..6 {
-        // Some have no window at all, others one that they never move.
+        // Some streams have no window at all, others have one that never advances.
         let mut caller = Caller::open(&secure, &signed, if at % 2 == 0 { 0 } else { 64 << 10 }).await;
         for _ in 0..90 {
             unread.push(caller.send(&get).await);
         }
         callers.push(caller);
     }
-    // Others are served beside them.
+    // Other clients are served meanwhile.
     assert_eq!(caller.call(caller.client.put_request("pk", "small", None, "x")).await.status(), 204);
     assert_eq!(read(caller.call(caller.get("small")).await.into_body()).await, b"x");
     let growth_mib = watch.peak_kib().saturating_sub(before) >> 10;

@@ -1,4 +1,4 @@
-//! InsertBatch: everything or nothing, with the strictness that keeps a mistake from becoming data.
+//! InsertBatch: all or nothing, with strict validation so that a malformed request stores nothing.
 
 use crate::harness::{base64, check_error, shared_node, unique};
 use serde_json::json;

@@ -1,4 +1,4 @@
-//! InsertItem, ReadItem and DeleteItem: what one item goes through.
+//! InsertItem, ReadItem and DeleteItem.
 
 use crate::harness::{Item, check_error, shared_node, unique};
 

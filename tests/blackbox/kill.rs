@@ -1,5 +1,5 @@
-//! The end at random moments under load, by `kill -9` or asked for: what was acknowledged is there, no dot is minted
-//! twice, and the counters agree with a full count.
+//! A node under load ends at random moments, by `kill -9` or by `SIGTERM`. Every acknowledged write survives, no dot is
+//! minted twice, and the counters agree with a full count.
 
 mod ledger;
 
@@ -16,13 +16,13 @@ const WRITERS: usize = 8;
 
 /// Starts a process on the same directory and kills it while it is still coming up.
 fn kill_while_starting(home: Home) -> Home {
-    let mut process: Process = Node::process_again(&home);
+    let mut process: Process = Node::restart_process(&home);
     thread::sleep(Duration::from_millis(rand::rng().random_range(0..120)));
     process.kill();
     home
 }
 
-/// The counters of every partition, from a reading of everything.
+/// The counters of every partition, computed by reading every item.
 fn full_count(client: &Client, pks: &[String]) -> BTreeMap<String, [u64; 4]> {
     let queries: Vec<_> = pks.iter().map(|pk| json!({ "partitionKey": pk, "tombstones": true })).collect();
     let pages = client.search(&Value::Array(queries)).expect(200).json();
@@ -60,7 +60,7 @@ fn check_promises(rounds: usize, end: impl Fn(Node) -> Home) {
     let mut ledgers: Vec<_> = (0..WRITERS).map(Ledger::new).collect();
     let pks: Vec<_> = ledgers.iter().flat_map(Ledger::partitions).collect();
     for round in 0..=rounds {
-        let node = Node::again(home, &[]);
+        let node = Node::restart(home, &[]);
         let client = node.client();
         for ledger in &mut ledgers {
             ledger.check_after_restart(&client);
@@ -74,7 +74,7 @@ fn check_promises(rounds: usize, end: impl Fn(Node) -> Home) {
                 let client = client.clone();
                 scope.spawn(move || ledger.write_until_the_node_dies(&client));
             }
-            // The moment is what is random here.
+            // The moment of the end is random.
             thread::sleep(Duration::from_millis(rand::rng().random_range(20..300)));
             end(node)
         });

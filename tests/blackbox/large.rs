@@ -1,4 +1,4 @@
-//! Large answers: as long as they need to be, at the memory of a small one.
+//! Large responses take no more memory than small ones.
 //!
 //! The values are 600 bytes, so that any of these answers, or the work for it, held in memory as a whole would take
 //! more than the 32 MiB that are allowed.
@@ -28,26 +28,26 @@ fn fill(client: &Client, count: usize, address: impl Fn(usize) -> (String, Strin
                 json!({ "pk": pk, "sk": sk, "v": value })
             })
             .collect();
-        // Digests of this much take their time in an unoptimised build, and are not what is tried here.
+        // Hashing this much is slow in an unoptimised build, and is not under test.
         let signing = Signing { covers_body: false, ..Signing::default() };
         let request = client.request("POST", None, &[]).with_body(Value::Array(items).to_string());
         client.exchange(&client.credentials.sign_as(request, &signing)).expect(204);
     }
 }
 
-/// A node that has not yet used the memory that filling it took.
+/// Fills a node and restarts it, so that it has no freed memory to reuse.
 fn fresh_after_filling(fill: impl FnOnce(&Client)) -> Node {
     let mut node = Node::fresh(&[]);
     fill(&node.client());
     node.process().terminate();
     node.process().wait();
-    let node = Node::again(node.kill(), &[]);
+    let node = Node::restart(node.kill(), &[]);
     // The first request starts threads and fills caches: the growth that is measured is the answer's own.
     node.client().index(&[("limit", "10")]).expect(200);
     node
 }
 
-/// The answer, and the most memory that the node had while it was sent.
+/// Returns the response, and the node's peak memory growth while it was sent.
 fn measured(node: &Node, request: crate::harness::Request) -> (Response, u64) {
     let request = node.credentials.sign(request);
     let before = anonymous_kib(node.pid());
@@ -74,7 +74,7 @@ fn growth_with_clients_that_do_not_read(node: &Node, queries: &str) -> u64 {
             stream
         })
         .collect();
-    // Somebody else is served as if they were not there.
+    // Another client is served as usual.
     for i in 0..100 {
         client.put("beside", &i.to_string(), None, "x").expect(204);
     }

@@ -15,7 +15,7 @@ fn concurrent_values_of_too_many_bytes_are_refused_until_resolved() {
     for _ in 0..4 {
         client.put(&pk, "sk", None, vec![b'v'; MIB]).expect(204);
     }
-    // Each node counts what it holds. Through several of them: until all have heard of the four.
+    // Each node checks the size of its own replica. In a cluster, wait until every replica has the four values.
     wait_until("every node refuses", || {
         let answers = (0..10).map(|_| client.put(&pk, "sk", None, "x").status);
         let statuses: Vec<u16> = answers.collect();
@@ -44,7 +44,7 @@ fn a_configured_limit_of_an_item_is_obeyed_and_a_single_value_is_always_taken() 
     check_error(&client.put("pk", "sk", None, "x"), 409, "TooManyConcurrentValues");
 }
 
-/// It was loaded once for each time that the batch names it, before any limit was looked at: 10 GB.
+/// Regression: the item was loaded once for each mention in the batch, before any limit was checked: 10 GB.
 #[test]
 fn a_small_batch_that_names_a_large_item_often_takes_little_memory() {
     let mut node = Node::fresh(&[]);

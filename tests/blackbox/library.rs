@@ -1,4 +1,4 @@
-//! The client library against a real node: what its own tests show of a server in memory holds here as well.
+//! The client library against a real node. Its own tests use a server in memory.
 
 use crate::harness::{Node, shared_node, unique};
 use futures_util::TryStreamExt;
@@ -7,7 +7,7 @@ use k2v_client::{
 };
 use std::time::Duration;
 
-/// A bucket of the node, as somebody with this region and secret sees it.
+/// A bucket of the node, for a client with this region and secret.
 fn bucket_seen_with(node: &Node, region: &str, secret: &str) -> Bucket {
     let endpoint = format!("http://{}", node.addr);
     let client = K2vClient::new(region, endpoint, &node.credentials.key_id, secret).unwrap();
@@ -19,7 +19,7 @@ fn bucket(node: &Node) -> Bucket {
 }
 
 #[tokio::test]
-async fn an_item_goes_through_its_life() {
+async fn an_item_is_written_read_and_deleted() {
     let node = shared_node();
     let (bucket, pk) = (bucket(&node), unique("life"));
     assert!(matches!(bucket.read_item(&pk, "s").await, Err(Error::NoSuchKey(_))));
@@ -37,7 +37,7 @@ async fn an_item_goes_through_its_life() {
 }
 
 #[tokio::test]
-async fn refusals_are_told_apart() {
+async fn refusals_have_distinct_errors() {
     let node = shared_node();
     let (own, pk) = (bucket(&node), unique("refused"));
     node.admin().allow_creating_buckets(&node.credentials);
@@ -60,7 +60,7 @@ async fn keys_of_any_content_come_back() {
     for key in
         ["a//b", "a/../b", "/x", "x/", "/", ".", "..", "%2F", "\"'\\", "line\nfeed", "🦀 é", "+&=?#;", "\0"]
     {
-        // Alone, and where a path begins and ends, as that is where it would be mended.
+        // Alone, and at the start and the end of a path, where normalisation would change it.
         for key in [key.to_owned(), format!("{own}{key}"), format!("{key}{own}")] {
             bucket.update(&key, &key, |_values| &*key).await.unwrap();
             assert_eq!(bucket.read_item(&key, &key).await.unwrap().values, [Value::from(&key)], "{key:?}");
@@ -72,7 +72,7 @@ async fn keys_of_any_content_come_back() {
     }
 }
 
-/// Collects sort keys, in pages that are smaller than what there is.
+/// Collects sort keys, over several pages.
 async fn sort_keys(items: Items) -> Vec<String> {
     let entries: Vec<_> = items.page_size(40).try_collect().await.unwrap();
     entries.into_iter().map(|entry| entry.sort_key).collect()

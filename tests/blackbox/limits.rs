@@ -1,10 +1,10 @@
-//! Limits: what fits, what does not, and that the refusal says where the limit is.
+//! Limits: what fits, what does not, and that the error names the limit.
 
 use crate::harness::{Node, check_error, shared_node, unique};
 use serde_json::json;
 
 #[test]
-fn keys_of_1024_bytes_fit_and_longer_ones_are_told_the_limit() {
+fn keys_of_1024_bytes_fit_and_the_error_for_longer_ones_names_the_limit() {
     let node = shared_node();
     let client = node.client();
     let stem = unique("long");
@@ -25,7 +25,7 @@ fn keys_of_1024_bytes_fit_and_longer_ones_are_told_the_limit() {
 }
 
 #[test]
-fn a_value_up_to_the_limit_fits_and_a_longer_one_is_told_the_limit() {
+fn a_value_up_to_the_limit_fits_and_the_error_for_a_longer_one_names_the_limit() {
     let node = shared_node();
     let client = node.client();
     let pk = unique("value-limit");

@@ -1,4 +1,4 @@
-//! The log: what operators need, and nothing that is nobody's business.
+//! The log holds what operators need, and no secrets or user data.
 
 use crate::harness::{Credentials, Home, Node, Request};
 use serde_json::Value;

@@ -1,10 +1,10 @@
-//! A store that is not there any more, or only in part: the node refuses to start, and says what to do.
+//! A store that is missing in whole or in part: the node refuses to start, and names the next step.
 
 use crate::harness::Home;
 use crate::harness::node::Node;
 use std::fs::{self, File};
 
-/// The last line that a start left in the log, which must have failed.
+/// Starts a node that must fail, and returns the last line of its log.
 fn refusal(home: &Home) -> String {
     let mut process = Node::dev_process(home);
     assert_eq!(process.wait().code(), Some(1), "{}", process.log());

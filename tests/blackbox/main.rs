@@ -1,7 +1,7 @@
-//! The promises of the project, kept by real processes over real HTTP. One story per file; no story knows how the
-//! server is built.
+//! The promises of the project, checked against real processes over real HTTP. One topic per file. No test depends on
+//! the server's internals.
 
-#![expect(clippy::unwrap_used, clippy::expect_used, reason = "a story that cannot go on has failed")]
+#![expect(clippy::unwrap_used, clippy::expect_used, reason = "a test that cannot go on has failed")]
 
 mod harness;
 
@@ -9,6 +9,7 @@ mod accept;
 mod address_space;
 mod addressing;
 mod cli;
+mod collected_tombstones;
 mod concurrent;
 mod configuration;
 mod connections;
@@ -17,7 +18,6 @@ mod delete_batch;
 mod dropped_polls;
 mod errors;
 mod follow;
-mod forgetting;
 mod full_disk;
 mod garage_admin;
 mod guide;

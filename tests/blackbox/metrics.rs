@@ -1,4 +1,4 @@
-//! What Prometheus is told, and what the dashboard and the alerts make of it.
+//! The metrics, and their use by the dashboard and the alerts.
 
 use crate::harness::Node;
 use serde_json::Value;

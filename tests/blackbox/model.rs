@@ -1,4 +1,4 @@
-//! Random calls against a model of the contract that is small enough to be seen to be right.
+//! Random calls, compared with a small model of the contract.
 
 mod contract;
 
@@ -13,7 +13,7 @@ const PARTITIONS: [&str; 5] = ["a", "a/b", "b", "é", "z"];
 const SORT_KEYS: [&str; 10] = ["1", "10", "11", "2", "21", "a", "aa", "ab", "b", "é"];
 const CUTS: [&str; 8] = ["", "1", "11", "2", "a", "ab", "b", "zz"];
 
-/// One client and the model that says what it must see.
+/// One client, and the model that predicts its responses.
 struct Player {
     client: Client,
     model: Model,
@@ -31,7 +31,7 @@ impl Player {
         self.random.random_bool(0.4).then_some(cut)
     }
 
-    /// A value that mostly is new, and sometimes one that may be there already.
+    /// A value that is usually new, and sometimes a duplicate.
     fn value(&mut self) -> String {
         self.writes += 1;
         if self.random.random_bool(0.2) { "same".to_owned() } else { format!("value {}", self.writes) }
@@ -166,7 +166,7 @@ impl Player {
 fn random_calls_see_what_the_contract_says() {
     let node = shared_node();
     for game in 0..rounds("MODEL_GAMES", 20) {
-        // A game that went wrong is played again with its seed, `TROUPE_TEST_SEED`.
+        // `TROUPE_TEST_SEED` replays a failed game.
         let seed =
             std::env::var("TROUPE_TEST_SEED").map_or_else(|_| rand::random(), |seed| seed.parse().unwrap());
         println!("game {game} has seed {seed}");

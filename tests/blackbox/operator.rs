@@ -1,4 +1,4 @@
-//! What an operator does beside buckets and keys: find a node, give tokens, set CORS rules, make mistakes.
+//! Operator tasks other than buckets and keys: finding a node, admin tokens, CORS rules, and usage errors.
 
 use crate::harness::node::{free_address, troupe};
 use crate::harness::{Client, Connection, Credentials, Home, Node, Request};

@@ -10,13 +10,13 @@ use std::time::{Duration, Instant};
 
 const SECRET: &str = "4425f5c26c5e11581d3223904324dcb5b5d5dfb14e5e7f35e38c595424f5f1e6";
 
-/// A node of a story, and where others find it.
+/// A node and its RPC address.
 struct Member {
     node: Node,
     rpc: SocketAddr,
 }
 
-/// Starts a node that is told of these others.
+/// Starts a node with these bootstrap peers.
 fn start(home: Home, rpc: SocketAddr, secret: &str, peers: &[String]) -> Member {
     let k2v = free_address();
     let config = format!(
@@ -37,7 +37,7 @@ impl Member {
         self.node.home.path().join("troupe.toml")
     }
 
-    /// What a command says to this node's operator, and whether it went well.
+    /// Runs a command at this node. Returns whether it succeeded, and its output.
     fn says(&self, words: &[&str]) -> (bool, String) {
         let mut command = troupe();
         command.arg("-c").arg(self.config()).args(words);
@@ -61,7 +61,7 @@ impl Member {
                 return;
             }
             assert!(Instant::now() < deadline, "{count} nodes are expected:\n{status}\n{}", self.node.log());
-            // Nothing announces to a command that a node came up: asking again is the only way to see it.
+            // Polling is the only way for a command to see that a node came up.
             std::thread::sleep(Duration::from_millis(100));
         }
     }
@@ -73,14 +73,14 @@ fn three_nodes_find_each_other_and_again_after_each_was_killed() {
     let a = start(Home::new(), addrs[0], SECRET, &[]);
     let named = format!("{}@{}", a.id(), addrs[0]);
     let b = start(Home::new(), addrs[1], SECRET, &[named]);
-    // The third one knows but an address, and of the second one nothing.
+    // The third node knows only an address, and nothing of the second node.
     let c = start(Home::new(), addrs[2], SECRET, &[addrs[0].to_string()]);
     for member in [&a, &b, &c] {
         member.sees(3);
     }
     let (is_well, said) = c.says(&["node", "connect", &format!("{}@{}", b.id(), b.rpc)]);
     assert!(is_well && said.starts_with("Connected to"), "{said}");
-    // Each comes back by what it and the others remember: the configuration names nobody any more.
+    // The nodes reconnect through their persisted peers: the configuration no longer names any.
     let mut members = [a, b, c];
     for rpc in addrs {
         let [first, second, third] = members;
@@ -92,7 +92,7 @@ fn three_nodes_find_each_other_and_again_after_each_was_killed() {
 }
 
 #[test]
-fn nodes_with_different_secrets_do_not_connect_and_the_operator_is_told_why() {
+fn nodes_with_different_secrets_do_not_connect_and_report_why() {
     let a = start(Home::new(), free_address(), SECRET, &[]);
     let b = start(Home::new(), free_address(), "another secret", &[]);
     let (is_well, said) = b.says(&["node", "connect", &a.rpc.to_string()]);
@@ -109,7 +109,7 @@ fn connecting_comes_to_an_end_and_what_fails_leaves_no_node_behind() {
         let (is_well, said) = a.says(&["node", "connect", oneself]);
         assert!(is_well, "{said}");
     }
-    // It takes connections, and nobody answers them.
+    // This listener accepts connections and never responds.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a port is free");
     let phantom = "ab".repeat(32);
     let nowhere = format!("{phantom}@{}", silent.local_addr().expect("it is bound"));
@@ -124,11 +124,11 @@ fn a_thousand_strangers_cost_no_memory_and_keep_no_peer_out() {
     let (a, b_addr) = (start(Home::new(), free_address(), SECRET, &[]), free_address());
     let before_kib = anonymous_kib(a.node.pid());
     let watch = Watch::begin(a.node.pid());
-    // They connect, begin a handshake, and say no more.
+    // They connect, begin a handshake, and stall.
     let mut strangers = Vec::new();
     for _ in 0..1000 {
         let mut stranger = TcpStream::connect(a.rpc).expect("the port is open");
-        // It may have been let go already.
+        // The node may have closed it already.
         let _ = stranger.write_all(&[0x16, 0x03, 0x01, 0x40, 0x00, 0x01]);
         strangers.push(stranger);
     }
@@ -137,16 +137,16 @@ fn a_thousand_strangers_cost_no_memory_and_keep_no_peer_out() {
     b.sees(2);
     for mut stranger in strangers {
         stranger.set_read_timeout(Some(Duration::from_secs(30))).expect("it is a socket");
-        // Its end, or that it was reset.
-        assert!(!matches!(stranger.read(&mut [0; 64]), Ok(1..)), "strangers are told nothing");
+        // The end of the stream, or a reset.
+        assert!(!matches!(stranger.read(&mut [0; 64]), Ok(1..)), "the node sends nothing to an unknown peer");
     }
     let peak_kib = watch.peak_kib();
     assert!(peak_kib < before_kib + (16 << 10), "{peak_kib} KiB at most, {before_kib} KiB before");
 }
 
-/// Each command goes to another node, and what it made is good at all of them within two seconds.
+/// Each command goes to a different node, and its result is valid at all nodes within two seconds.
 #[test]
-fn what_one_node_is_told_all_nodes_know_and_any_of_them_serves() {
+fn a_command_at_one_node_takes_effect_at_all_nodes() {
     let addrs = [(); 3].map(|()| free_address());
     let bootstrap = [addrs[0].to_string()];
     let members = addrs.map(|rpc| {
@@ -166,13 +166,13 @@ fn what_one_node_is_told_all_nodes_know_and_any_of_them_serves() {
     tell(2, &["layout", "apply", "--version", "1"]);
     tell(0, &["bucket", "create", "photos"]);
     let made = tell(1, &["key", "create", "app"]);
-    let told = |name: &str| {
+    let field = |name: &str| {
         let line = made.lines().find(|line| line.starts_with(name)).expect("the key is shown");
         line.rsplit(' ').next().expect("a value").to_owned()
     };
     let key = Credentials {
-        key_id: told("Key ID:"),
-        secret: told("Secret key:"),
+        key_id: field("Key ID:"),
+        secret: field("Secret key:"),
         region: members[0].node.credentials.region.clone(),
     };
     tell(2, &["bucket", "allow", "--read", "--write", "photos", "--key", "app"]);
@@ -182,7 +182,7 @@ fn what_one_node_is_told_all_nodes_know_and_any_of_them_serves() {
     for (number, client) in clients.iter().enumerate() {
         while client.put("album", &number.to_string(), None, "a picture").status != 204 {
             assert!(Instant::now() < deadline, "node {number}: {}", members[number].node.log());
-            // A node that has not heard of the key yet, or of the others since there is a layout, says no more than that.
+            // A node refuses the request until it has received the key and reached the other nodes of the layout.
             std::thread::sleep(Duration::from_millis(50));
         }
     }

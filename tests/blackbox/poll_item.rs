@@ -1,8 +1,8 @@
-//! PollItem: the answer comes as soon as the item holds news.
+//! PollItem responds as soon as the item changes.
 
 use crate::harness::{Client, Connection, Item, Response, check_error, shared_node, unique};
 
-/// Sends a poll and returns before its answer: what happens next happens while it waits, or before it began.
+/// Sends a poll without waiting for the response. The next step runs while the poll waits, or before it begins.
 fn start_poll(client: &Client, pk: &str, sk: &str, token: &str, timeout: &str) -> Connection {
     let request = client.credentials.sign(client.poll_request(pk, sk, token, timeout));
     let mut connection = Connection::open(client.addr).unwrap();
@@ -11,7 +11,7 @@ fn start_poll(client: &Client, pk: &str, sk: &str, token: &str, timeout: &str) -
 }
 
 #[test]
-fn news_that_are_there_already_are_answered_at_once() {
+fn a_change_before_the_poll_is_returned_at_once() {
     let node = shared_node();
     let client = node.client();
     let pk = unique("at-once");
@@ -49,7 +49,7 @@ fn a_write_a_deletion_and_a_batch_wake_the_poll() {
 }
 
 #[test]
-fn without_news_the_timeout_is_answered_with_304_and_nothing_else() {
+fn without_a_change_the_timeout_is_answered_with_304_and_nothing_else() {
     let node = shared_node();
     let client = node.client();
     let pk = unique("timeout");

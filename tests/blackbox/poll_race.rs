@@ -1,4 +1,4 @@
-//! Polls against writes, as close to each other as they get: no write is slept through.
+//! Races polls against writes: no poll misses a write.
 
 use crate::harness::{Client, Connection, Item, page_items, rounds, shared_node, unique};
 use serde_json::json;
@@ -6,11 +6,11 @@ use std::thread;
 
 const RACERS: usize = 8;
 
-/// Longer than the client has patience: a poll that is not woken fails its story, and is not saved by a last look when its
-/// time is over.
+/// Longer than the client's timeout, so that a poll that is not woken fails the test instead of finding the write in
+/// its final read.
 const TIMEOUT: &str = "600";
 
-/// Which of the two is on its way first.
+/// Which of the two requests is sent first.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Order {
     WriteIsAnswered,

@@ -1,4 +1,4 @@
-//! PollRange: the content of a range, then its changes, with a marker that says how far one has come.
+//! PollRange: the content of a range, then its changes, with a seen marker that records the client's progress.
 
 use crate::harness::answers::sort_keys_of;
 use crate::harness::{Client, Connection, check_error, page_items, shared_node, unique};

@@ -1,4 +1,4 @@
-//! What a node writes is for its own user, whatever the umask that it was started under.
+//! A node's files are private to its user, whatever the umask.
 
 use crate::harness::{Home, Node};
 use std::fs;

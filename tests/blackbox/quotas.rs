@@ -1,4 +1,4 @@
-//! Buckets that may hold so much and no more.
+//! Bucket quotas.
 
 use crate::harness::admin::{READ, WRITE};
 use crate::harness::cluster::wait_until;
@@ -30,7 +30,7 @@ fn a_bucket_takes_what_fits_and_everything_that_makes_it_smaller() {
     check_error(&client.insert_batch(&batch), 403, "QuotaExceeded");
     client.get("x", "1").expect(404);
 
-    // What shrinks is taken, also beyond the quota.
+    // A write that shrinks the bucket is accepted, even over the quota.
     set_quotas(&node, &json!({ "maxObjects": 1, "maxSize": 1 }));
     let c = client.write("pk", "c", Some(&c.token), [1; 40]);
     client.delete("pk", "c", Some(&c.token)).expect(204);
@@ -117,7 +117,7 @@ fn equal_concurrent_values_count_each() {
 }
 
 #[test]
-fn a_forgotten_tombstone_makes_room() {
+fn a_collected_tombstone_frees_quota() {
     let node = Node::dev_in(Home::new(), &[("TROUPE_TOMBSTONE_DELAY_SECONDS", "1")]);
     let client = node.client();
     set_quotas(&node, &json!({ "maxObjects": 1, "maxSize": 100 }));

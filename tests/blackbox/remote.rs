@@ -1,4 +1,4 @@
-//! The commands on another machine, which has nothing of the node but its admin port and a token.
+//! The commands on another machine, which has only the node's admin port and a token.
 
 use crate::harness::cluster::wait_until;
 use crate::harness::node::{free_address, run, troupe};

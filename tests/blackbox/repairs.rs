@@ -13,7 +13,7 @@ pub(crate) fn stop(mut node: Node) -> Home {
     node.kill()
 }
 
-/// Runs a repair and gives what is said of it once it is over.
+/// Runs a repair and returns its report once it is over.
 pub(crate) fn repair(node: &Node, kind: &str, command: &str) -> String {
     let admin = node.admin();
     let started = admin.post("/v2/LaunchRepairOperation", &[], &json!({ "repairType": { kind: command } }));
@@ -25,7 +25,7 @@ pub(crate) fn repair(node: &Node, kind: &str, command: &str) -> String {
             return worker["freeform"].to_string();
         }
         assert!(Instant::now() < deadline, "{worker}");
-        // Workers announce their end to nobody.
+        // Polling is the only way to see that a worker has ended.
         std::thread::sleep(Duration::from_millis(10));
     }
 }

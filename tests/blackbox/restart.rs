@@ -1,4 +1,4 @@
-//! What clients hold on to across the node's restarts: values, tokens, markers.
+//! Values, tokens and seen markers stay valid across restarts.
 
 use crate::harness::answers::sort_keys_of;
 use crate::harness::node::Node;
@@ -16,7 +16,7 @@ fn restarted(mut node: Node, end: End) -> Node {
         node.process().terminate();
         assert!(node.process().wait().success(), "{}", node.log());
     }
-    Node::again(node.kill(), &[])
+    Node::restart(node.kill(), &[])
 }
 
 fn changes_since(client: &Client, marker: &Value) -> (Vec<String>, Value) {
@@ -109,7 +109,7 @@ fn relaxed_durability_survives_the_end_of_the_process_too() {
     let environment = [("TROUPE_DURABILITY", "relaxed")];
     let mut home = Node::fresh(&environment).kill();
     for round in 0..5 {
-        let node = Node::again(home, &environment);
+        let node = Node::restart(home, &environment);
         let client = node.client();
         assert_eq!(client.list(&json!({ "partitionKey": "pk" })).len(), round);
         client.put("pk", &round.to_string(), None, "x").expect(204);

@@ -46,7 +46,7 @@ impl Scene {
         polls
     }
 
-    /// What the polls are answered after `revoke` and a write.
+    /// The responses to the polls after `revoke` and a write.
     fn answers(&self, revoke: impl FnOnce(&Admin, &Credentials)) -> [Response; 2] {
         let mut polls = self.polls();
         revoke(&self.node.admin(), &self.reader.credentials);
@@ -82,7 +82,7 @@ fn check_refused(answers: &[Response], status: u16, code: &str) {
 }
 
 #[test]
-fn a_key_that_keeps_its_permission_gets_the_news() {
+fn a_key_that_keeps_its_permission_receives_the_change() {
     let answers = Scene::new().answers(|_, _| {});
     assert_eq!(answers.map(|answer| answer.status), [200, 200]);
 }
@@ -99,9 +99,9 @@ fn a_key_that_was_deleted_meanwhile_counts() {
     check_refused(&Scene::new().answers(delete), 403, "AccessDenied");
 }
 
-/// A node that stops answers its polls, though there is no news.
+/// A stopping node responds to its polls, although nothing changed.
 #[test]
-fn a_key_that_was_deleted_meanwhile_is_not_told_that_nothing_changed() {
+fn a_key_that_was_deleted_meanwhile_does_not_get_not_modified() {
     let mut scene = Scene::new();
     let mut polls = scene.polls();
     delete(&scene.node.admin(), &scene.reader.credentials);

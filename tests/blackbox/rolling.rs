@@ -21,7 +21,7 @@ fn credentials() -> Credentials {
     }
 }
 
-/// A node by itself with the same key as the others. No cluster, so each keeps what it was given.
+/// A single node with the same key as the others. They form no cluster, so each keeps only its own writes.
 fn start(home: Home, addr: SocketAddr) -> Node {
     let config = format!(
         "metadata_dir = \"{}\"\nreplication_factor = 1\nrpc_bind_addr = \"{}\"\n[k2v_api]\napi_bind_addr = \"{addr}\"\n",
@@ -39,7 +39,7 @@ fn bucket(addrs: &[SocketAddr]) -> Bucket {
     K2vClient::new(region, endpoints.join(","), key_id, secret).unwrap().bucket(BUCKET)
 }
 
-/// Adds values without tokens, which no client may repeat on its own account, and gives the keys of all that was acknowledged.
+/// Writes values without tokens, which a client must not retry by itself. Returns the keys of the acknowledged writes.
 async fn write_until(
     is_over: Arc<AtomicBool>,
     bucket: Bucket,

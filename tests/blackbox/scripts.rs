@@ -63,7 +63,7 @@ fn any_call_of_the_admin_api_is_made_with_json() {
 }
 
 #[test]
-fn a_script_reads_json_or_nothing_but_what_it_goes_on_with() {
+fn a_script_gets_json_or_bare_values() {
     let (node, file) = dev();
     let bucket = succeed(&file, &["bucket", "create", "photos", "-q"]);
     assert_eq!(bucket.len(), 64, "{bucket}");

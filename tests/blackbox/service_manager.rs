@@ -1,4 +1,4 @@
-//! What systemd is told, by its protocol of datagrams.
+//! The notifications that a node sends to systemd.
 
 use crate::harness::node::{Process, free_address, troupe};
 use crate::harness::{Connection, Home, Request};
@@ -6,8 +6,8 @@ use std::os::unix::net::UnixDatagram;
 use std::process::Stdio;
 use std::time::Duration;
 
-/// Longer than anything takes that is waited for here.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// The timeout of every wait in this file.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn receive(manager: &UnixDatagram) -> String {
     let mut buffer = [0; 256];
@@ -16,11 +16,11 @@ fn receive(manager: &UnixDatagram) -> String {
 }
 
 #[test]
-fn systemd_hears_when_requests_are_served_that_the_node_works_and_when_it_stops() {
+fn systemd_is_notified_of_readiness_liveness_and_stopping() {
     let home = Home::new();
     let place = home.path().join("manager");
     let manager = UnixDatagram::bind(&place).unwrap();
-    manager.set_read_timeout(Some(PATIENCE)).unwrap();
+    manager.set_read_timeout(Some(TIMEOUT)).unwrap();
     let (k2v, rpc) = (free_address(), free_address());
     let file = home.write(
         "troupe.toml",

@@ -1,4 +1,4 @@
-//! Strangers and tenants that try to hold all connections: each keeps its share, and others are served.
+//! Anonymous clients and tenants that try to hold all connections: each is limited to its share, and others are served.
 
 use crate::harness::admin::wait_for_pollers;
 use crate::harness::flood::{self, Windowless};
@@ -35,7 +35,8 @@ fn newcomers_during<T>(name: &str, addr: SocketAddr, request: &Request, attack: 
     held
 }
 
-/// A PUT from somebody who knows the key's id and not its secret. Only its body would show that.
+/// A PUT from a client that knows the key's id but not its secret. The signature cannot be checked before the body
+/// arrives.
 fn unproven_put(client: &Client) -> Request {
     let guessed = Credentials { secret: "0".repeat(64), ..client.credentials.clone() };
     guessed.sign_as(

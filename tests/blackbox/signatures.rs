@@ -30,7 +30,7 @@ fn without_credentials_there_is_no_access() {
 }
 
 #[test]
-fn an_unknown_key_and_a_wrong_secret_are_told_the_same() {
+fn an_unknown_key_and_a_wrong_secret_get_the_same_error() {
     let node = shared_node();
     let client = node.client();
     let pk = with_item(&client);
@@ -271,7 +271,7 @@ fn a_presigned_url_runs_out() {
 }
 
 #[test]
-fn a_life_that_is_no_number_of_seconds_up_to_a_week_is_refused() {
+fn an_expiry_that_is_no_number_of_seconds_up_to_a_week_is_refused() {
     let node = shared_node();
     let client = node.client();
     let pk = with_item(&client);

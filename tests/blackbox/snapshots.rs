@@ -1,4 +1,4 @@
-//! Copies that a node takes of its store while it serves, and nodes that start from them.
+//! Snapshots that a node takes while it serves, and nodes that start from them.
 
 use crate::harness::node::{run, troupe};
 use crate::harness::{Home, Node};
@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-/// `troupe meta snapshot`: where the copy is.
+/// Runs `troupe meta snapshot` and returns the snapshot's path.
 pub(crate) fn take(node: &Node) -> PathBuf {
     let mut command = troupe();
     command.arg("-c").arg(node.home.path().join("node/troupe.toml")).args(["meta", "snapshot"]);
@@ -18,7 +18,7 @@ pub(crate) fn take(node: &Node) -> PathBuf {
     text.split_whitespace().last().unwrap().into()
 }
 
-/// Puts a copy in the place of what a node that is not running has.
+/// Replaces the store of a stopped node with a snapshot.
 pub(crate) fn restore(home: &Home, snapshot: &Path) {
     let (dir, old) = (home.path().join("node"), home.path().join("old"));
     fs::rename(&dir, &old).unwrap();
@@ -59,7 +59,7 @@ fn a_snapshot_under_writes_is_what_the_node_had_at_one_moment() {
     let log = client.list(&serde_json::json!({ "partitionKey": "log" }));
     assert!(log.len() >= before, "{} of {before}", log.len());
     assert!(log.iter().enumerate().all(|(at, (key, _))| *key == format!("{at:06}")), "there is a gap");
-    // It goes on as a node does, with tokens that were handed out before.
+    // The restored node works as usual, and accepts tokens from before.
     client.put("pk", "kept", Some(&kept.token), "again").expect(204);
     assert!(client.read("pk", "kept").holds(&[Some("again")]));
 }
@@ -85,7 +85,7 @@ fn automatic_snapshots_come_by_themselves_and_the_latest_two_are_kept() {
     while seen.len() < 4 {
         seen.extend(whole());
         assert!(Instant::now() < deadline, "{seen:?}: {}", node.log());
-        // A folder announces its changes to nobody.
+        // A folder can only be polled.
         std::thread::sleep(Duration::from_millis(20));
     }
     let mut node = node;

@@ -1,8 +1,8 @@
-//! The stories of each call once more, told to a cluster: every request goes to any of its nodes.
+//! Repeats the tests of each call against a cluster, where every request goes to a random node.
 
 use std::process::Command;
 
-/// The files whose stories these are.
+/// The files whose tests are repeated.
 const CALLS: [&str; 9] = [
     "items::",
     "concurrent::",
@@ -19,15 +19,15 @@ const CALLS: [&str; 9] = [
 fn a_cluster_answers_every_call_as_one_node_does() {
     const CLUSTER: &str = "TROUPE_TEST_CLUSTER";
     if std::env::var_os(CLUSTER).is_some() {
-        // All stories are told to a cluster as it is.
+        // All tests already run against a cluster.
         return;
     }
-    let stories = std::env::current_exe().unwrap();
-    let told = Command::new(stories)
+    let program = std::env::current_exe().unwrap();
+    let output = Command::new(program)
         .args(CALLS)
         .args(["--skip", "large_items::"])
         .env(CLUSTER, "spread")
         .output()
         .unwrap();
-    assert!(told.status.success(), "{}", String::from_utf8_lossy(&told.stdout));
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
 }

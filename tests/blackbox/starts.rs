@@ -1,4 +1,4 @@
-//! Starts that find something unexpected: they say so, and harm nothing.
+//! A start that finds something unexpected reports it and damages nothing.
 
 use crate::harness::node::{Process, free_address, run, troupe};
 use crate::harness::{Credentials, Home, Node};
@@ -36,8 +36,8 @@ fn server(home: Home, top: &str, arguments: &[&str]) -> (Node, PathBuf) {
     (Node::server(home, &config, addr, arguments, credentials, "data"), file)
 }
 
-/// Every plain file below a folder with its content, but the store's own and those that the running node itself goes on
-/// writing: what it knows of its memory and of its peers.
+/// Every plain file below a folder, with its content. Leaves out the store's files and those that the running node
+/// keeps writing: its incarnation and its known peers.
 fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut found = BTreeMap::new();
     for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
@@ -110,7 +110,7 @@ fn a_default_key_may_come_from_a_file() {
     drop(home);
 }
 
-/// Scripts that set up a cluster wait for the first, and search what it prints.
+/// Scripts that set up a cluster wait for the first node, and search its output.
 #[test]
 fn status_succeeds_once_the_node_answers_and_healthcheck_once_it_serves() {
     let (node, file) = server(Home::new(), "replication_factor = 1", &[]);
@@ -136,9 +136,10 @@ fn status_succeeds_once_the_node_answers_and_healthcheck_once_it_serves() {
     assert!(command(&file, &["healthcheck"]).status.success());
 }
 
-/// The layout counts. A file that says something else must neither change how many copies there are, nor keep the node from starting.
+/// The layout decides the number of copies. A configuration that differs must neither change it nor keep the node from
+/// starting.
 #[test]
-fn a_configuration_that_differs_from_the_layout_is_said_in_the_log_and_in_status() {
+fn a_configuration_that_differs_from_the_layout_is_reported_in_the_log_and_in_status() {
     let (node, _) = server(Home::new(), "replication_factor = 1", &["--single-node"]);
     let other = "replication_factor = 3\nconsistency_mode = \"dangerous\"";
     let (node, file) = server(node.kill(), other, &["--single-node"]);
@@ -156,7 +157,7 @@ fn a_configuration_that_differs_from_the_layout_is_said_in_the_log_and_in_status
 }
 
 #[test]
-fn a_configuration_with_secrets_that_others_can_read_is_said() {
+fn a_configuration_with_secrets_that_others_can_read_is_reported() {
     let secret = "rpc_secret = \"4425f5c26c5e11581d3223904324dcb5b5d5dfb14e5e7f35e38c595424f5f1e6\"";
     let warning = "holds secrets (`rpc_secret`) and can be read by others";
     let top = format!("replication_factor = 1\n{secret}");
@@ -178,7 +179,7 @@ fn a_configuration_with_secrets_that_others_can_read_is_said() {
     }
 }
 
-/// Neither a panic nor a half-started node, but a message that names the rule.
+/// The start fails with a message that names the rule, without a panic or a half-started node.
 #[test]
 fn what_no_node_can_run_with_is_refused_with_a_message() {
     let meta = |home: &Home| format!("metadata_dir = \"{}\"\n", home.path().join("meta").display());
@@ -220,10 +221,10 @@ fn too_few_file_descriptors_are_refused_with_a_message() {
     }
 }
 
-/// A thread that the system refused once ended the start with a panic, or left a node that served nobody.
+/// Regression: a thread that the system refused ended the start with a panic, or left a node that served no requests.
 #[test]
-fn a_node_that_is_refused_a_thread_says_so_and_ends() {
-    // The limit is of a user, and root has none.
+fn a_node_that_is_refused_a_thread_logs_it_and_exits() {
+    // The limit applies to a user, and not to root.
     let user = 200_000 + std::process::id() % 100_000;
     let home = Home::new();
     let folder = home.path().display();
@@ -256,7 +257,7 @@ fn a_node_that_is_refused_a_thread_says_so_and_ends() {
             let socket = home.path().join("node/admin.sock");
             if std::os::unix::net::UnixStream::connect(socket).is_ok() && process.log().contains(" started: ")
             {
-                // It may yet find that a server has no threads.
+                // The node may still find that a server has no threads.
                 std::thread::sleep(Duration::from_millis(200));
                 if process.has_ended().is_none() {
                     assert!(refused > 3, "{refused} limits were too low");

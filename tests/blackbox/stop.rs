@@ -57,12 +57,12 @@ fn sigterm_answers_the_polls_drains_and_ends_with_success() {
 }
 
 #[test]
-fn a_busy_client_is_told_to_leave_and_loses_no_request() {
+fn a_busy_client_gets_connection_close_and_loses_no_request() {
     /// Writes on one connection until an answer asks to close it.
-    fn write_until_told(client: &Client, number: usize, mut connection: Connection) {
+    fn write_until_closed(client: &Client, number: usize, mut connection: Connection) {
         for round in 0.. {
             let request = client.put_request("pk", &format!("{number}-{round}"), None, "x");
-            // An error here would be a write whose outcome nobody knows.
+            // An error here would be a write with an unknown outcome.
             let answer = connection.call(&client.credentials.sign(request)).unwrap().expect(204);
             if answer.header("connection").is_some_and(|value| value.eq_ignore_ascii_case("close")) {
                 assert!(connection.is_closed_by_server());
@@ -78,7 +78,7 @@ fn a_busy_client_is_told_to_leave_and_loses_no_request() {
             let mut connection = Connection::open(client.addr).unwrap();
             let request = client.put_request("pk", "first", None, "x");
             connection.call(&client.credentials.sign(request)).unwrap().expect(204);
-            scope.spawn(move || write_until_told(&client, number, connection));
+            scope.spawn(move || write_until_closed(&client, number, connection));
         }
         node.process().terminate();
     });
@@ -89,7 +89,7 @@ fn a_busy_client_is_told_to_leave_and_loses_no_request() {
 #[test]
 #[cfg(target_os = "linux")]
 fn who_connects_while_a_node_stops_is_served_or_refused() {
-    /// Writes on ever new connections until there is none any more.
+    /// Writes, each time on a new connection, until connections are refused.
     fn write_until_refused(client: &Client, number: usize) {
         for round in 0.. {
             let mut connection = match Connection::open(client.addr) {
@@ -198,7 +198,7 @@ fn dev_fills_an_empty_directory_that_it_makes_itself() {
 #[test]
 fn what_dev_prints_is_ready_to_use_the_moment_it_is_printed() {
     for _ in 0..3 {
-        // How soon that is, is measured by `cargo bench --bench gateway`.
+        // `cargo bench --bench gateway` measures how soon that is.
         Node::dev().client().put("pk", "sk", None, "x").expect(204);
     }
 }

@@ -1,4 +1,5 @@
-//! Ports that speak TLS: for the client library, while certificates change, and towards those who only knock.
+//! TLS on the ports: with the client library, while certificates change, and with clients that never finish a
+//! handshake.
 
 use crate::harness::node::{Process, free_address};
 use crate::harness::tls::{Signed, Tls, call, client_config, connect};
@@ -59,14 +60,14 @@ impl Secure {
         self.process.id()
     }
 
-    /// One of its numbers.
+    /// The value of one of the node's metrics.
     pub(crate) fn gauge(&self, signed: &Signed, name: &str) -> u64 {
         let metrics = get(&mut connect(self.admin, signed).unwrap(), "/metrics").expect(200);
         let line = metrics.text().lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
         line.unwrap().parse().unwrap()
     }
 
-    /// Has the node read its certificates again, and waits until it says what came of it.
+    /// Makes the node reload its certificates, and waits until it logs the result.
     fn reload(&self, outcome: &str) {
         let said = || self.process.log().matches(outcome).count();
         let before = said();
@@ -146,15 +147,15 @@ fn a_new_certificate_is_taken_while_connections_go_on_and_a_bad_one_is_not() {
 }
 
 #[test]
-fn whoever_never_finishes_a_handshake_makes_room_for_clients() {
+fn unfinished_handshakes_are_shed_for_clients() {
     let signed = Signed::new();
     let secure = Secure::start(&signed, "[troupe]\nconnections_max = 2\n");
     let mut idle: Vec<TcpStream> = (0..8).map(|_| TcpStream::connect(secure.k2v).unwrap()).collect();
-    // The beginning of a handshake, and what is none.
+    // The beginning of a handshake, and bytes that are not TLS.
     idle[0].write_all(&[0x16, 0x03, 0x01, 0x02, 0x00, 0x01]).unwrap();
     idle[1].write_all(b"GET / HTTP/1.1\r\nhost: node\r\n\r\n").unwrap();
     for _ in 0..4 {
-        // The node may hear of an idle one later than of a client that came after it, and then has the client make room.
+        // The node may accept an idle connection after a client that connected later, and then sheds that client.
         let serves = || connect(secure.k2v, &signed).and_then(|mut client| try_get(&mut client, "/"));
         let answer = (0..=idle.len()).find_map(|_| serves().ok());
         answer.expect("there are not more idle ones than that").expect(403);

@@ -6,7 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE, URL_SAFE_NO_PAD};
 use serde_json::json;
 
-/// Everything that resembles `token` and is none.
+/// Strings that resemble `token` but are invalid.
 fn impostors(token: &str) -> Vec<(&'static str, String)> {
     let bytes = URL_SAFE_NO_PAD.decode(token).unwrap();
     let encode = |bytes: &[u8]| URL_SAFE_NO_PAD.encode(bytes);
@@ -16,7 +16,7 @@ fn impostors(token: &str) -> Vec<(&'static str, String)> {
         encode(&forged)
     };
     let xor_check = {
-        // What other implementations take for a check: the XOR of all that follows.
+        // The checksum of other implementations: the XOR of all that follows.
         let mut forged = bytes.clone();
         forged[16..24].copy_from_slice(&u64::MAX.to_be_bytes());
         let words = forged[8..].chunks(8).map(|word| u64::from_be_bytes(word.try_into().unwrap()));
@@ -43,7 +43,7 @@ fn impostors(token: &str) -> Vec<(&'static str, String)> {
     ]
 }
 
-/// Every way in which a client hands a token in.
+/// Every call that accepts a token.
 fn check_refused_everywhere(client: &Client, pk: &str, what: &str, token: &str) {
     let header_is_possible = token.bytes().all(|byte| byte.is_ascii_graphic());
     if header_is_possible {
@@ -95,7 +95,7 @@ fn a_seen_marker_is_no_token_and_a_token_is_no_marker() {
 
 #[test]
 fn every_write_adds_exactly_one_dot_and_time_only_grows() {
-    // Of a cluster's nodes, each has an actor of its own.
+    // Each node of a cluster has its own actor id.
     let node = Node::dev();
     let client = node.client();
     let pk = unique("dots");

@@ -40,7 +40,7 @@ fn a_body_may_come_in_chunks() {
 }
 
 #[test]
-fn who_asks_first_whether_to_send_a_body_is_told() {
+fn expect_100_continue_is_answered_before_the_body() {
     let node = shared_node();
     let client = node.client();
     let pk = unique("expect");
@@ -52,7 +52,7 @@ fn who_asks_first_whether_to_send_a_body_is_told() {
     connection.send(&signed.body).unwrap();
     connection.receive().unwrap().expect(204);
 
-    // Who will be refused is refused at once, and sends nothing in vain.
+    // A request that will be refused is refused at once, before the client sends its body.
     let refused = |request: &Request, status, code| {
         let mut connection = Connection::open(node.addr).unwrap();
         connection.send(&request.head()).unwrap();
@@ -74,7 +74,7 @@ fn who_asks_first_whether_to_send_a_body_is_told() {
 }
 
 #[test]
-fn who_asks_for_another_protocol_is_answered_in_this_one_and_let_go() {
+fn an_upgrade_request_is_answered_in_http_1_and_closed() {
     let node = shared_node();
     let client = node.client();
     let pk = unique("upgrade");
@@ -93,7 +93,7 @@ fn who_asks_for_another_protocol_is_answered_in_this_one_and_let_go() {
 }
 
 #[test]
-fn a_client_that_wants_no_more_is_let_go_after_its_answer() {
+fn connection_close_ends_the_connection_after_the_response() {
     let node = shared_node();
     let client = node.client();
     let pk = unique("close");
@@ -105,7 +105,7 @@ fn a_client_that_wants_no_more_is_let_go_after_its_answer() {
 }
 
 #[test]
-fn a_client_of_the_old_version_is_answered_and_let_go() {
+fn an_http_1_0_client_is_answered_and_disconnected() {
     let node = shared_node();
     let client = node.client();
     let pk = unique("old");

@@ -49,7 +49,7 @@ fn a_body_that_is_not_the_signed_one_is_denied_and_nothing_stored() {
 }
 
 #[test]
-fn who_has_not_signed_learns_nothing_of_what_is_wrong_with_the_request() {
+fn an_unauthenticated_client_learns_nothing_about_other_errors_in_its_request() {
     let node = shared_node();
     let client = node.client();
     let wrong = Credentials { secret: "0".repeat(64), ..client.credentials.clone() };
@@ -92,7 +92,7 @@ fn an_unknown_key_is_refused_before_its_body_is_awaited() {
 
 /// Three bodies of 63 MiB, all but their last byte, from someone who knows a key id and no secret.
 #[test]
-fn bodies_that_prove_nothing_yet_leave_room_for_those_that_did() {
+fn unverified_bodies_leave_capacity_for_verified_ones() {
     const BODY_BYTES: usize = 63 << 20;
     let node = Node::fresh(&[]);
     let client = node.client();
@@ -111,7 +111,7 @@ fn bodies_that_prove_nothing_yet_leave_room_for_those_that_did() {
     assert!(message.contains("x-amz-content-sha256"), "it says how to be let in: {message}");
     let value = vec![b'v'; 1 << 20];
     client.put("proven", "sk", None, &value).expect(204);
-    // The share of those that hang up is given back as soon as the node hears of it.
+    // The node releases the budget of a client as soon as it sees the disconnect.
     drop(connections);
     let large = client.request("POST", None, &[("search", "")]).with_body(vec![b' '; 32 << 20]);
     let large = sign(&client, large);

@@ -1,10 +1,10 @@
-//! What is not understood changes nothing, and what was not done is no success.
+//! Invalid arguments change nothing, and a command that did nothing does not report success.
 
 use crate::harness::Home;
 use crate::program::{Program, Ran};
 use std::fs;
 
-/// The value of the item that each call of this story could overwrite.
+/// The value of the item that each call of this test could overwrite.
 const KEPT: &str = "3 apples";
 
 fn check_refused(program: &Program, ran: &Ran, words: &str) {

@@ -40,7 +40,7 @@ fn an_interrupted_run_deletes_what_it_wrote() {
     for workload in ["insert", "read", "batch", "poll"] {
         let mut running =
             program.start(&["bench", workload, "--connections", "4", "--duration", "600", "--keys", "2000"]);
-        // It is at work once something of it is there.
+        // The benchmark is running once one of its items exists.
         while program.ok("ls -o raw").out.is_empty() {
             assert!(running.child.try_wait().unwrap().is_none(), "{workload}: it ended by itself");
         }

@@ -1,4 +1,4 @@
-//! `resolve` in an editor: a script that stands for one.
+//! `resolve` with an editor, for which a script stands in.
 
 use crate::harness::Home;
 use crate::program::Program;

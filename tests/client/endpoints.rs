@@ -1,4 +1,4 @@
-//! Several nodes of a cluster where one is named: the one that is there answers.
+//! Several endpoints in place of one: the client uses one that is up.
 
 use crate::harness::node::free_address;
 use crate::harness::{Credentials, Home, Node, shared_node, unique};
@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 const BUCKET: &str = "endpoints";
 
-/// Longer than a client leaves an endpoint alone that failed a few times.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Longer than a client avoids an endpoint that failed a few times.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn credentials() -> Credentials {
     Credentials {
@@ -22,7 +22,7 @@ fn credentials() -> Credentials {
     }
 }
 
-/// A node by itself; all have the same key, and each keeps what it was given.
+/// A single node. All have the same key, and each keeps only its own writes.
 fn start(home: Home, addr: SocketAddr) -> Node {
     let config = format!(
         "metadata_dir = \"{}\"\nreplication_factor = 1\nrpc_bind_addr = \"{}\"\n[k2v_api]\napi_bind_addr = \"{addr}\"\n",
@@ -58,7 +58,7 @@ async fn the_first_healthy_endpoint_is_asked_and_one_that_failed_again_later() {
     let _first = start(home, addrs[0]);
     let begun = Instant::now();
     while who().await != "first" {
-        assert!(begun.elapsed() < PATIENCE, "an endpoint that is back is not asked again");
+        assert!(begun.elapsed() < TIMEOUT, "an endpoint that is back is not asked again");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
@@ -110,7 +110,7 @@ async fn through_one_endpoint_a_restart_shows_nothing_but_honest_errors() {
     }
 }
 
-/// Stops a node's process as a debugger or a hanging machine does, or lets it go on: its port takes connections all the time.
+/// Stops or continues a node's process, as a debugger or a hanging machine does. Its port keeps accepting connections.
 fn signal(node: &Node, name: &str) {
     let script = format!("kill -{name} {}", node.pid());
     assert!(std::process::Command::new("sh").args(["-c", &script]).status().unwrap().success());
@@ -168,7 +168,7 @@ fn each_command_finds_the_node_that_answers() {
     let addrs = [free_address(), free_address()];
     let nodes = addrs.map(|addr| start(Home::new(), addr));
     let Credentials { key_id, secret, region } = credentials();
-    // Whoever waited for the first node would wait for an hour.
+    // A client that waited for the first node would wait for an hour.
     let program = Program::nowhere()
         .with("K2V_ENDPOINT", &format!("http://{},http://{}", addrs[0], addrs[1]))
         .with("AWS_REGION", &region)

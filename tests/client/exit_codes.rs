@@ -3,7 +3,7 @@
 use crate::harness::{shared_node, unique};
 use crate::program::Program;
 
-/// Runs it, and checks the code and the words.
+/// Runs the program, and checks its exit code and its message.
 fn check(program: &Program, arguments: &str, code: i32, words: &str) {
     let ran = program.run(arguments);
     assert_eq!(ran.code, code, "k2v-cli {arguments}: {ran:?}");
@@ -78,7 +78,7 @@ fn with_json_an_error_is_one_object_and_nothing_else() {
 }
 
 #[test]
-fn a_read_that_fails_is_not_told_about_writes() {
+fn the_error_of_a_read_does_not_mention_writes() {
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let endpoint = format!("http://{}", silent.local_addr().unwrap());
     let program = Program::shared("hints").with("K2V_ENDPOINT", &endpoint);
@@ -90,7 +90,7 @@ fn a_read_that_fails_is_not_told_about_writes() {
 
 #[test]
 fn a_server_that_accepts_and_says_nothing_is_a_timeout() {
-    // The kernel accepts the connection; nobody ever answers.
+    // The kernel accepts the connection, and no response follows.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let endpoint = format!("http://{}", silent.local_addr().unwrap());
     let program = Program::nowhere()

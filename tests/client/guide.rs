@@ -3,7 +3,7 @@
 use crate::harness::Node;
 use crate::program::Program;
 
-/// As the guide has it.
+/// Verbatim from the guide.
 const COMMANDS: &str = r#"
 # Insert a value
 ./k2v-cli insert --bucket my-bucket --partition part1 --sort-key key1 --value "data"
@@ -31,15 +31,14 @@ fn the_commands_of_the_guide_do_what_it_says() {
     assert_eq!(listed.text(), "", "it is deleted");
 }
 
-/// The guide's program, with nothing changed. It names a server, a key and a secret that stand for one's own:
-/// the client that it finds here is made with those.
+/// The guide's program, unchanged. Its server, key and secret are placeholders, which the client here replaces.
 #[expect(clippy::uninlined_format_args, reason = "the guide's words are its own")]
 mod program_of_the_guide {
     mod k2v_client {
         use ::k2v_client::Error;
         use std::sync::OnceLock;
 
-        /// Endpoint, key and secret of the node of this story.
+        /// Endpoint, key and secret of the node of this test.
         pub(in crate::guide) static PLACE: OnceLock<[String; 3]> = OnceLock::new();
 
         pub(super) struct K2vClient;
@@ -54,7 +53,7 @@ mod program_of_the_guide {
             ) -> Result<::k2v_client::K2vClient, Error> {
                 let named = [endpoint, key, secret];
                 assert_eq!(named, ["http://localhost:3902", "access_key", "secret_key"]);
-                let [endpoint, key, secret] = PLACE.get().expect("the story has a node");
+                let [endpoint, key, secret] = PLACE.get().expect("the test has a node");
                 ::k2v_client::K2vClient::new(region, endpoint, key, secret)
             }
         }

@@ -1,6 +1,6 @@
-//! The promises of `k2v-cli`, kept by the program itself against a real node. One story per file.
+//! The promises of `k2v-cli`, checked by running it against a real node. One topic per file.
 
-#![expect(clippy::unwrap_used, clippy::expect_used, reason = "a story that cannot go on has failed")]
+#![expect(clippy::unwrap_used, clippy::expect_used, reason = "a test that cannot go on has failed")]
 
 #[path = "../blackbox/harness/mod.rs"]
 #[expect(dead_code, unused_imports, reason = "the other test binary uses the rest")]

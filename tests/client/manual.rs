@@ -63,11 +63,11 @@ fn examples(program: &Program, command: &str) -> Vec<String> {
 
 #[test]
 fn the_two_examples_of_each_command_work_one_after_the_other() {
-    /// In an order in which each finds what it needs.
+    /// Ordered so that each command finds the data it needs.
     const IN_TURN: &str = "put,get,ls,du,conflicts,conflicts ls,resolve,export,import,profile,profile add,profile ls,\
         profile use,doctor,copy,completions,man,insert,read,list,poll-item,poll-range,read-index,read-range,delete,\
         delete-range,rm";
-    /// These go on for ever, or for long: that they are understood is enough.
+    /// These commands run for long or for ever. It is enough that they parse.
     const ENDLESS: [&str; 2] = ["watch", "bench"];
     let (node, home) = (Node::dev(), Home::new());
     Program::at(&node, "archive");

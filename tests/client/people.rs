@@ -1,4 +1,4 @@
-//! The daily work of a person: put, get, list, count, remove, resolve.
+//! The interactive commands: put, get, list, count, remove, resolve.
 
 use crate::program::Program;
 
@@ -84,7 +84,7 @@ fn a_dry_run_removes_nothing_and_says_what_would_go() {
     assert_eq!(program.ok("rm pk --prefix a -o json").json()["deletedItems"], 2);
     program.ok("rm pk b");
     assert_eq!(program.ok("ls pk -o raw").text(), "");
-    // Options that a deletion could only ignore are not options of it.
+    // A deletion rejects options that it could only ignore.
     for useless in ["--limit 1", "--reverse", "--conflicts-only", "--tombstones"] {
         assert_eq!(program.run(&format!("rm pk --prefix a {useless}")).code, 2, "{useless}");
     }

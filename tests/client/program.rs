@@ -1,4 +1,4 @@
-//! Running `k2v-cli`, with nothing in its environment but what a story puts there.
+//! Runs `k2v-cli` with only the environment that a test gives it.
 
 use crate::harness::admin::{OWNER, READ, WRITE};
 use crate::harness::{Node, shared_node, unique};
@@ -9,7 +9,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
-/// What a run of the program left behind.
+/// The exit code and output of a run.
 #[derive(Debug)]
 pub(crate) struct Ran {
     pub(crate) code: i32,
@@ -32,13 +32,13 @@ impl Ran {
     }
 }
 
-/// The program and where it goes.
+/// The program and its connection settings.
 #[derive(Clone, Debug)]
 pub(crate) struct Program {
     environment: Vec<(String, String)>,
     /// Where it is started, if that matters.
     directory: Option<PathBuf>,
-    /// A shared node runs as long as anybody holds it.
+    /// Keeps a shared node running.
     _node: Option<Arc<Node>>,
 }
 
@@ -62,7 +62,7 @@ impl Program {
         Self { _node: Some(Arc::clone(&node)), ..Self::at(&node, &unique(what)) }
     }
 
-    /// With no idea where to go.
+    /// Without connection settings.
     pub(crate) fn nowhere() -> Self {
         Self { environment: vec![("HOME".into(), "/nonexistent".into())], directory: None, _node: None }
     }
@@ -122,7 +122,7 @@ impl Program {
         ran
     }
 
-    /// Starts it; its output is read by the story.
+    /// Starts it; its output is read by the test.
     pub(crate) fn start(&self, arguments: &[&str]) -> Running {
         let mut command = Command::new(binary());
         self.prepare(command.args(arguments));
@@ -130,7 +130,7 @@ impl Program {
         Running { child: child.expect("the program starts") }
     }
 
-    /// What a shell needs to run it as the story does.
+    /// Gives a command this program's environment and directory.
     pub(crate) fn exports(&self) -> String {
         let lines = self.environment.iter().map(|(name, value)| format!("export {name}='{value}'\n"));
         let path = binary().parent().expect("the program is in a directory").display();
@@ -166,7 +166,7 @@ impl Program {
         command.env_clear().envs(self.environment.iter().cloned()).env("PATH", format!("{path}:{outer}"));
     }
 
-    /// Whatever a story is about, this always holds.
+    /// Checked after every run: the output holds no secret.
     fn check_that_no_secret_shows(&self, ran: &Ran) {
         let secrets = self.environment.iter().filter(|(name, _)| name.contains("SECRET"));
         for (_, secret) in secrets.filter(|(_, secret)| !secret.is_empty()) {
@@ -176,7 +176,7 @@ impl Program {
     }
 }
 
-/// A run that goes on; it is killed when the story lets go of it.
+/// A running process. It is killed when it is dropped.
 #[derive(Debug)]
 pub(crate) struct Running {
     pub(crate) child: Child,

@@ -11,7 +11,7 @@ fn the_debian_package_list_comes_back_byte_for_byte() {
         return;
     }
     let node = Node::dev();
-    // The lists of everything that could be installed are a hundred times as long: a person may wait for them.
+    // The lists of all installable packages are a hundred times as long, which is too slow for a test.
     let program = Program::at(&node, "another").with("DEBIAN_INSTALLED_ONLY", "1");
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("client/examples/debian-packages.sh");
     let program = program

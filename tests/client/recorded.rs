@@ -1,4 +1,4 @@
-//! Scripts that were written for the older `k2v-cli`: each recorded call is answered as it was, or stands in a list.
+//! Scripts for the older `k2v-cli`: each recorded call gives the same output, or is a listed deviation.
 
 mod deviations;
 
@@ -70,7 +70,7 @@ impl Script {
         ran.text().lines().next().unwrap().to_owned()
     }
 
-    /// Makes the call, and what happened during it.
+    /// Makes the call, and the writes that were recorded during it.
     fn replay(&mut self, call: &Call) -> Ran {
         let Some(meanwhile) = &call.meanwhile else { return self.run(&call.args) };
         let args: Vec<_> = call.args.iter().map(|arg| self.resolved(arg)).collect();
@@ -85,7 +85,7 @@ impl Script {
     }
 }
 
-/// The output with `<TOK>` for every token and marker: nothing else in it is so long a word of their alphabet.
+/// The output with `<TOK>` for every token and marker. No other word of their alphabet is that long.
 fn normalised(out: &[u8]) -> String {
     const TOKEN_LENGTH_MIN: usize = 32;
     let text = String::from_utf8_lossy(out);

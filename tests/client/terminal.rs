@@ -61,7 +61,7 @@ impl Terminal {
                 return screen;
             }
             assert!(began.elapsed() < Duration::from_secs(60), "no {text:?} in:\n{screen}");
-            // A screen announces its changes to nobody.
+            // A screen can only be polled.
             std::thread::sleep(Duration::from_millis(20));
         }
     }

@@ -16,7 +16,7 @@ fn variety(items: usize) -> String {
     (0..items).map(line).collect()
 }
 
-/// The lines of an export, in an order of their own.
+/// The lines of an export, sorted.
 fn content(program: &Program) -> Vec<String> {
     let mut lines: Vec<_> = program.ok("export --tombstones").text().lines().map(str::to_owned).collect();
     lines.sort();
@@ -24,7 +24,7 @@ fn content(program: &Program) -> Vec<String> {
 }
 
 #[test]
-fn an_import_is_what_the_export_was_and_twice_is_once() {
+fn an_import_restores_the_export_and_is_idempotent() {
     let node = shared_node();
     let (one, two) = (Program::at(&node, &unique("one")), Program::at(&node, &unique("two")));
     let lines = variety(2_000);
@@ -86,7 +86,7 @@ fn an_import_that_was_killed_goes_on_when_it_is_started_again() {
     let lines = variety(20_000);
     let file = home.write("items.jsonl", &lines);
     let mut running = program.start(&["import", file.to_str().unwrap()]);
-    // Once something is there, it is in the middle.
+    // Once an item exists, the import is under way.
     while program.ok("ls -o raw").out.is_empty() {
         assert!(running.child.try_wait().unwrap().is_none(), "it was too fast to be interrupted");
     }
@@ -285,7 +285,7 @@ fn an_import_into_a_full_store_counts_what_was_acknowledged_and_no_more() {
 fn an_export_that_another_program_has_saved_is_read_or_named() {
     let program = Program::shared("encodings");
     let lines = line("a", "b25l") + &line("b", "dHdv");
-    // A mark at the start, line ends of Windows, and a second file behind the first.
+    // A byte order mark, Windows line ends, and a second file appended to the first.
     let saved = format!("\u{feff}{}\u{feff}{}", lines.replace('\n', "\r\n"), line("c", "dHdv"));
     let ran = program.run_with_input(&["import"], saved.as_bytes());
     assert!(ran.code == 0 && ran.err.contains("3 written"), "{ran:?}");

@@ -63,7 +63,7 @@ fn every_keys_final_state_is_printed_though_the_node_is_killed_and_restarted() {
     write(WRITES / 2..WRITES);
     program.ok("put pk w-last x");
 
-    // A reader of its own, so that a state which never comes is a failure and no silence.
+    // A separate reader, so that a missing state fails the test instead of hanging it.
     let (sender, receiver) = mpsc::channel();
     let reader =
         std::thread::spawn(move || events.map_while(Result::ok).try_for_each(|line| sender.send(line)));
@@ -88,7 +88,7 @@ fn every_keys_final_state_is_printed_though_the_node_is_killed_and_restarted() {
         }
     }
     drop((watch, receiver));
-    // Its last word met nobody.
+    // Its last output had no reader.
     let _ = reader.join().unwrap();
 }
 

@@ -1,4 +1,4 @@
-//! A node that was away gets what it missed, by itself.
+//! A node that was down receives the writes it missed, without an operator.
 
 use crate::cluster::Cluster;
 use crate::harness::{base64, rounds};
@@ -8,7 +8,7 @@ use std::time::Instant;
 
 const BATCH: usize = 500;
 
-/// So few that the items lie in as many shards as there are, once there are many.
+/// Few items a partition, so that many items cover every shard.
 const ITEMS_OF_A_PARTITION: usize = 50;
 
 #[test]
@@ -30,7 +30,7 @@ fn a_node_that_was_down_catches_up_and_then_serves_alone_what_it_missed() {
     // With one of the two others down, each read needs the third node's own copy.
     cluster.wait_until_compared(2);
     println!("{items} items were caught up with in {:.1} s", started.elapsed().as_secs_f64());
-    // Replicas that agree are told from their digests alone, however much they hold.
+    // Digests alone show that replicas agree, however much they hold.
     cluster.stop(2);
     cluster.start_node(2);
     cluster.wait_until_served(2);

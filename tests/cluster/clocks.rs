@@ -1,4 +1,4 @@
-//! Nodes whose clocks are wrong: no order of writes depends on them, and the operator is told.
+//! Nodes with wrong clocks: the order of writes does not depend on them, and the operator is warned.
 
 use crate::cluster::{BUCKET, Cluster, wait_until};
 use crate::harness::sign::Signing;
@@ -8,14 +8,14 @@ use std::time::{Duration, SystemTime};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// Where Debian's package libfaketime puts what shows a process another time.
+/// Where Debian's package libfaketime installs the library that fakes a process's clock.
 fn faketime() -> Option<PathBuf> {
     let places = ["x86_64", "aarch64"]
         .map(|machine| PathBuf::from(format!("/usr/lib/{machine}-linux-gnu/faketime/libfaketime.so.1")));
     places.into_iter().find(|place| place.exists())
 }
 
-/// A client whose clock is as wrong as its node's: requests are signed for a time.
+/// A client whose clock is as wrong as its node's, because signatures include the time.
 struct Local {
     client: Client,
     now: fn() -> SystemTime,
@@ -58,7 +58,7 @@ fn clocks_that_are_an_hour_off_either_way_change_no_outcome() {
         [SystemTime::now, || SystemTime::now() + HOUR, || SystemTime::now() - HOUR];
     let locals: Vec<Local> = (0..3).map(|at| Local { client: cluster.client(at), now: clocks[at] }).collect();
     for (at, local) in locals.iter().enumerate() {
-        // A read needs more than a write: a majority that knows of no loss.
+        // A read needs more than a write: a majority of complete replicas.
         wait_until(&format!("node {at} serves"), || {
             match (local.put("served", None, "x"), local.get("served")) {
                 (put, get) if (put.status, get.status) == (204, 200) => Ok(()),
@@ -67,10 +67,10 @@ fn clocks_that_are_an_hour_off_either_way_change_no_outcome() {
         });
     }
 
-    // Whoever writes last with what it read wins, however late or early it thinks it is.
+    // The last write with a fresh token wins, whatever its node's clock shows.
     for round in 0..30 {
         let (writer, reader) = (&locals[round % 3], &locals[(round + 1) % 3]);
-        // A node that has just started may have to say that it does not know: then what is there is read again.
+        // A node that has just started may report an unknown outcome. Then the item is read again.
         wait_until("the value is replaced", || {
             let current = writer.get("replaced");
             let token = match current.status {
@@ -87,7 +87,7 @@ fn clocks_that_are_an_hour_off_either_way_change_no_outcome() {
         assert!(read.holds(&[Some(&round.to_string())]), "round {round}: {read:?}");
     }
 
-    // So does the operator's last word, at whichever node.
+    // The operator's last change wins too, at any node.
     let bucket = cluster.admin(0).bucket_id(BUCKET);
     for (at, is_allowed) in [(1, false), (2, true), (2, false), (1, true), (0, false), (2, true)] {
         let (admin, key) = (cluster.admin(at), &cluster.credentials);

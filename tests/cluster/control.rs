@@ -4,10 +4,10 @@ use crate::cluster::{BUCKET, Cluster, wait_until};
 use crate::harness::{Client, rounds};
 use std::time::{Duration, Instant};
 
-/// How long a change of the control plane may take to be in force at every node that is linked with the others.
+/// How long a change of the control plane may take to reach every connected node.
 const SPREAD: Duration = Duration::from_secs(2);
 
-/// Waits for the answers of a client to become `status`, no longer than a change may take to spread.
+/// Waits until the client's responses have this `status`, for at most [`SPREAD`].
 fn wait_for_status(client: &Client, status: u16) {
     let begun = Instant::now();
     loop {
@@ -21,7 +21,7 @@ fn wait_for_status(client: &Client, status: u16) {
 }
 
 #[test]
-fn what_one_node_was_told_all_nodes_know_soon() {
+fn a_change_at_one_node_soon_reaches_all_nodes() {
     let cluster = Cluster::start(3);
     let admin = cluster.admin(1);
     let bucket = admin.create_bucket("shared");
@@ -37,7 +37,7 @@ fn what_one_node_was_told_all_nodes_know_soon() {
 }
 
 #[test]
-fn a_node_without_a_majority_makes_no_changes_and_says_so() {
+fn a_node_without_a_majority_refuses_changes() {
     let mut cluster = Cluster::start(3);
     cluster.kill(1);
     cluster.kill(2);
@@ -62,7 +62,7 @@ fn a_bucket_is_not_deleted_because_the_node_that_is_asked_holds_nothing_of_it() 
     assert!(item.holds(&[Some("kept")]), "{item:?}");
 }
 
-/// The node answers reads alone, so that nothing but its knowledge of the key stands between the key and the items.
+/// The node serves reads without a quorum, so only its copy of the key decides whether the key is accepted.
 #[test]
 fn a_node_that_is_cut_off_refuses_a_deleted_key_within_a_minute() {
     if rounds("CLUSTER_CUT_OFFS", 0) == 0 {
@@ -74,7 +74,7 @@ fn a_node_that_is_cut_off_refuses_a_deleted_key_within_a_minute() {
     cluster.wait_until_compared(2);
     cluster.signal(2, "STOP");
     let cut_off = Instant::now();
-    // What they send while the links stand would wait for the node.
+    // Messages sent while the links are up would be queued for the node.
     for at in [0, 1] {
         let link = format!("with node {} (Request)", cluster.members[2].id);
         wait_until("the link with the node is given up", || {
@@ -89,16 +89,16 @@ fn a_node_that_is_cut_off_refuses_a_deleted_key_within_a_minute() {
     cluster.kill(1);
     cluster.signal(2, "CONT");
     let client = cluster.client(2);
-    assert_eq!(client.get("pk", "sk").status, 200, "it has not heard of it");
+    assert_eq!(client.get("pk", "sk").status, 200, "the node has not received the deletion");
     let refusal = loop {
         let answer = client.get("pk", "sk");
         if answer.status != 200 {
             break answer;
         }
-        // A minute, and the time of one look.
+        // A minute, plus one polling interval.
         assert!(cut_off.elapsed() < Duration::from_secs(61), "it still serves the key");
         std::thread::sleep(Duration::from_millis(100));
     };
-    assert_eq!(refusal.status, 503, "nobody told it that the key is deleted: {refusal}");
+    assert_eq!(refusal.status, 503, "the node cannot know that the key is deleted: {refusal}");
     println!("refused after {:?}", cut_off.elapsed());
 }

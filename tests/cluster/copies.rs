@@ -1,4 +1,5 @@
-//! How many copies there are is the layout's matter, whatever a node's file says; and what goes on with two of them while a node is away.
+//! The layout decides the number of copies, whatever a node's configuration says. Also: what works with two copies
+//! while a node is down.
 
 use crate::cluster::{Cluster, wait_until};
 use crate::membership::wait_until_settled;
@@ -18,7 +19,8 @@ fn layout(cluster: &Cluster, at: usize) -> Value {
     cluster.admin(at).get("/v2/GetClusterLayout", &[]).expect(200).json()
 }
 
-/// The file of one node once said 1: two of three copies of everything were dropped, and with the next node that ended a third of the items.
+/// Regression: one node's file said 1, so two of three copies were dropped, and the next failure lost a third of the
+/// items.
 #[test]
 fn a_change_typed_at_a_node_whose_file_says_one_copy_keeps_three() {
     let mut cluster = Cluster::start(3);
@@ -74,12 +76,12 @@ fn fewer_copies_are_asked_about_and_then_lose_nothing() {
             assert!(client.read(&pk, "sk").holds(&[Some("kept")]), "{pk} at node {at}");
         }
     }
-    // More are no reason to ask.
+    // More copies need no confirmation.
     let more = cluster.command(0, &["layout", "config", "--replication-factor", "3"]);
     assert!(more.contains("3 copies of each item"), "{more}");
 }
 
-/// Of two replicas a read needs one, and a write both.
+/// With two replicas, a read needs one and a write needs both.
 #[test]
 fn with_two_copies_reads_go_on_without_a_node_and_writes_do_not() {
     let mut cluster = Cluster::start(3);
@@ -113,7 +115,7 @@ fn with_two_copies_reads_go_on_without_a_node_and_writes_do_not() {
         if ready.status == 200 { Ok(()) } else { Err(ready.to_string()) }
     });
     for pk in &refused {
-        // Reads go on with the one copy that would show it.
+        // Reads continue with the remaining copy.
         cluster.client(0).get(pk, "more").expect(404);
     }
     cluster.start_node(2);

@@ -6,7 +6,7 @@ use crate::harness::{Home, Node};
 use std::net::SocketAddr;
 use std::process::{Command, Output};
 
-/// The folder of a node that does not run, for a process of its own on other ports.
+/// Copies the folder of a stopped node, for a second process on other ports.
 struct Copied {
     home: Home,
     rpc_addr: SocketAddr,
@@ -46,7 +46,7 @@ fn check_named(text: &str, addrs: [SocketAddr; 2], whose: &str) {
 }
 
 #[test]
-fn a_copy_that_starts_beside_its_original_ends_and_everybody_says_where_both_are() {
+fn a_copy_that_starts_beside_its_original_exits_and_both_addresses_are_reported() {
     let mut cluster = Cluster::start(3);
     cluster.client(0).put("pk", "before", None, "value").expect(204);
     cluster.stop(2);
@@ -82,7 +82,7 @@ fn a_copy_that_starts_beside_its_original_ends_and_everybody_says_where_both_are
     assert!(cluster.is_running(2), "the original goes on");
 }
 
-/// It cannot be told from a node that has moved, until the original is started again.
+/// The copy is indistinguishable from a node that has moved, until the original is started again.
 #[test]
 fn a_copy_that_took_the_place_of_a_stopped_node_stays_and_the_original_ends() {
     let mut cluster = Cluster::start(3);
@@ -101,7 +101,7 @@ fn a_copy_that_took_the_place_of_a_stopped_node_stays_and_the_original_ends() {
     check_named(&said, [cluster.members[2].rpc_addr, rpc_addr], "the original");
     running.client().put("pk", "later", None, "value").expect(204);
 
-    // The copy goes, and the original comes back for good: it lacks what the copy stored, and knows so.
+    // The copy stops and the original returns. It lacks what the copy stored, and detects that.
     drop(running);
     cluster.start_node(2);
     cluster.wait_until_served(2);
@@ -111,9 +111,9 @@ fn a_copy_that_took_the_place_of_a_stopped_node_stays_and_the_original_ends() {
     });
 }
 
-/// Power goes and comes back while the others still wait for an answer over the old link.
+/// A node loses power and restarts while the others still wait for a response over the old link.
 #[test]
-fn a_node_that_was_killed_is_let_in_again_at_once_and_nobody_speaks_of_a_copy() {
+fn a_killed_node_rejoins_at_once_and_is_not_reported_as_a_copy() {
     let mut cluster = Cluster::start(3);
     for _ in 0..3 {
         cluster.kill(1);

@@ -14,7 +14,7 @@ pub(crate) fn addrs(cluster: &Cluster) -> Vec<SocketAddr> {
     cluster.members.iter().map(|member| member.k2v_addr).collect()
 }
 
-/// Ends the load, and checks what it was promised at every node.
+/// Stops the load, and checks its acknowledged writes at every node.
 pub(crate) fn check_all(cluster: &Cluster, load: Load) -> Vec<Promises> {
     let promises = load.finish();
     for at in 0..cluster.members.len() {
@@ -30,9 +30,9 @@ pub(crate) fn check_all(cluster: &Cluster, load: Load) -> Vec<Promises> {
     promises
 }
 
-/// Lets the load run for a while that a random number decides.
+/// Lets the load run for a random time.
 pub(crate) fn for_a_while(rng: &mut StdRng) {
-    // A fault has no event that could be awaited: what is tried is that it comes at any time.
+    // There is no event to await: the point is that the fault comes at any time.
     std::thread::sleep(Duration::from_millis(rng.random_range(50..1500)));
 }
 
@@ -80,7 +80,7 @@ fn a_node_whose_disk_was_wiped_gets_everything_back_and_costs_nothing() {
     let mut rng = StdRng::seed_from_u64(3);
     for at in [1, 2] {
         for_a_while(&mut rng);
-        cluster.wait_until_remembered(at);
+        cluster.wait_until_incarnation_is_persisted(at);
         cluster.kill(at);
         lose_disk(&cluster.home(at).path().join("meta"));
         cluster.start_node(at);
@@ -112,7 +112,7 @@ fn a_node_with_an_older_copy_of_its_disk_costs_no_acknowledged_write() {
     check_all(&cluster, load);
 }
 
-/// Leaves nothing of a `metadata_dir` but the node's key.
+/// Removes everything from a `metadata_dir` except the node's key.
 pub(crate) fn lose_disk(meta: &std::path::Path) {
     for entry in std::fs::read_dir(meta).unwrap().flatten() {
         let is_kept = entry.file_name() == "node_key";
@@ -124,7 +124,7 @@ pub(crate) fn lose_disk(meta: &std::path::Path) {
     }
 }
 
-/// Waits until the node says that it lacks nothing any more.
+/// Waits until the node reports that its replicas are complete.
 pub(crate) fn wait_until_whole(cluster: &Cluster, at: usize) {
     crate::cluster::wait_until("the node has everything again", || {
         let left = cluster.gauge(at, "shards_amnesiac") + cluster.gauge(at, "shards_receiving");

@@ -1,4 +1,4 @@
-//! What goes wrong is said: by `status`, by the metrics that alerts go by, and with the next step.
+//! Problems are reported by `status` and by the metrics that alerts use, with the next step.
 
 use crate::cluster::{Cluster, RPC_SECRET, wait_until};
 use crate::harness::node::{free_address, run, troupe};
@@ -51,7 +51,7 @@ fn a_full_disk_is_named_everywhere_is_not_sent_repairs_in_vain_and_catches_up() 
     assert_eq!(health["status"], "degraded", "{health}");
     cluster.command(0, &["healthcheck"]);
 
-    // Pages, not everything that is missing, and that only now and then.
+    // The node fetches single pages at intervals, not everything that is missing.
     let moved = || (0..3).map(|at| cluster.gauge(at, "entropy_bytes")).sum::<u64>();
     let (before, began) = (moved(), Instant::now());
     std::thread::sleep(std::time::Duration::from_secs(20));
@@ -68,7 +68,7 @@ fn a_full_disk_is_named_everywhere_is_not_sent_repairs_in_vain_and_catches_up() 
 }
 
 #[test]
-fn a_removed_node_says_so_and_nobody_is_alarmed() {
+fn a_removed_node_reports_its_removal_and_raises_no_alarm() {
     let mut cluster = Cluster::start(4);
     cluster.command(0, &["layout", "remove", &cluster.members[3].id]);
     cluster.apply();
@@ -90,10 +90,10 @@ fn a_removed_node_says_so_and_nobody_is_alarmed() {
 }
 
 #[test]
-fn a_stranger_is_told_what_keeps_it_out() {
+fn a_rejected_node_reports_the_reason() {
     let cluster = Cluster::start(3);
     let peer = format!("{}@{}", cluster.members[0].id, cluster.members[0].rpc_addr);
-    // A node that was a cluster by itself, and is told of others then.
+    // A node that formed its own cluster, and is then given peers.
     let alone = |secret: &str| {
         let (home, k2v, rpc) = (Home::new(), free_address(), free_address());
         let start = |peers: &[&str]| {
@@ -128,7 +128,7 @@ fn a_stranger_is_told_what_keeps_it_out() {
     }
 }
 
-/// Answers of the first request that finds the port open.
+/// The responses to the first request that finds the port open.
 fn first_answer(cluster: &Cluster, at: usize) -> Response {
     let client = cluster.client(at);
     let request = client.credentials.sign(client.request("GET", Some("pk"), &[("sort_key", "sk")]));

@@ -1,5 +1,5 @@
-//! From one node to three and back, as docs/cluster.md has it word for word, and what a node says that was started alone before it
-//! met the others.
+//! From one node to three and back, with the exact commands of docs/cluster.md. Also: what a node reports that was
+//! started alone before it met the others.
 
 use crate::cluster::{RPC_SECRET, wait_until};
 use crate::guide::{Machine, Site, Step, serves, set_up, steps_of};
@@ -60,7 +60,7 @@ fn what_one_node_holds_lies_on_three_and_then_on_one_again() {
         let Step { place: named, script } = steps.next().unwrap();
         assert_eq!(named, place);
         let on = if place == OTHERS { others } else { std::slice::from_ref(first) };
-        // An operator waits for an hour, and this story for its own patience.
+        // The page waits for an hour. The test uses its own timeout.
         let script = script.replace("--wait 1h", "--wait 5m");
         let script = match script.contains("ID2") {
             true => script.replace("ID2", &others[0].id()).replace("ID3", &others[1].id()),

@@ -1,5 +1,5 @@
-//! The operator's guide, docs/operating.md, word for word: what it says to do on a machine is done on machines that are folders
-//! of this one, with addresses of their own. What systemd does with the unit is `systemctl.sh`'s part.
+//! Runs the exact commands of the operator's guide, docs/operating.md. Each machine is a folder with its own addresses,
+//! and `systemctl.sh` stands in for systemd.
 
 use crate::cluster::wait_within;
 use crate::harness::Home;
@@ -12,8 +12,8 @@ use std::time::Duration;
 const PAGE: &str = include_str!("../../docs/operating.md");
 const SECRET: &str = "TROUPE_RPC_SECRET=6c1f0e0b3c2d4a5968778695a4b3c2d1e0f00112233445566778899aabbccdde\n";
 
-/// Nothing that the guide has an operator wait for takes so long.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// The timeout of every wait in the guide.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Machines that are no part of the cluster.
 const BY_ITSELF: &str = "a machine by itself";
@@ -52,7 +52,7 @@ pub(crate) struct Machine {
     number: usize,
 }
 
-/// A network of machines. Each story has its own, as the guides give all of them the same addresses.
+/// A network of machines. Each test has its own, because the guides use the same addresses everywhere.
 #[derive(Clone, Copy)]
 pub(crate) enum Site {
     Operating,
@@ -60,7 +60,7 @@ pub(crate) enum Site {
 }
 
 impl Machine {
-    /// With what the guide has its reader copy there.
+    /// Creates a machine with the files that the guide copies to it.
     pub(crate) fn new(site: Site, number: usize) -> Machine {
         let root = Home::new();
         let path = root.path();
@@ -88,7 +88,7 @@ impl Machine {
         fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
     }
 
-    /// What a text of the guide means here.
+    /// Translates the paths and addresses in a text of the guide to this machine's.
     fn here(&self, text: &str) -> String {
         let root = self.root.path().display();
         let places = ["/etc/", "/var/lib/", "/usr/local/bin/"];
@@ -150,9 +150,9 @@ impl Site {
     }
 }
 
-/// Waits as an operator does before the next step: until the cluster serves, and nobody lacks anything.
+/// Waits, as an operator does before the next step, until the cluster serves and every replica is complete.
 pub(crate) fn serves(machine: &Machine) {
-    wait_within(PATIENCE, "the cluster serves", || {
+    wait_within(TIMEOUT, "the cluster serves", || {
         let shown = machine.run("troupe status || true; troupe healthcheck --wait 0s || echo unhealthy");
         // The disk of the machine that runs the tests may really be low.
         let shown = shown.replace("Warning: the disk of this node has", "");
@@ -179,7 +179,7 @@ fn the_guide_leads_from_empty_machines_to_a_cluster_and_keeps_it_running() {
             set_up(&new);
             dead = machines[2].id();
             machines[2] = new;
-            wait_within(PATIENCE, "the first node sees the new one", || {
+            wait_within(TIMEOUT, "the first node sees the new one", || {
                 let shown = machines[0].run("troupe status || true");
                 if shown.lines().any(|line| line.contains(&machines[2].id()) && line.contains(" up")) {
                     Ok(())
@@ -197,7 +197,7 @@ fn the_guide_leads_from_empty_machines_to_a_cluster_and_keeps_it_running() {
             script
         };
         match place {
-            // A story of their own.
+            // These steps have their own test.
             BY_ITSELF | ALSO_BY_ITSELF => {}
             // Nothing is installed yet.
             "any machine" => _ = machines[0].run(&script),
@@ -227,7 +227,7 @@ fn the_guide_leads_from_empty_machines_to_a_cluster_and_keeps_it_running() {
     assert!(buckets.contains("data") && !snapshot.is_empty() && !dead.is_empty(), "{buckets}");
 }
 
-/// With a configuration that names nobody else.
+/// The configuration names no peers.
 fn lone_machine(number: usize) -> Machine {
     let machine = Machine::new(Site::Operating, number);
     machine.run(
@@ -249,14 +249,14 @@ fn a_node_by_itself_is_set_up_by_one_command_or_step_by_step() {
     let in_background =
         |script: &str| format!("(\n{script}\n) </dev/null >>$MACHINE/log 2>&1 & echo $! >$MACHINE/pid");
     let one = lone_machine(5);
-    // The last command is the node, which goes on.
+    // The last command starts the node, which keeps running.
     one.run(&in_background(&script(BY_ITSELF).replace("\ntroupe -c", "\nexec troupe -c")));
     serves(&one);
     assert!(one.run("troupe bucket list").contains("data"));
 
     let other = lone_machine(6);
     other.run(&in_background("exec troupe -c /etc/troupe.toml server"));
-    wait_within(PATIENCE, "the node runs", || {
+    wait_within(TIMEOUT, "the node runs", || {
         let shown = other.run("[ ! -S /var/lib/troupe/admin.sock ] || echo up");
         if shown.trim().is_empty() { Err(shown) } else { Ok(()) }
     });

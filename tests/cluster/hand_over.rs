@@ -1,4 +1,4 @@
-//! A change of the layout that is under way is no weakness: dead new nodes and slow clients neither stop reads nor hold it up.
+//! During a layout change, dead new nodes and slow clients neither stop reads nor delay the change.
 
 use crate::cluster::{Cluster, wait_until};
 use crate::harness::k2v::base64;

@@ -1,4 +1,4 @@
-//! Handshakes of strangers on the port between nodes: they are cheap, rationed, and keep no node out.
+//! Handshakes of unknown peers on the RPC port are cheap and rate-limited, and lock no node out.
 
 use crate::cluster::{Cluster, RPC_SECRET};
 use crate::harness::bystander;
@@ -35,7 +35,7 @@ fn handshakes_of_strangers_are_cheap_and_rationed_and_keep_no_node_out() {
     assert!(distant.hear().is_some(), "the distant node was evicted");
 }
 
-/// Why a handshake fails that offers only this group.
+/// The error of a handshake that offers only this group.
 fn refusal_of(addr: SocketAddr, group: &'static dyn SupportedKxGroup) -> Error {
     let provider = Arc::new(CryptoProvider { kx_groups: vec![group], ..default_provider() });
     let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();

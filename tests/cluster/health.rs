@@ -1,10 +1,10 @@
-//! What load balancers are told when a quorum is lost, when it comes back, and when a node is about to stop.
+//! The health that load balancers see when a quorum is lost, when it returns, and when a node is about to stop.
 
 use crate::cluster::{Cluster, wait_until, wait_within};
 use crate::faults::lose_disk;
 use std::time::{Duration, Instant};
 
-/// What docs/operating.md promises of a quorum that is lost, and of one that is back.
+/// How soon docs/operating.md promises that a lost or regained quorum is reported.
 const NOTICED: Duration = Duration::from_secs(10);
 
 fn wait_for(cluster: &Cluster, path: &str, status: u16, when: &str) {
@@ -54,7 +54,7 @@ fn a_node_that_lost_its_disk_is_no_part_of_the_quorum_for_reads() {
         items => Err(items.to_string()),
     });
     (0..3).for_each(|at| cluster.wait_until_compared(at));
-    cluster.wait_until_remembered(0);
+    cluster.wait_until_incarnation_is_persisted(0);
     cluster.kill(0);
     cluster.kill(2);
     lose_disk(&cluster.home(0).path().join("meta"));
@@ -63,7 +63,7 @@ fn a_node_that_lost_its_disk_is_no_part_of_the_quorum_for_reads() {
         0 => Err(cluster.node(0).log()),
         _ => Ok(()),
     });
-    // The second node is connected, and alone in having everything.
+    // The second node is connected, and has the only complete replicas.
     cluster.client(0).get("pk", "sk").expect(503);
     for path in ["/readyz", "/health"] {
         wait_for(&cluster, path, 503, "when reads have no quorum");

@@ -1,11 +1,11 @@
-//! Rows that one node's disk lost without a trace: they are missing, and the node's clock says that it had them.
+//! Rows that one node's disk lost silently: they are missing, but the node's shard clock covers them.
 
 use crate::cluster::{Cluster, wait_until};
 use crate::harness::home::{find, hide_rows};
 use crate::replicas::wait_until_nodes_agree;
 use std::path::Path;
 
-/// Items of the partition that is going to suffer.
+/// The number of items in the partition that is damaged.
 const NAMES: [&str; 4] = ["victim-1", "victim-2", "victim-3", "victim-4"];
 
 /// Three nodes with the same items, those of `pk` and others, of which the second has stopped. It wrote them itself, so that its clock covers
@@ -27,15 +27,15 @@ fn stopped() -> Cluster {
     cluster
 }
 
-/// Where the partition `pk` lies: what the keys of its items' rows begin with.
+/// The key prefix of the item rows of partition `pk`.
 fn place(meta: &Path) -> Vec<u8> {
     let data = std::fs::read(find(meta, "data.mdb").expect("there is a store")).expect("it is readable");
     let at = memchr::memmem::find(&data, NAMES[0].as_bytes()).expect("the item is in the tree");
     data[at - 16..at].to_vec()
 }
 
-/// Whoever asks the node at once gets what was acknowledged, whatever it writes leaves what it has not read, and in the end all nodes
-/// have everything.
+/// Checks that the node returns every acknowledged value at once, that a write through it keeps the values it has not
+/// read, and that all nodes end up with everything.
 fn nothing_is_lost(mut cluster: Cluster) {
     cluster.start_node(1);
     let client = cluster.client(1);
@@ -72,7 +72,7 @@ fn items_that_a_disk_hides_are_taken_for_missing_and_not_for_deleted() {
     let cluster = stopped();
     let meta = cluster.home(1).path().join("meta");
     let place = place(&meta);
-    // The last item stays, and the partition's counters tell of all.
+    // The last item stays, and the partition's counters still count all items.
     let is_hidden =
         |key: &[u8]| key.starts_with(&place) && key.len() > 16 && !key.ends_with(NAMES[3].as_bytes());
     assert!(hide_rows(&meta, is_hidden) >= 3);
@@ -80,7 +80,7 @@ fn items_that_a_disk_hides_are_taken_for_missing_and_not_for_deleted() {
 }
 
 #[test]
-fn a_partition_that_a_disk_hides_with_all_that_tells_of_it_comes_back() {
+fn a_partition_that_a_disk_hides_with_all_its_metadata_comes_back() {
     let cluster = stopped();
     let meta = cluster.home(1).path().join("meta");
     let place = place(&meta);
@@ -103,9 +103,9 @@ fn a_partition_whose_names_or_counters_a_disk_hides_stays_readable_and_writable(
     }
 }
 
-/// Each of them waits for the other, which may not vouch for anything either.
+/// Each of the two waits for the other, whose replica is not complete either.
 #[test]
-fn two_disks_that_hide_rows_of_the_same_shard_wait_for_an_operators_word() {
+fn two_disks_that_hide_rows_of_the_same_shard_wait_for_the_operator() {
     let mut cluster = stopped();
     wait_until("the last node has its copy", || match cluster.gauge(2, "items") {
         24 => Ok(()),
@@ -128,8 +128,8 @@ fn two_disks_that_hide_rows_of_the_same_shard_wait_for_an_operators_word() {
     });
     assert_eq!(cluster.client(0).get("pk", NAMES[0]).status, 503, "one of three replicas is no majority");
     assert!(cluster.command(2, &["status"]).contains("lost rows of 1 of its shards"));
-    let told = cluster.command(1, &["repair", "lost-data", "--yes"]);
-    assert!(told.contains("lost rows of 1 of its shards"), "{told}");
+    let reported = cluster.command(1, &["repair", "lost-data", "--yes"]);
+    assert!(reported.contains("lost rows of 1 of its shards"), "{reported}");
     wait_until("both vote again", || match [1, 2].map(|at| cluster.gauge(at, "shards_amnesiac")) {
         [0, 0] => Ok(()),
         shards => Err(format!("{shards:?}")),

@@ -1,4 +1,4 @@
-//! What is not a node of the cluster, or does not behave like one, is let go, and costs the others nothing.
+//! A peer that is not a node of the cluster, or misbehaves, is disconnected and costs the others nothing.
 
 use crate::cluster::{Cluster, RPC_SECRET};
 use crate::harness::memory::{Watch, anonymous_kib};
@@ -7,10 +7,10 @@ use rand::RngExt;
 use std::io::Write;
 use std::net::{SocketAddr, TcpStream};
 
-/// What a node may need in addition while all of this goes on beside its ordinary work.
+/// How much a node's memory may grow during these attacks.
 const GROWTH_KIB_MAX: u64 = 32 << 10;
 
-/// The kinds of frames that the stories know, see `actors/src/transport/frame.rs`.
+/// The frame kinds that these tests use, see `actors/src/transport/frame.rs`.
 const HELLO: u8 = 0;
 const GOODBYE: u8 = 1;
 const REQUEST: u8 = 2;
@@ -30,7 +30,7 @@ fn without_tls(addr: SocketAddr) -> Vec<TcpStream> {
         [random(64 << 10), b"GET / HTTP/1.1\r\nhost: x\r\n\r\n".to_vec(), vec![0x16, 3, 1, 0x40], vec![]];
     let begin = |beginning: Vec<u8>| {
         let mut stream = connect(addr);
-        // The node may have let go before everything was sent.
+        // The node may disconnect before everything is sent.
         let _ = stream.write_all(&beginning);
         stream
     };
@@ -47,7 +47,7 @@ fn admitted(addr: SocketAddr, number: u8) -> Stranger {
 }
 
 #[test]
-fn strangers_and_peers_that_send_garbage_are_let_go_and_cost_nothing() {
+fn strangers_and_peers_that_send_garbage_are_disconnected_and_cost_nothing() {
     let mut cluster = Cluster::start(3);
     let addr = cluster.members[0].rpc_addr;
     cluster.client(0).put("pk", "before", None, "x").expect(204);
@@ -56,7 +56,7 @@ fn strangers_and_peers_that_send_garbage_are_let_go_and_cost_nothing() {
 
     let mut silent = without_tls(addr);
     let frames: [&[u8]; 4] = [
-        // Longer than anything; none at all; one that ends early; a hello that cannot be read.
+        // An oversized frame, an empty one, a truncated one, and a malformed hello.
         &[0xff; 64],
         &[0; 64],
         &[0, 0, 1, 0, 1, HELLO],
@@ -71,7 +71,7 @@ fn strangers_and_peers_that_send_garbage_are_let_go_and_cost_nothing() {
         })
         .collect();
 
-    // The reasons are told: 0 for another secret, 1 for another cluster.
+    // The node sends the reason: 0 for another secret, 1 for another cluster.
     for (secret, cluster, reason) in [([7; 32], None, 0), (secret(), Some([7; 32]), 1)] {
         let mut stranger = Stranger::connect(addr, 10 + reason);
         stranger.greet(&secret, cluster);
@@ -91,7 +91,7 @@ fn strangers_and_peers_that_send_garbage_are_let_go_and_cost_nothing() {
         assert!(is_let_go(&mut stranger.stream), "who sends no frames is let go");
     }
 
-    // Questions that cannot be read are refused, whoever is meant to answer them.
+    // Malformed requests are refused, whichever subsystem they address.
     let mut asker = admitted(addr, 22);
     for subsystem in 0..=8 {
         for id in 0..50 {

@@ -1,4 +1,4 @@
-//! Writers that work through all nodes, and what each was promised.
+//! Writers that use all nodes, and a record of what was acknowledged to each.
 //!
 //! A writer has keys of its own. It replaces a value with the token of its last read, adds concurrent values without one,
 //! and deletes; a request without a clear answer may have happened or not, and stays in doubt for ever.
@@ -20,7 +20,7 @@ const KEYS_OF_A_WRITER: usize = 8;
 /// A value that was written, and what became of the writes that cover it.
 #[derive(Clone, Debug, Default)]
 struct Fate {
-    /// Somebody was told that it is stored.
+    /// The write was acknowledged.
     acknowledged: bool,
     /// A write whose token covered it was acknowledged.
     superseded: bool,
@@ -85,7 +85,7 @@ impl Load {
         self.acknowledged.load(Ordering::Relaxed)
     }
 
-    /// Ends the writers, and gives what they were promised. A broken promise that one of them saw fails the story.
+    /// Stops the writers and returns their records. A broken promise that a writer saw fails the test.
     pub(crate) fn finish(self) -> Vec<Promises> {
         self.is_over.store(true, Ordering::Relaxed);
         self.writers.into_iter().map(|writer| writer.join().expect("no promise was broken")).collect()
@@ -201,7 +201,7 @@ impl Worker {
         self.promises.keys.get_mut(sk)?.read.take()
     }
 
-    /// Writes down what an answer promises; without a clear one the write may have happened.
+    /// Records the outcome of a write. Without a clear response, the write may have happened.
     fn settle(
         &mut self,
         sk: &str,
@@ -241,14 +241,14 @@ impl Worker {
         self.addrs[self.rng.random_range(0..self.addrs.len())]
     }
 
-    /// One try. `None` if nobody answered.
+    /// One attempt. `None` if there was no response.
     fn call(&mut self, addr: SocketAddr, request: Request) -> Option<Response> {
         let mut connection = match self.connections.remove(&addr) {
             Some(connection) => connection,
             None => match Connection::open(addr) {
                 Ok(connection) => connection,
                 Err(_) => {
-                    // Nobody listens there: a moment, so that this does not spin.
+                    // The node is down: pause, so that this does not spin.
                     std::thread::sleep(Duration::from_millis(5));
                     return None;
                 }

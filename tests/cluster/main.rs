@@ -1,7 +1,7 @@
-//! The promises of a cluster, kept by real processes on loopback addresses. One story per file; no story knows how the
-//! server is built.
+//! The promises of a cluster, checked against real processes on loopback addresses. One topic per file. No test depends
+//! on the server's internals.
 
-#![expect(clippy::unwrap_used, clippy::expect_used, reason = "a story that cannot go on has failed")]
+#![expect(clippy::unwrap_used, clippy::expect_used, reason = "a test that cannot go on has failed")]
 
 #[path = "../blackbox/harness/mod.rs"]
 #[expect(dead_code, unused_imports, reason = "the other test binaries use the rest")]
@@ -14,12 +14,12 @@ mod stranger;
 
 mod catch_up;
 mod clocks;
+mod collected_tombstones;
 mod control;
 mod copies;
 mod duplicates;
 mod faults;
 mod findings;
-mod forgetting;
 mod growth;
 mod guide;
 mod hand_over;

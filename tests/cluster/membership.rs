@@ -6,7 +6,7 @@ use crate::load::Load;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// Longer than handing shards over takes in an unoptimised build beside other stories.
+/// The timeout of a hand-over, generous for an unoptimised build beside other tests.
 const HAND_OVER: Duration = Duration::from_secs(300);
 
 /// Waits until there is one live layout version again, as far as the first node knows.
@@ -14,7 +14,7 @@ pub(crate) fn wait_until_settled(cluster: &Cluster) {
     wait_until_settled_at(cluster, 0);
 }
 
-/// The same, as far as this node knows.
+/// Waits until this node has one live layout version.
 fn wait_until_settled_at(cluster: &Cluster, at: usize) {
     let version = cluster.layout_version();
     wait_within(HAND_OVER, "the older layout versions are retired", || {
@@ -75,12 +75,12 @@ fn a_dead_node_is_replaced_and_nobody_waits_for_it() {
     assert_eq!(history["versions"][1]["status"], "Draining", "the dead node may still hold something");
     let said = cluster.command(0, &["layout", "skip-dead-nodes", "--version", "2"]);
     assert!(said.contains(&dead), "{said}");
-    // Until it has heard so, a node reads by the older version, too.
+    // A node also reads by the older version until it learns that the version is retired.
     wait_until_settled_at(&cluster, fourth);
     cluster.kill(1);
     for at in 0..50 {
         let (client, key) = (cluster.client(fourth), format!("pk-{at}"));
-        // Who has just lost a replica may say so, for a moment.
+        // A node that has just lost a replica may return an error for a moment.
         wait_until("the item is read", || match client.get_accepting(&key, "sk", "application/json") {
             answer if answer.status == 503 => Err(answer.to_string()),
             answer => {

@@ -1,9 +1,9 @@
-//! What a node counts of its talk with others.
+//! The metrics of traffic between nodes.
 
 use crate::cluster::{Cluster, wait_until};
 
 #[test]
-fn whatever_nodes_ask_and_tell_each_other_is_counted() {
+fn all_traffic_between_nodes_is_counted() {
     let cluster = Cluster::start(3);
     cluster.client(0).put("pk", "sk", None, "value").expect(204);
     cluster.client(0).get("pk", "sk").expect(200);

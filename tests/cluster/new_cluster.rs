@@ -17,7 +17,7 @@ fn missing(cluster: &Cluster, at: usize) -> Vec<usize> {
     (0..ITEMS).filter(|item| !client.read(&format!("p{item}"), "sk").holds(&[Some("kept")])).collect()
 }
 
-/// Runs the command at a stopped node, whose id is another one afterwards.
+/// Runs the command at a stopped node, which gets a new id.
 fn revive(cluster: &mut Cluster, at: usize) {
     cluster.members[at].id = cluster.command(at, &["meta", "new-cluster", "--yes", "-q"]).trim().to_owned();
 }
@@ -92,7 +92,7 @@ fn a_snapshot_becomes_a_copy_to_try_things_on_beside_the_original() {
     }
 }
 
-/// Each remembers of the others what it had heard when its own copy was taken, and nobody remembers more.
+/// Each snapshot holds the incarnations of the other nodes as of its own time, and no node knows newer ones.
 #[test]
 fn nodes_that_all_go_back_to_their_snapshots_serve_again() {
     let mut cluster = Cluster::start(3);
@@ -100,7 +100,7 @@ fn nodes_that_all_go_back_to_their_snapshots_serve_again() {
     (0..3).for_each(|at| cluster.wait_until_compared(at));
     let take = |at| {
         let snapshot = cluster.command(at, &["meta", "snapshot", "-q"]).trim().to_owned();
-        // Changes between the copies: no two of them are of one moment.
+        // Write between the snapshots, so that they all differ.
         cluster.command(at, &["bucket", "create", &format!("after-{at}")]);
         cluster.client(at).put("later", &at.to_string(), None, "x").expect(204);
         snapshot

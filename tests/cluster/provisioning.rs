@@ -1,4 +1,4 @@
-//! Names, grants and keys survive machines that start anew, restarts, and operators who want the same at once.
+//! Names, grants and keys survive new machines, restarts, and concurrent identical commands.
 
 use crate::cluster::{BUCKET, Cluster, wait_until};
 use crate::faults::lose_disk;
@@ -24,7 +24,7 @@ fn client(cluster: &Cluster, at: usize) -> Client {
     Client::new(cluster.members[at].k2v_addr, Credentials { key_id, secret, region }, DEFAULT)
 }
 
-/// Waits until a write with the default key is answered so.
+/// Waits until a write with the default key gets this status.
 fn wait_for(cluster: &Cluster, at: usize, status: u16) {
     let client = client(cluster, at);
     wait_until(&format!("node {at} answers {status}"), || match client.put("probe", "sk", None, "x") {
@@ -58,7 +58,7 @@ fn a_machine_that_starts_anew_takes_no_bucket_name_or_grant() {
     cluster.command(0, &["bucket", "deny", DEFAULT, "--owner", "--key", KEY]);
 
     // A fourth machine with the same environment, and one of the three with an empty disk.
-    cluster.wait_until_remembered(2);
+    cluster.wait_until_incarnation_is_persisted(2);
     let stranger = cluster.add_node();
     cluster.kill(2);
     lose_disk(&cluster.home(2).path().join("meta"));
@@ -131,7 +131,7 @@ fn storage_nodes_go_on_without_their_gateways() {
     gateways.iter().for_each(|&at| cluster.wait_until_served(at));
     gateways.iter().for_each(|&at| cluster.kill(at));
     cluster.command(1, &["bucket", "create", "made-without-them"]);
-    // Restarted, a node has to hear a majority anew.
+    // After a restart, a node must reach a majority again.
     cluster.stop(0);
     cluster.start_node(0);
     cluster.wait_until_served(0);

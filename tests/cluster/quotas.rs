@@ -1,9 +1,9 @@
-//! A quota that all nodes hold a bucket to together.
+//! A bucket's quota holds across all nodes.
 
 use crate::cluster::{BUCKET, Cluster, wait_until};
 use crate::harness::check_error;
 
-/// Far more than the nodes let in before they have heard of each other's writes would be a mistake.
+/// The most that the nodes may accept before they exchange their counts.
 const ITEMS_MAX: u64 = 60;
 
 #[test]
@@ -19,7 +19,7 @@ fn nodes_that_write_together_stop_at_the_quota_and_agree_on_what_is_held() {
         let n: u32 = next.next().unwrap();
         cluster.client(at).put(&format!("pk{n}"), "sk", None, "value")
     };
-    // Each node refuses in the end, whoever took the writes, and names what a full count shows.
+    // Each node refuses in the end, whichever node took the writes, and reports the usage that a full count shows.
     for at in 0..3 {
         wait_until(&format!("node {at} refuses"), || {
             let answer = write(at);
@@ -60,9 +60,9 @@ fn what_a_bucket_holds_is_known_exactly_while_a_node_is_away() {
         wait_until("the totals are those of a full count", || {
             let info =
                 cluster.admin(at).get("/v2/GetBucketInfo", &[("globalAlias", BUCKET)]).expect(200).json();
-            let told = [&info["objects"], &info["bytes"], &info["partitions"]]
+            let reported = [&info["objects"], &info["bytes"], &info["partitions"]]
                 .map(|number| number.as_u64().unwrap());
-            if told == [89, 89 * 5, 89] { Ok(()) } else { Err(info.to_string()) }
+            if reported == [89, 89 * 5, 89] { Ok(()) } else { Err(info.to_string()) }
         });
     }
     cluster.command(1, &["bucket", "set-quotas", "--max-objects", "90", BUCKET]);

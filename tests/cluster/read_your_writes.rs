@@ -1,4 +1,4 @@
-//! What one node acknowledged, every other node shows.
+//! A write that one node acknowledged is visible through every other node.
 
 use crate::cluster::Cluster;
 use crate::harness::rounds;

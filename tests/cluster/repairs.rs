@@ -28,7 +28,7 @@ fn item_key(meta: &Path, sort_key: &[u8]) -> Vec<u8> {
     data[at - 16..at + sort_key.len()].to_vec()
 }
 
-/// The same, but one bit of the second node's row of an item is damaged.
+/// Three nodes with two items, and one flipped bit in the second node's row of an item.
 fn damaged() -> Cluster {
     let mut cluster = written();
     cluster.stop(1);
@@ -38,13 +38,13 @@ fn damaged() -> Cluster {
         VALUE.replacen("the", "uhe", 1).as_bytes(),
     );
     cluster.start_node(1);
-    // Before it votes, reads pass it by.
+    // Until the node votes, reads do not use it.
     cluster.command(1, &["healthcheck", "--wait", "1m"]);
     cluster
 }
 
 #[test]
-fn a_damaged_item_is_healed_from_the_other_replicas() {
+fn a_damaged_item_is_replaced_from_the_other_replicas() {
     let cluster = damaged();
     let list = cluster.command(1, &["worker", "list"]);
     let line = list.lines().find(|line| line.contains("Scrub")).unwrap();
@@ -64,7 +64,7 @@ fn a_damaged_item_is_healed_from_the_other_replicas() {
 }
 
 #[test]
-fn a_damaged_item_is_healed_once_somebody_reads_it() {
+fn a_damaged_item_is_replaced_when_it_is_read() {
     let cluster = damaged();
     assert!(cluster.client(1).read("pk", "victim").holds(&[Some(VALUE)]));
     wait_until("the row is replaced", || {
@@ -80,7 +80,7 @@ fn a_damaged_item_is_healed_once_somebody_reads_it() {
     });
 }
 
-/// The row is there, under a key that belongs to no partition: its item is missing, and the shard's clock says that it was taken in.
+/// The row's key belongs to no partition: the item is missing, although the shard clock covers it.
 #[test]
 fn an_item_whose_key_is_damaged_comes_back_by_itself() {
     let mut cluster = written();
@@ -95,7 +95,7 @@ fn an_item_whose_key_is_damaged_comes_back_by_itself() {
         (2, log) if log.contains("lacks rows") => Ok(()),
         (items, log) => Err(format!("{items} items, {log}")),
     });
-    // Whoever gains the shard is not held up by the row that belongs to nobody.
+    // The orphaned row does not delay the node that gains the shard.
     let (leaver, fourth) = (cluster.members[2].id.clone(), cluster.add_node());
     cluster.command(0, &["layout", "remove", &leaver]);
     cluster.assign(&[fourth]);

@@ -1,6 +1,6 @@
-//! Layout commands while nodes are down: none of them lowers what protects the data without a word.
+//! Layout commands while nodes are down: none of them lowers redundancy without a warning.
 
-use crate::cluster::{Cluster, PATIENCE, wait_until};
+use crate::cluster::{Cluster, TIMEOUT, wait_until};
 use crate::harness::Item;
 use crate::harness::node::{Process, troupe};
 use std::process::{Output, Stdio};
@@ -19,7 +19,7 @@ fn rows<'s>(shown: &'s str, id: &str) -> Vec<&'s str> {
 }
 
 #[test]
-fn a_layout_with_a_node_that_is_down_is_applied_only_if_the_operator_says_so() {
+fn a_layout_with_a_node_that_is_down_is_applied_only_if_the_operator_confirms() {
     let mut cluster = Cluster::start(3);
     let [one, down] = [1, 2].map(|at| cluster.members[at].id.clone());
     cluster.kill(2);
@@ -39,15 +39,15 @@ fn a_layout_with_a_node_that_is_down_is_applied_only_if_the_operator_says_so() {
     assert_eq!(cluster.layout_version(), 2);
 }
 
-/// Starts `layout replace` again and again, and kills it a little later each time, until it comes to its end.
+/// Starts `layout replace` repeatedly and kills it a little later each time, until it completes.
 fn replace_with_interruptions(cluster: &Cluster, arguments: &[&str]) -> u32 {
     let home = &cluster.node(0).home;
     for round in 1.. {
         let mut command = troupe();
         command.arg("-c").arg(home.path().join("troupe.toml")).args(arguments).stdout(Stdio::null());
         let mut process = Process::start(command, &home.path().join("replace.log"));
-        let (began, patience) = (Instant::now(), Duration::from_millis(50) * round);
-        while began.elapsed() < patience.min(PATIENCE) {
+        let (began, timeout) = (Instant::now(), Duration::from_millis(50) * round);
+        while began.elapsed() < timeout.min(TIMEOUT) {
             if let Some(status) = process.has_ended() {
                 assert!(status.success(), "round {round}: {}", process.log());
                 return round;

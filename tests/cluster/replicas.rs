@@ -1,4 +1,4 @@
-//! What the replicas hold, as their nodes say it.
+//! Compares the content of replicas through their nodes.
 
 use crate::cluster::{Cluster, wait_until};
 use serde_json::json;

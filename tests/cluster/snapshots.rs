@@ -1,4 +1,4 @@
-//! A member that starts again from a copy that it took while it served.
+//! A member that restarts from a snapshot that it took while it served.
 
 use crate::cluster::Cluster;
 use crate::faults::{WRITERS, addrs, check_all, for_a_while, wait_until_whole};

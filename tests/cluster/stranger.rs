@@ -1,4 +1,4 @@
-//! A party that speaks to the port for other nodes and can say anything there, within TLS or without.
+//! A client of the RPC port that can send anything, with or without TLS.
 
 use crate::harness::node::free_address;
 use ed25519_dalek::SigningKey;
@@ -20,17 +20,17 @@ use std::time::Duration;
 const PUBLIC_KEY_PREFIX: &str = "302a300506032b6570032100";
 const PRIVATE_KEY_PREFIX: &str = "302e020100300506032b657004220420";
 
-/// Nodes let go of who is silent long before.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Nodes disconnect a silent peer long before this timeout.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A connection without TLS.
 pub(crate) fn connect(addr: SocketAddr) -> TcpStream {
     let tcp = TcpStream::connect(addr).expect("the port is open");
-    tcp.set_read_timeout(Some(PATIENCE)).expect("it is a socket");
+    tcp.set_read_timeout(Some(TIMEOUT)).expect("it is a socket");
     tcp
 }
 
-/// Whether the other side ends the connection, whatever it says before.
+/// Whether the node closes the connection. Anything that it sends first is ignored.
 pub(crate) fn is_let_go(stream: &mut impl Read) -> bool {
     let mut said = [0; 4096];
     loop {
@@ -50,12 +50,12 @@ pub(crate) struct Stranger {
 }
 
 impl Stranger {
-    /// Connects with a key that a number stands for.
+    /// Connects with a key derived from a number.
     pub(crate) fn connect(addr: SocketAddr, number: u8) -> Stranger {
         Stranger::try_connect(addr, number).expect("nodes speak TLS with anybody")
     }
 
-    /// The same with a node that may be down.
+    /// Connects to a node that may be down.
     pub(crate) fn try_connect(addr: SocketAddr, number: u8) -> io::Result<Stranger> {
         let seed = [number; 32];
         let der = |prefix: &str, key: &[u8]| [&hex::decode(prefix).expect("hex digits")[..], key].concat();
@@ -72,14 +72,14 @@ impl Stranger {
         let name = ServerName::try_from("node.invalid").expect("a name");
         let mut session = ClientConnection::new(Arc::new(config), name).expect("a session");
         let mut tcp = TcpStream::connect(addr)?;
-        tcp.set_read_timeout(Some(PATIENCE))?;
+        tcp.set_read_timeout(Some(TIMEOUT))?;
         while session.is_handshaking() {
             session.complete_io(&mut tcp)?;
         }
         Ok(Stranger { stream: StreamOwned::new(session, tcp) })
     }
 
-    /// Says hello as a node of a cluster that knows the secret.
+    /// Sends the hello of a node that knows the secret.
     pub(crate) fn greet(&mut self, secret: &[u8; 32], cluster: Option<[u8; 32]>) {
         let label = b"EXPORTER-troupe-rpc-secret";
         let session = self.stream.conn.export_keying_material([0; 32], label, None).expect("a session");
@@ -92,7 +92,7 @@ impl Stranger {
             Some(cluster) => hello.extend([&[1][..], &cluster].concat()),
             None => hello.push(0),
         }
-        // Its first start, a process that has just begun, a link for requests, its address, no stores, no word of a copy, one secret.
+        // First start, new process, a link for requests, its address, no stores, no duplicate reported, one secret.
         let addr = free_address().to_string();
         hello.extend([1, 9, 0, 0, 1, u8::try_from(addr.len()).expect("it is short")]);
         hello.extend_from_slice(addr.as_bytes());
@@ -106,7 +106,7 @@ impl Stranger {
         self.write(&[&length.to_be_bytes()[..], &[1], message].concat());
     }
 
-    /// Sends these bytes. Whoever was let go already cannot.
+    /// Sends these bytes. The node may have disconnected already.
     pub(crate) fn write(&mut self, bytes: &[u8]) {
         let _ = self.stream.write_all(bytes).and_then(|()| self.stream.flush());
     }
@@ -122,7 +122,7 @@ impl Stranger {
     }
 }
 
-/// Takes any node for the right one.
+/// Accepts any node's certificate.
 #[derive(Debug)]
 struct AnyNode;
 

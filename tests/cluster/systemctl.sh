@@ -12,7 +12,7 @@ start() {
     unset TROUPE_CONFIG_FILE
     setsid $command </dev/null >>"$MACHINE/log" 2>&1 &
     echo $! >"$MACHINE/pid"
-    # Type=notify: it has started when it says so.
+    # Type=notify: the node notifies systemd when it has started.
     for _ in $(seq 600); do
         [ ! -S "$MACHINE/var/lib/troupe/admin.sock" ] || return 0
         [ -e "/proc/$!" ] || break

@@ -1,4 +1,4 @@
-//! What runs in the background is seen and slowed down from any node.
+//! Background workers can be inspected and throttled from any node.
 
 use crate::cluster::{Cluster, wait_until};
 
@@ -36,7 +36,7 @@ fn a_repair_is_seen_at_every_node_and_goes_as_fast_as_the_operator_says() {
     });
     assert!(cluster.command(0, &["worker", "list", "-a", "--busy"]).contains("Anti-entropy"));
 
-    // Rounds that wait for their turn at this rate are stuck for minutes.
+    // At this rate, queued rounds wait for minutes.
     cluster.command(1, &["worker", "set", "-a", RATE, "32MiB"]);
     cluster.command(1, &["repair", "-a", "clear-resync-queue"]);
     wait_until("the repair ends", || {

@@ -1,4 +1,4 @@
-// A shorter story through the aws4 package: its signatures cover the body without naming its hash.
+// A shorter scenario through the aws4 package: its signatures cover the body without naming its hash.
 'use strict'
 
 const assert = require('node:assert')
@@ -13,7 +13,7 @@ function call(method, path, { headers = {}, body } = {}) {
   const options = { service: 'k2v', region: process.env.AWS_REGION, hostname, port, method, path, headers, body }
   // The key and its secret come from the environment.
   const signed = aws4.sign(options)
-  assert(!('X-Amz-Content-Sha256' in signed.headers), 'it names no hash, which is the point of this story')
+  assert(!('X-Amz-Content-Sha256' in signed.headers), 'it names no hash, which is the point of this scenario')
   return send(signed, body)
 }
 

@@ -1,9 +1,9 @@
-"""The story through requests-aws4auth, which leaves the token's header out of the signature."""
+"""The scenario through requests-aws4auth, which leaves the token's header out of the signature."""
 
 import os
 
 import requests
-import story
+import scenario
 from requests_aws4auth import AWS4Auth
 
 AUTH = AWS4Auth(
@@ -15,8 +15,8 @@ SESSION = requests.Session()
 def send(method, url, headers, body):
     answer = SESSION.request(method, url, headers=headers, data=body, auth=AUTH)
     signed = answer.request.headers["Authorization"]
-    assert story.TOKEN not in signed, "it signs no token, which is the point of this story"
+    assert scenario.TOKEN not in signed, "it signs no token, which is the point of this scenario"
     return answer.status_code, dict(answer.headers), answer.content
 
 
-story.tell(send, "requests-aws4auth")
+scenario.run(send, "requests-aws4auth")

@@ -27,8 +27,8 @@ pub(crate) const REPLICAS: usize = 3;
 pub(crate) const PROVISIONED_BUCKET: &str = "provisioned";
 pub(crate) const PROVISIONED_KEY: &str = "GK0123456789abcdef01234567";
 
-/// Longer than anything takes that a cluster does by itself, in an unoptimised build on a loaded machine.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(180);
+/// The timeout for anything that a cluster does by itself, generous for an unoptimised build on a loaded machine.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(180);
 
 pub(crate) const RPC_SECRET: &str = "51f0e0b3c2d4a5968778695a4b3c2d1e0f00112233445566778899aabbccdde6";
 
@@ -40,12 +40,12 @@ pub(crate) struct Member {
     pub(crate) process: Option<Process>,
     /// Whether it holds shards in the newest layout.
     pub(crate) has_role: bool,
-    /// It had a role and lost it: the others do not speak with it any more.
+    /// Whether it lost its role. The other nodes no longer connect to it.
     pub(crate) is_cut_off: bool,
     /// Faults that keep this node from doing its work, beside not running.
     pub(crate) hindrances: usize,
-    /// It lost memory, and has not got it back.
-    pub(crate) is_amnesiac: bool,
+    /// Whether it lost data and has not recovered yet.
+    pub(crate) is_recovering: bool,
     /// A fault under which the process may end by itself.
     pub(crate) may_end: bool,
 }
@@ -58,7 +58,7 @@ pub(crate) struct Arena {
     pub(crate) service: Arc<Service>,
     pub(crate) findings: Findings,
     pub(crate) allows_damage: bool,
-    pub(crate) lost_memory: bool,
+    pub(crate) lost_data: bool,
     /// More lines for each configuration file.
     pub(crate) extra: String,
     fakes_clocks: bool,
@@ -89,7 +89,7 @@ impl Arena {
             has_role: at < plan.nodes,
             is_cut_off: false,
             hindrances: 0,
-            is_amnesiac: false,
+            is_recovering: false,
             may_end: false,
         };
         let mut arena = Arena {
@@ -104,7 +104,7 @@ impl Arena {
             service,
             findings: findings.clone(),
             allows_damage: false,
-            lost_memory: false,
+            lost_data: false,
             extra: plan.extra.clone(),
             fakes_clocks: plan.fakes_clocks,
             begun: Instant::now(),
@@ -125,8 +125,8 @@ impl Arena {
         arena
     }
 
-    /// The bucket, and a key that may do everything with it. Right after the first layout a node may not know yet how to reach
-    /// a majority of those that have a role: it says so, and is asked again.
+    /// Creates the bucket, and a key with all permissions on it. Right after the first layout, a node may not reach a
+    /// majority of the storage nodes yet. The call is retried then.
     fn make_key(&mut self) -> Credentials {
         let allow = |arena: &Arena, key: &str| {
             let flags = ["--read", "--write", "--owner", "--key", key];
@@ -142,7 +142,7 @@ impl Arena {
         key
     }
 
-    /// A line of what happens, for whoever reads the output of a run.
+    /// Prints a line of progress.
     pub(crate) fn say(&self, what: &str) {
         println!("{:8.2} {what}", self.begun.elapsed().as_secs_f64());
     }
@@ -181,11 +181,11 @@ impl Arena {
         self.members[at].process = Some(process);
         let addr = self.network.address(at, K2V_PORT);
         let question = Request::new("GET", "/", "").with("host", &addr.to_string());
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let stream = TcpStream::connect_timeout(&addr, Duration::from_secs(1));
             let answer = stream.map(Connection::of).and_then(|mut connection| {
-                connection.set_patience(Duration::from_secs(5))?;
+                connection.set_timeout(Duration::from_secs(5))?;
                 connection.call(&question)
             });
             if answer.is_ok() {
@@ -201,7 +201,7 @@ impl Arena {
             if Instant::now() > deadline {
                 return Err(format!("node {at} does not answer: {}", self.log_tail(at)));
             }
-            // A socket that is about to be bound announces itself to nobody.
+            // Polling is the only way to see that a socket was bound.
             std::thread::sleep(Duration::from_millis(20));
         }
     }
@@ -239,12 +239,12 @@ impl Arena {
 
     pub(crate) fn signal(&self, at: usize, name: &str) {
         if let Some(pid) = self.pid(at) {
-            // It may have ended by itself, which is found by whoever looks for that.
+            // The process may have exited by itself, which is checked elsewhere.
             let _ = Command::new("kill").args([&format!("-{name}"), &pid.to_string()]).status();
         }
     }
 
-    /// Starts what ended by itself; that it did is a finding, unless a fault may end processes.
+    /// Restarts the nodes that exited by themselves. Each exit is a finding, unless a fault may end processes.
     pub(crate) fn look_after_processes(&mut self) {
         for at in 0..self.members.len() {
             let ended = self.members[at].process.as_mut().and_then(Process::has_ended);
@@ -263,12 +263,12 @@ impl Arena {
         }
     }
 
-    /// Tells the service whether it can be expected: of each three replicas, two are connected and at work.
+    /// Records whether service is expected: it is while two of every three replicas are connected and working.
     pub(crate) fn look(&self) {
         let replicas = self.replicas();
         let works = |at: usize| {
             let member = &self.members[at];
-            member.process.is_some() && member.hindrances == 0 && !member.is_amnesiac
+            member.process.is_some() && member.hindrances == 0 && !member.is_recovering
         };
         let linked =
             |one: usize, other: usize| works(one) && works(other) && self.network.are_linked(one, other);
@@ -297,7 +297,7 @@ impl Arena {
         Admin::at(self.meta(at).join("admin.sock"))
     }
 
-    /// What the admin API of a node says that may not be there, or hang.
+    /// Calls the admin API of a node that may be down or hang.
     pub(crate) fn ask(&self, at: usize, path: &str) -> std::io::Result<Response> {
         self.admin(at).try_call(Request::new("GET", path, ""))
     }
@@ -312,7 +312,7 @@ impl Arena {
         answer.text().lines().filter_map(number).collect()
     }
 
-    /// Runs a command of the program at a node, and gives what it prints.
+    /// Runs a `troupe` command at a node and returns its output.
     pub(crate) fn command(&self, at: usize, arguments: &[&str]) -> Result<String, String> {
         let mut command = troupe();
         command.arg("-c").arg(self.members[at].dir.join("troupe.toml")).args(arguments);
@@ -345,9 +345,7 @@ impl Arena {
         command.args(["setpriv", "--pdeathsig", "KILL"]);
         if self.fakes_clocks {
             let offset = self.members[at].dir.join("clock");
-            command
-                .arg("env")
-                .arg(format!("LD_PRELOAD={}", faketime().expect("it was looked for").display()));
+            command.arg("env").arg(format!("LD_PRELOAD={}", faketime().expect("it is installed").display()));
             command.arg(format!("FAKETIME_TIMESTAMP_FILE={}", offset.display()));
             command.args(["DONT_FAKE_MONOTONIC=1", "FAKETIME_NO_CACHE=1"]);
         }

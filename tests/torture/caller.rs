@@ -1,4 +1,4 @@
-//! One client's way to all nodes: connections that it keeps, deadlines, and what an answer means for a write.
+//! One client's access to all nodes: its connections, its deadlines, and the outcome of each write.
 
 use crate::arena::{BUCKET, K2V_PORT};
 use crate::harness::percent::{encoded, query_of};
@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 /// How long a client waits for an answer beyond what it asked to wait for.
-const PATIENCE: Duration = Duration::from_secs(6);
+const TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Promises that were broken, as they were seen.
 #[derive(Clone, Debug, Default)]
@@ -55,7 +55,7 @@ impl std::ops::AddAssign for Count {
 
 /// What one item holds.
 #[derive(Clone, Debug)]
-pub(crate) struct Shown {
+pub(crate) struct ItemContent {
     /// `None` if there is no such item.
     pub(crate) token: Option<String>,
     pub(crate) values: Values,
@@ -96,17 +96,17 @@ impl Caller {
         self.addrs[self.rng.random_range(0..self.addrs.len())]
     }
 
-    /// One try. `None` if nobody answered.
+    /// One attempt. `None` if there was no response.
     pub(crate) fn call(&mut self, node: IpAddr, request: Request) -> Option<Response> {
-        self.call_within(node, request, PATIENCE)
+        self.call_within(node, request, TIMEOUT)
     }
 
-    /// The same, with more patience than usual.
+    /// One attempt with its own timeout.
     pub(crate) fn call_within(
         &mut self,
         node: IpAddr,
         request: Request,
-        patience: Duration,
+        timeout: Duration,
     ) -> Option<Response> {
         self.count.operations += 1;
         let addr = SocketAddr::new(node, K2V_PORT);
@@ -116,25 +116,25 @@ impl Caller {
             None => open(addr).ok(),
         };
         let Some(mut connection) = connection else {
-            // Nobody is there: a moment, so that this does not spin.
+            // The node is down: pause, so that this does not spin.
             std::thread::sleep(Duration::from_millis(20));
             return None;
         };
-        let answer = connection.set_patience(patience).and_then(|()| connection.call(&request)).ok()?;
+        let answer = connection.set_timeout(timeout).and_then(|()| connection.call(&request)).ok()?;
         if !answer.header("connection").is_some_and(|value| value.eq_ignore_ascii_case("close")) {
             self.connections.insert(node, connection);
         }
         Some(answer)
     }
 
-    /// What the answer to a write says.
+    /// The outcome of a write, from its response.
     pub(crate) fn outcome(&mut self, place: &str, answer: Option<&Response>) -> Outcome {
         match answer.map(|answer| answer.status) {
             Some(200 | 204) => {
                 self.count.acknowledged += 1;
                 Outcome::Done
             }
-            // Too many values, no room, a clock that is far off, a key that was revoked.
+            // Too many values, no free space, a clock that is far off, or a revoked key.
             Some(409 | 507 | 403) => Outcome::Refused,
             None | Some(503) => {
                 self.count.unknown += 1;
@@ -152,18 +152,18 @@ impl Caller {
         }
     }
 
-    /// Reads one item at a node, unless the node says that it cannot.
-    pub(crate) fn read(&mut self, node: IpAddr, pk: &str, sk: &str) -> Option<Shown> {
+    /// Reads one item at a node, unless the node is unavailable.
+    pub(crate) fn read(&mut self, node: IpAddr, pk: &str, sk: &str) -> Option<ItemContent> {
         let request = call("GET", pk, &[("sort_key", sk)]).with("accept", "application/json");
         let answer = self.call(node, request)?;
         match answer.status {
-            200 => Some(Shown { token: Some(answer.token()), values: values_of(&answer.json()) }),
-            404 => Some(Shown { token: None, values: Values::new() }),
+            200 => Some(ItemContent { token: Some(answer.token()), values: values_of(&answer.json()) }),
+            404 => Some(ItemContent { token: None, values: Values::new() }),
             _ => self.excuse(&format!("{pk}/{sk} at {node}"), &answer),
         }
     }
 
-    /// Reads the items of a partition whose sort keys begin so, tombstones included.
+    /// Reads the items of a partition whose sort keys have this prefix, tombstones included.
     pub(crate) fn list(
         &mut self,
         node: IpAddr,
@@ -190,7 +190,7 @@ impl Caller {
         }
     }
 
-    /// `None`; and a finding, if no read may be answered so.
+    /// Returns `None`, and records a finding if no read may get this response.
     pub(crate) fn excuse<T>(&self, place: &str, answer: &Response) -> Option<T> {
         let is_allowed = matches!(answer.status, 503 | 403) || answer.status == 500 && self.allows_damage;
         if !is_allowed {

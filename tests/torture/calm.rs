@@ -1,6 +1,6 @@
-//! Waiting until a cluster that nothing is done to any more has everything in order.
+//! Waits until a cluster has settled after the last fault.
 
-use crate::arena::{Arena, Member, PATIENCE};
+use crate::arena::{Arena, Member, TIMEOUT};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -23,7 +23,7 @@ impl Arena {
         })
     }
 
-    /// Waits until every shard is served, no node lacks anything, and the layout is settled.
+    /// Waits until every shard is served, every replica is complete, and the layout is settled.
     pub(crate) fn wait_until_whole(&mut self) -> Result<(), String> {
         self.wait_until("everything is served and nothing is missing", |arena| {
             for at in arena.insiders().into_iter().filter(|&at| arena.is_running(at)) {
@@ -35,7 +35,7 @@ impl Arena {
                 if arena.members[at].has_role && gauges.get("shards_ok") != Some(&1024.0) {
                     return Err(format!("node {at} serves {:?} shards", gauges.get("shards_ok")));
                 }
-                if arena.members[at].is_amnesiac || arena.members[at].has_role {
+                if arena.members[at].is_recovering || arena.members[at].has_role {
                     let status = arena.command(at, &["status"])?;
                     if status.contains("votes in no read") {
                         return Err(format!("node {at} votes in no read"));
@@ -45,7 +45,7 @@ impl Arena {
             arena.layout_is_settled()?;
             Ok(())
         })?;
-        self.members.iter_mut().for_each(|member| member.is_amnesiac = false);
+        self.members.iter_mut().for_each(|member| member.is_recovering = false);
         self.look();
         Ok(())
     }
@@ -76,17 +76,17 @@ impl Arena {
         if live.count() == 1 { Ok(()) } else { Err(history.to_string()) }
     }
 
-    /// Waits until `look` is content. What it looks at announces itself to nobody.
+    /// Polls `look` until it succeeds.
     pub(crate) fn wait_until(
         &mut self,
         what: &str,
         look: impl Fn(&Arena) -> Result<(), String>,
     ) -> Result<(), String> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let Err(seen) = look(self) else { return Ok(()) };
             if Instant::now() > deadline {
-                return Err(format!("not within {PATIENCE:?}: {what}. Last seen: {seen}"));
+                return Err(format!("not within {TIMEOUT:?}: {what}. Last seen: {seen}"));
             }
             self.look_after_processes();
             std::thread::sleep(Duration::from_millis(100));

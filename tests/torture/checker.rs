@@ -1,43 +1,43 @@
-//! What must be true of a cluster that nothing is done to any more.
+//! The checks of a cluster that has settled after the last fault.
 
 use crate::arena::Arena;
 use crate::caller::{Caller, bucket};
 use crate::clients::Books;
-use crate::holdings::{Held, Holdings};
+use crate::holdings::{Holdings, ResourceUse};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-/// More file descriptors than at rest in the beginning: links that were made anew, and the like.
+/// How many more file descriptors than at the start are allowed, for example for new links.
 const FILES_MORE_MAX: u64 = 48;
 
-/// More memory than at rest in the beginning: caches that were empty then.
+/// How much more memory than at the start is allowed, for caches that were empty then.
 const KIB_MORE_MAX: u64 = 192 << 10;
 
 /// Items with their values, `None` a tombstone; by sort key.
 type Partition = BTreeMap<String, Vec<Option<String>>>;
 
-/// Looks at everything; what is wrong becomes a finding. Gives how long it took until the replicas were equal.
+/// Runs every check, and records failures as findings. Returns how long the replicas took to become equal.
 pub(crate) fn check(arena: &mut Arena, mut books: Books, at_rest: &Holdings) -> Option<Duration> {
-    let healed = Instant::now();
+    let faults_ended = Instant::now();
     let findings = arena.findings.clone();
     let calm = arena
         .wait_until_linked()
         .and_then(|()| arena.wait_until_whole())
-        .and_then(|()| arena.wait_until_equal(healed));
+        .and_then(|()| arena.wait_until_equal(faults_ended));
     if let Err(error) = &calm {
         findings.add(error.clone());
     }
     arena.say("the books of the clients are compared with what each node shows");
     let addrs: Vec<IpAddr> = arena.replicas().iter().map(|&at| arena.members[at].addr).collect();
-    books.check(&addrs, arena.lost_memory, &findings);
+    books.check(&addrs, arena.lost_data, &findings);
     drop(books);
     arena.say("the index is compared with a full count");
     let mut caller = Caller::new(addrs.clone(), &arena.credentials, &findings, 0);
     caller.allows_damage = arena.allows_damage;
     let index = check_index(&mut caller, &addrs);
     drop(caller);
-    arena.say("layouts, files and memory are looked at");
+    arena.say("layouts, files and memory are checked");
     check_layouts(arena);
     check_leaks(arena, at_rest);
     arena.say("each replica is asked alone");
@@ -50,7 +50,7 @@ pub(crate) fn check(arena: &mut Arena, mut books: Books, at_rest: &Holdings) -> 
     calm.ok()
 }
 
-/// The index of each node is what a full count says. Gives the partitions.
+/// Checks the index of each node against a full count. Returns the partitions.
 fn check_index(caller: &mut Caller, nodes: &[IpAddr]) -> BTreeSet<String> {
     let mut partitions = BTreeSet::new();
     for &node in nodes {
@@ -129,7 +129,7 @@ fn check_leaks(arena: &Arena, at_rest: &Holdings) {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
         let now = Holdings::of(arena);
-        let is_more = |at: &usize, held: &Held| {
+        let is_more = |at: &usize, held: &ResourceUse| {
             let first = at_rest.0.get(at).copied().unwrap_or_default();
             held.files > first.files + FILES_MORE_MAX || held.memory_kib > first.memory_kib + KIB_MORE_MAX
         };
@@ -141,7 +141,7 @@ fn check_leaks(arena: &Arena, at_rest: &Holdings) {
             arena.findings.add(format!("held at rest: {leaking:?}, in the beginning: {:?}", at_rest.0));
             return;
         }
-        // Nobody announces that something was given back.
+        // Released resources can only be polled.
         std::thread::sleep(Duration::from_millis(500));
     }
 }
@@ -155,7 +155,7 @@ fn check_replicas(arena: &mut Arena, partitions: &BTreeSet<String>) {
     let nodes: Vec<IpAddr> = arena.replicas().iter().map(|&at| arena.members[at].addr).collect();
     let mut caller = Caller::new(nodes.clone(), &arena.credentials, &arena.findings, 0);
     caller.allows_damage = arena.allows_damage;
-    // Each replica forgets deletions by itself, so that one may still know of some that another has forgotten.
+    // Each replica collects tombstones by itself, so one may still hold some that another has collected.
     let forgets = arena.extra.contains("tombstone_delay_seconds");
     for pk in partitions {
         let list = |node: &IpAddr| {

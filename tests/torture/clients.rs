@@ -1,4 +1,4 @@
-//! Clients at work through all nodes, and the books in which each writes down what it was promised.
+//! Clients that use all nodes, and the record that each keeps of what was acknowledged.
 
 mod batches;
 mod followers;
@@ -16,12 +16,12 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// What one client knows, to be compared with what a node shows once everything has healed.
+/// One client's record, to be compared with what a node returns after the cluster has recovered.
 pub(crate) trait Book: Send {
     /// Does one thing through any node.
     fn turn(&mut self, caller: &mut Caller);
 
-    /// Compares everything that it knows with what this node shows. Whoever cannot be answered gets another try.
+    /// Compares the whole record with what this node returns. A request that the node cannot serve is retried.
     fn check(&mut self, caller: &mut Caller, node: IpAddr, may_be_torn: bool) -> Option<()>;
 }
 
@@ -32,7 +32,7 @@ pub(crate) struct Clients {
 }
 
 impl Clients {
-    /// Clients that rest for so long between two calls.
+    /// Starts clients that pause this long between two calls.
     pub(crate) fn start(
         arena: &Arena,
         service: &Arc<Service>,
@@ -56,9 +56,9 @@ impl Clients {
         for pk in ["items-0", "batches"] {
             books.push(Box::new(followers::OfRange::new(pk.to_owned())));
         }
-        let told = Arc::default();
+        let acknowledged = Arc::default();
         for _ in 0..2 {
-            books.push(Box::new(names::Operator::new(arena, &told)));
+            books.push(Box::new(names::Operator::new(arena, &acknowledged)));
         }
         for &node in &addrs {
             books.push(Box::new(probes::Probe::new(node, service)));

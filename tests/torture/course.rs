@@ -1,16 +1,16 @@
-//! How what the nodes hold changes over a long run, and whether it stays flat.
+//! Tracks the nodes' resource use over a long run, and checks that it stays flat.
 
 use crate::arena::Arena;
-use crate::holdings::{Held, Holdings};
+use crate::holdings::{Holdings, ResourceUse};
 use std::time::{Duration, Instant};
 
-/// Between two looks.
+/// The time between two samples.
 const EVERY: Duration = Duration::from_secs(20);
 
-type Measure = fn(&Held) -> u64;
+type Measure = fn(&ResourceUse) -> u64;
 
-/// What is looked at, and how much more of it the last third may hold than the second one: what a checkpoint, a few links or an
-/// allocator's caches make of it. The first third is for caches to fill.
+/// The sampled resources, and how much more of each the last third may use than the second one. The margin allows for a
+/// checkpoint, a few links or an allocator's caches. In the first third, caches fill.
 const MEASURES: [(&str, Measure, u64); 3] = [
     ("files", |held| held.files, 8),
     ("KiB of memory", |held| held.memory_kib, 12 << 10),
@@ -29,7 +29,7 @@ impl Course {
         Course { begun: now, due: now, looks: Vec::new() }
     }
 
-    /// Looks at all nodes if it is time.
+    /// Samples all nodes if a sample is due.
     pub(crate) fn look(&mut self, arena: &Arena) {
         if Instant::now() >= self.due {
             self.due = Instant::now() + EVERY;
@@ -37,7 +37,7 @@ impl Course {
         }
     }
 
-    /// Prints what each node held, and gives what grew.
+    /// Prints each node's resource use, and returns the resources that grew.
     pub(crate) fn verdict(&self) -> Vec<String> {
         let nodes = self.looks.iter().flat_map(|(_, held)| held.0.keys()).max().map_or(0, |last| last + 1);
         let mut grown = Vec::new();
@@ -69,7 +69,7 @@ fn thirds(seen: &[u64]) -> Option<(u64, u64)> {
 }
 
 #[test]
-fn caches_that_fill_are_told_from_what_grows_for_ever() {
+fn caches_that_fill_are_distinguished_from_leaks() {
     assert_eq!(thirds(&[1, 5, 9, 10, 10, 10, 10, 99, 10]), Some((10, 10)));
     assert_eq!(thirds(&[1, 2, 3, 4, 5, 6, 7, 8, 9]), Some((5, 8)));
     assert_eq!(thirds(&[1]), None);

@@ -18,7 +18,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// What a run is asked to be.
+/// The options of a run.
 pub(crate) struct Options {
     pub(crate) seconds: u64,
     pub(crate) seed: u64,
@@ -38,7 +38,7 @@ pub(crate) struct Pace {
     pub(crate) calm_ms: Range<u64>,
     /// Faults strike other nodes than the first one.
     pub(crate) spares_first: bool,
-    /// What the nodes hold is looked at all the time.
+    /// Whether the nodes' resource use is sampled throughout.
     pub(crate) is_watched: bool,
 }
 
@@ -197,7 +197,7 @@ impl Run {
         drawn
     }
 
-    /// Does one thing to the cluster, or several at once, and takes it back.
+    /// Injects one fault, or several at once, and ends them.
     fn strike(&mut self) -> Vec<&'static Fault> {
         let faults = self.draw();
         let replicas = self.arena.replicas();
@@ -218,8 +218,8 @@ impl Run {
             let result = (fault.end)(&mut self.arena, at, &mut self.rng);
             self.note(fault, result);
         }
-        // Two replicas that lose their memory at the same time may lose what they had acknowledged.
-        if faults.iter().any(|fault| fault.kind == Kind::Memory)
+        // Two replicas that lose data at the same time may lose acknowledged writes.
+        if faults.iter().any(|fault| fault.kind == Kind::Data)
             && let Err(error) = self.arena.wait_until_whole()
         {
             self.arena.findings.add(error);
@@ -246,7 +246,7 @@ impl Run {
         }
     }
 
-    /// Lets the clients work for a while that a random number decides: a fault may come at any time.
+    /// Lets the clients work for a random time, so that a fault may come at any moment.
     fn rest(&mut self, milliseconds: Range<u64>) {
         let end = Instant::now() + Duration::from_millis(self.rng.random_range(milliseconds));
         while Instant::now() < end {
@@ -259,13 +259,13 @@ impl Run {
     }
 }
 
-/// Whether what one fault takes away and what the other does leave a cluster that must keep its promises, and can end.
+/// Whether the cluster must still keep its promises under both faults at once, and both faults can end.
 fn may_go_together(one: &Fault, other: &Fault) -> bool {
     let is_alone = |fault: &Fault| matches!(fault.name, "restart" | "restart-all" | "revoke");
     one.kind != other.kind && !is_alone(one) && !is_alone(other)
 }
 
-/// Where a broken promise can be looked into after the cluster is gone.
+/// Keeps the evidence of a broken promise after the cluster is gone.
 fn keep_logs(arena: &Arena) {
     let folder =
         std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("torture-{}", std::process::id()));

@@ -1,4 +1,4 @@
-//! What is done to a cluster. Each fault has a name, a beginning, and an end that takes it back.
+//! The faults. Each has a name, a beginning, and an end that reverts it.
 
 mod disks;
 mod hostile;
@@ -11,13 +11,13 @@ use crate::arena::Arena;
 use rand::rngs::StdRng;
 use std::path::PathBuf;
 
-/// What a fault takes away, which says what may go together.
+/// What a fault takes away, which decides which faults may be combined.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Kind {
     /// The work of one node, or of all for a moment.
     Node,
     /// Something that one node had stored.
-    Memory,
+    Data,
     /// Packets.
     Link,
     /// Nothing: an operator changes something.
@@ -33,7 +33,8 @@ pub(crate) struct Fault {
     pub(crate) end: Act,
 }
 
-/// What is done to the node of that number. An error says why it could not be done, which breaks no promise.
+/// Injects the fault at the node of that number. An error is the reason why it could not be injected, and breaks no
+/// promise.
 type Act = fn(&mut Arena, usize, &mut StdRng) -> Result<(), String>;
 
 const fn fault(name: &'static str, kind: Kind, begin: Act, end: Act) -> Fault {
@@ -58,10 +59,10 @@ pub(crate) const ALL: &[Fault] = &[
     fault("full-disk", Kind::Node, disks::fill, disks::empty),
     fault("slow-disk", Kind::Operator, disks::slow_down, disks::speed_up),
     fault("limits", Kind::Node, machines::limit, machines::unlimit),
-    fault("wipe", Kind::Memory, disks::wipe, processes::start_amnesiac),
-    fault("rollback-killed", Kind::Memory, disks::keep_image_of_killed, disks::put_back_killed),
-    fault("rollback-stopped", Kind::Memory, disks::keep_image_of_stopped, disks::put_back_stopped),
-    Fault { is_on_request: true, ..fault("bit-flip", Kind::Memory, disks::flip_bits, nothing) },
+    fault("wipe", Kind::Data, disks::wipe, processes::start_recovering),
+    fault("rollback-killed", Kind::Data, disks::keep_image_of_killed, disks::put_back_killed),
+    fault("rollback-stopped", Kind::Data, disks::keep_image_of_stopped, disks::put_back_stopped),
+    Fault { is_on_request: true, ..fault("bit-flip", Kind::Data, disks::flip_bits, nothing) },
     fault("add", Kind::Operator, operators::add, operators::take_away),
     fault("remove", Kind::Operator, operators::remove, operators::give_back),
     fault("replace", Kind::Operator, operators::replace, operators::replace_back),

@@ -1,5 +1,6 @@
-//! What clients were told, and what the cluster may show after that: the promises of `docs/invariants.md`, as they look
-//! from outside. A request without a clear answer happened, or did not, or happens later.
+//! The responses that clients received, and what the cluster may return afterwards: the promises of
+//! `docs/invariants.md`, seen from outside. A request without a clear response happened, did not happen, or happens
+//! later.
 
 use std::collections::{BTreeMap, BTreeSet};
 

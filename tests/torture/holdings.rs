@@ -1,4 +1,4 @@
-//! What nodes hold: files, memory, disk.
+//! The resource use of nodes: files, memory, disk.
 
 use crate::arena::Arena;
 use crate::harness::memory::anonymous_kib;
@@ -9,7 +9,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Held {
+pub(crate) struct ResourceUse {
     /// Descriptors of the process.
     pub(crate) files: u64,
     /// Memory of the process that no file backs.
@@ -19,7 +19,7 @@ pub(crate) struct Held {
 }
 
 /// What each running node holds.
-pub(crate) struct Holdings(pub(crate) BTreeMap<usize, Held>);
+pub(crate) struct Holdings(pub(crate) BTreeMap<usize, ResourceUse>);
 
 impl Holdings {
     pub(crate) fn of(arena: &Arena) -> Holdings {
@@ -27,13 +27,14 @@ impl Holdings {
             let pid = arena.pid(at)?;
             let files = fs::read_dir(format!("/proc/{pid}/fd")).map_or(0, Iterator::count) as u64;
             let disk_kib = disk_bytes(&arena.meta(at)) >> 10;
-            Some((at, Held { files, memory_kib: anonymous_kib(pid), disk_kib }))
+            Some((at, ResourceUse { files, memory_kib: anonymous_kib(pid), disk_kib }))
         };
         Holdings((0..arena.members.len()).filter_map(held).collect())
     }
 
     pub(crate) fn to_json(&self) -> Value {
-        let held = |(at, held): (&usize, &Held)| json!([at, held.files, held.memory_kib, held.disk_kib]);
+        let held =
+            |(at, held): (&usize, &ResourceUse)| json!([at, held.files, held.memory_kib, held.disk_kib]);
         self.0.iter().map(held).collect()
     }
 }

@@ -19,7 +19,7 @@ const KINDS: [(&str, &str, usize, &str, u16); 4] = [
     ("read", "a node without shards", NODES, "GET", 200),
 ];
 
-/// Half of the time and the 99th percentile of one kind of call, in milliseconds.
+/// The median and the 99th percentile of one kind of call, in milliseconds.
 #[derive(Clone, Copy)]
 struct Took {
     median: f64,

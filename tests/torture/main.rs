@@ -17,7 +17,7 @@ mod harness;
 #[path = "../cluster/intruder.rs"]
 mod intruder;
 #[path = "../cluster/stranger.rs"]
-#[expect(dead_code, reason = "the stories of clusters use the rest")]
+#[expect(dead_code, reason = "the tests of clusters use the rest")]
 mod stranger;
 
 mod arena;
@@ -48,8 +48,8 @@ fn number(name: &str, default: u64) -> u64 {
     set(name).map_or(default, |text| text.parse().expect("a number"))
 }
 
-/// The name of the test below, for those that start it.
-const STORY: &str = "whatever_is_done_to_a_cluster_it_keeps_its_promises";
+/// The name of the test below, for the modes that run it in another process.
+const TEST_NAME: &str = "whatever_is_done_to_a_cluster_it_keeps_its_promises";
 
 #[test]
 fn whatever_is_done_to_a_cluster_it_keeps_its_promises() {

@@ -80,7 +80,7 @@ fn start(faults: &str, seed: u64, given: &Options, report: &str) -> Run {
     let file = File::create(&log).expect("the log is writable");
     let mut command = Command::new("setpriv");
     command.args(["--pdeathsig", "KILL"]).arg(std::env::current_exe().expect("this program"));
-    command.args(["--exact", crate::STORY, "--nocapture"]);
+    command.args(["--exact", crate::TEST_NAME, "--nocapture"]);
     command.env_remove("TROUPE_TORTURE_MODE");
     command.env("TROUPE_TORTURE_FAULTS", faults).env("TROUPE_TORTURE_SEED", seed.to_string());
     command.env("TROUPE_TORTURE_SECONDS", given.seconds.to_string()).env("TROUPE_TORTURE_REPORT", report);

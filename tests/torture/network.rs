@@ -34,7 +34,7 @@ pub(crate) struct Link {
     pub(crate) is_cut: bool,
     pub(crate) lost_percent: u8,
     pub(crate) delay: Duration,
-    /// Up to so much more, drawn for each packet, so that later ones overtake earlier ones.
+    /// The largest extra delay. It is drawn for each packet, so that packets overtake each other.
     pub(crate) jitter: Duration,
 }
 
@@ -62,7 +62,7 @@ struct Late {
     packet: Vec<u8>,
 }
 
-/// Why this machine cannot do it, if it cannot.
+/// Why this machine cannot run the suite, if it cannot.
 pub(crate) fn obstacle() -> Option<String> {
     if !rustix::process::geteuid().is_root() {
         return Some("network namespaces need root".to_owned());
@@ -116,7 +116,7 @@ pub(crate) fn remove_folder(folder: &Path) {
     let _ = std::fs::remove_dir_all(folder);
 }
 
-/// Runs `ip`, and gives what it prints.
+/// Runs `ip` and returns its output.
 pub(crate) fn ip(arguments: &[&str]) -> Result<String, String> {
     let output = Command::new("ip").args(arguments).output().map_err(|error| format!("ip: {error}"))?;
     match output.status.success() {
@@ -177,7 +177,7 @@ impl Network {
         change(&mut links[from][to]);
     }
 
-    /// Whether two nodes hear each other.
+    /// Whether two nodes can reach each other.
     pub(crate) fn are_linked(&self, one: usize, other: usize) -> bool {
         let links = self.switch.links.lock().unwrap_or_else(PoisonError::into_inner);
         !links[one][other].is_cut && !links[other][one].is_cut

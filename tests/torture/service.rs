@@ -1,9 +1,9 @@
-//! How long the cluster served nobody although a majority of each shard's replicas was connected.
+//! Measures how long the cluster served no request although a majority of each shard's replicas was connected.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Fed by probes, which succeed, and by whoever does things to the cluster, who says whether it can be expected to serve.
+/// Probes report their successes, and the fault injector reports whether service is expected.
 #[derive(Debug)]
 pub(crate) struct Service(Mutex<Gaps>);
 
@@ -13,7 +13,7 @@ struct Gaps {
     expected_since: Option<Instant>,
     last_success: Instant,
     longest: Duration,
-    /// The longest one since it was last asked for.
+    /// The longest gap since it was last read.
     lately: Duration,
 }
 
@@ -43,7 +43,7 @@ impl Service {
         };
     }
 
-    /// The longest time without service that lasted after the last such question.
+    /// The longest time without service since the last call.
     pub(crate) fn take_lately(&self, now: Instant) -> Duration {
         let mut gaps = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         gaps.look(now);
@@ -85,7 +85,7 @@ mod tests {
         service.succeeded(at(64));
         assert_eq!(service.longest(), Duration::from_secs(4));
         assert_eq!(service.take_lately(at(64)), Duration::from_secs(4));
-        assert_eq!(service.take_lately(at(65)), Duration::from_secs(1), "what was told is not told again");
+        assert_eq!(service.take_lately(at(65)), Duration::from_secs(1), "a gap is reported once");
         service.expect(true, at(90));
         assert_eq!(service.longest(), Duration::from_secs(26), "a majority, and nobody was served");
     }

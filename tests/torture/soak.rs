@@ -1,4 +1,4 @@
-//! Hours at a low rate, with a mild fault now and then: what the nodes hold must stay what it is.
+//! Hours at a low rate, with a mild fault now and then: the nodes' resource use must stay flat.
 
 use crate::driver::{self, Options, Pace};
 use std::time::Duration;

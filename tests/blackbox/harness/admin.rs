@@ -8,14 +8,14 @@ use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-/// No call takes so long.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// The timeout of a call. No correct call takes this long.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A way to the admin API.
+/// A client of the admin API.
 #[derive(Debug)]
 pub(crate) struct Admin {
     socket: PathBuf,
-    /// Of nodes that must know what this one was told before it is taken for done.
+    /// The sockets of the nodes that a change must reach before a call returns.
     others: Vec<PathBuf>,
 }
 
@@ -29,7 +29,7 @@ impl Admin {
         Admin { socket, others: Vec::new() }
     }
 
-    /// The same node, of a cluster whose other nodes are to know what it is told.
+    /// Makes calls wait until a change has reached the nodes at these sockets too.
     pub(super) fn with_others(self, others: Vec<PathBuf>) -> Admin {
         Admin { others, ..self }
     }
@@ -47,20 +47,20 @@ impl Admin {
         answer
     }
 
-    /// A change is acknowledged when a majority of the nodes knows it.
+    /// Waits until every node has a change. The API acknowledges it as soon as a majority has it.
     fn wait_until_all_know(&self, answer: &Response) {
         let changed: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
         let deadline = Instant::now() + Duration::from_secs(30);
         for other in &self.others {
             let other = Admin::at(other.clone());
             while other.knowledge(&changed) != self.knowledge(&changed) {
-                assert!(Instant::now() < deadline, "a node does not hear of {answer}");
+                assert!(Instant::now() < deadline, "a node has not received {answer}");
                 std::thread::sleep(Duration::from_millis(5));
             }
         }
     }
 
-    /// What the node knows of keys, of buckets, and of the one that was changed.
+    /// The node's view of the keys, the buckets, and the object that was changed.
     fn knowledge(&self, changed: &Value) -> Vec<Value> {
         let mut known = vec![self.get("/v2/ListKeys", &[]).json(), self.get("/v2/ListBuckets", &[]).json()];
         if let Some(id) = changed["id"].as_str() {
@@ -77,22 +77,22 @@ impl Admin {
         self.try_call(request).expect("the node listens on its admin socket, and answers")
     }
 
-    /// An answer of a node that may not be there, or hang.
+    /// Calls a node that may be down or hang.
     pub(crate) fn try_call(&self, request: Request) -> io::Result<Response> {
         let mut stream = UnixStream::connect(&self.socket)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
         let request = request.with("host", "localhost").with("connection", "close");
         stream.write_all(&request.to_bytes())?;
         Response::read(&mut BufReader::new(stream), false)
     }
 
-    /// Makes a bucket of that name and tells its id.
+    /// Creates a bucket with this alias and returns its id.
     pub(crate) fn create_bucket(&self, alias: &str) -> String {
         let answer = self.post("/v2/CreateBucket", &[], &json!({ "globalAlias": alias })).expect(200).json();
         answer["id"].as_str().expect("a bucket id").to_owned()
     }
 
-    /// Makes a key that may do nothing yet.
+    /// Creates a key without permissions.
     pub(crate) fn create_key(&self, name: &str, region: &str) -> Credentials {
         let answer = self.post("/v2/CreateKey", &[], &json!({ "name": name })).expect(200).json();
         let text = |field: &str| answer[field].as_str().expect("it is shown once").to_owned();
@@ -103,7 +103,7 @@ impl Admin {
         }
     }
 
-    /// Lets the key learn that a bucket does not exist.
+    /// Allows the key to create buckets, which also lets it see that a bucket does not exist.
     pub(crate) fn allow_creating_buckets(&self, key: &Credentials) {
         self.post("/v2/UpdateKey", &[("id", &key.key_id)], &json!({ "allow": { "createBucket": true } }))
             .expect(200);
@@ -154,12 +154,12 @@ fn pollers(admin: &Admin) -> u32 {
     line.and_then(|number| number.parse().ok()).unwrap_or_else(|| panic!("no gauge of pollers: {metrics}"))
 }
 
-/// Waits until exactly `count` polls wait at the node, and says how long that took.
+/// Waits until exactly `count` polls wait at the node. Returns how long that took.
 pub(crate) fn wait_for_pollers(node: &Node, count: u32) -> Duration {
     wait_until_pollers(node, |waiting| waiting == count)
 }
 
-/// Waits until as many polls wait at the node as is wanted, and says how long that took.
+/// Waits until `is_wanted` accepts the number of waiting polls. Returns how long that took.
 pub(crate) fn wait_until_pollers(node: &Node, is_wanted: impl Fn(u32) -> bool) -> Duration {
     let admin = node.admin();
     let begun = Instant::now();
@@ -169,7 +169,7 @@ pub(crate) fn wait_until_pollers(node: &Node, is_wanted: impl Fn(u32) -> bool) -
             return begun.elapsed();
         }
         assert!(begun.elapsed() < Duration::from_secs(30), "{waiting} polls still wait");
-        // A gauge announces its changes to nobody.
+        // A gauge can only be polled.
         std::thread::sleep(Duration::from_millis(10));
     }
 }

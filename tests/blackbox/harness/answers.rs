@@ -1,4 +1,4 @@
-//! What answers say, and the shape that every error has.
+//! Parses responses, and checks the shape that every error has.
 
 use super::Response;
 use base64::Engine;
@@ -12,14 +12,14 @@ pub(crate) struct Item {
 }
 
 impl Item {
-    /// Reads an answer in JSON to ReadItem or PollItem.
+    /// Parses the JSON response to ReadItem or PollItem.
     #[track_caller]
     pub(crate) fn of_answer(response: &Response) -> Item {
         assert_eq!(response.header("content-type"), Some("application/json"), "{response}");
         Item { token: response.token(), values: values_of(&response.json()) }
     }
 
-    /// Whether it holds exactly these values, in any order; concurrent values have none.
+    /// Whether the item holds exactly these values. Concurrent values have no order, so any order matches.
     pub(crate) fn holds(&self, expected: &[Option<&str>]) -> bool {
         let mut values = self.values.clone();
         let mut expected: Vec<_> =
@@ -54,8 +54,8 @@ fn values_of(list: &Value) -> Vec<Option<Vec<u8>>> {
     list.as_array().expect("a list of values").iter().map(value).collect()
 }
 
-/// Checks status and code, and what is true of every error: its shape, its exact content type, and that it tells
-/// nothing of how the server is built.
+/// Checks the status, the code, and what holds for every error: its shape, its exact content type, and that it reveals
+/// nothing of the server's internals.
 #[track_caller]
 pub(crate) fn check_error(response: &Response, status: u16, code: &str) -> String {
     assert_eq!(response.status, status, "{response}");

@@ -2,7 +2,7 @@
 
 use super::home::find;
 use super::node::{free_address, run, troupe};
-use super::turn::Turn;
+use super::permit::ClusterPermit;
 use super::{Admin, Client, Credentials, Home, Node, Response};
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -11,12 +11,12 @@ use std::time::{Duration, Instant};
 
 pub(crate) const BUCKET: &str = "data";
 
-/// How long a cluster may take to do what it does by itself, and longer than it ever should.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+/// The timeout for anything that a cluster does by itself. A correct cluster needs far less.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) const RPC_SECRET: &str = "6c1f0e0b3c2d4a5968778695a4b3c2d1e0f00112233445566778899aabbccdde";
 
-/// One member: running, or a folder and addresses to start it again.
+/// One member: a running node, or the folder and addresses to restart it with.
 #[derive(Debug)]
 pub(crate) struct Member {
     pub(crate) id: String,
@@ -35,30 +35,31 @@ pub(crate) struct Cluster {
     replication_factor: usize,
     extra: String,
     environment: Vec<(String, String)>,
-    /// Given back once the nodes have ended.
-    turn: Option<Turn>,
+    /// Released after the nodes have ended.
+    permit: Option<ClusterPermit>,
 }
 
 impl Cluster {
-    /// So many nodes in zones of their own, three replicas of everything.
+    /// Starts `nodes` nodes, each in its own zone, with three replicas of every shard.
     pub(crate) fn start(nodes: usize) -> Cluster {
         Cluster::start_with(nodes, "")
     }
 
-    /// The same, with more lines at the end of each configuration file.
+    /// Like [`Cluster::start`], with more lines at the end of each configuration file.
     pub(crate) fn start_with(nodes: usize, extra: &str) -> Cluster {
         Cluster::start_under(nodes, extra, &[])
     }
 
-    /// The same, with environment variables for each process.
+    /// Like [`Cluster::start_with`], with environment variables for each process.
     pub(crate) fn start_under(nodes: usize, extra: &str, environment: &[(&str, &str)]) -> Cluster {
-        let turn = Turn::take();
+        let permit = ClusterPermit::take();
         let mut cluster = Cluster::start_at_once(nodes, extra, environment);
-        cluster.turn = Some(turn);
+        cluster.permit = Some(permit);
         cluster
     }
 
-    /// The same, however many there are. For stories that have several: two that waited for one more would wait for each other.
+    /// Like [`Cluster::start_under`], without a [`ClusterPermit`]. For tests with several clusters, which could
+    /// deadlock on a second permit.
     pub(super) fn start_at_once(nodes: usize, extra: &str, environment: &[(&str, &str)]) -> Cluster {
         let unknown =
             Credentials { key_id: String::new(), secret: String::new(), region: "garage".to_owned() };
@@ -68,7 +69,7 @@ impl Cluster {
             replication_factor: 3,
             extra: extra.to_owned(),
             environment: owned(environment),
-            turn: None,
+            permit: None,
         };
         cluster.members.iter_mut().for_each(Member::learn_id);
         (0..nodes).for_each(|at| cluster.start_node(at));
@@ -77,13 +78,13 @@ impl Cluster {
         cluster.assign(&assigned);
         let admin = cluster.admin(0);
         let bucket = admin.create_bucket(BUCKET);
-        cluster.credentials = admin.create_key("stories", "garage");
+        cluster.credentials = admin.create_key("tests", "garage");
         admin.allow(&bucket, &cluster.credentials, &["read", "write", "owner"]);
         (0..nodes).for_each(|at| cluster.wait_until_served(at));
         cluster
     }
 
-    /// One more process that knows the others; it has no role yet.
+    /// Starts one more node that knows the others. It has no role yet.
     pub(crate) fn add_node(&mut self) -> usize {
         let mut member = Member::new();
         member.learn_id();
@@ -103,7 +104,7 @@ impl Cluster {
         self.apply();
     }
 
-    /// Applies what is staged.
+    /// Applies the staged layout changes.
     pub(crate) fn apply(&self) {
         let version = self.layout_version() + 1;
         self.command(0, &["layout", "apply", "--version", &version.to_string()]);
@@ -115,7 +116,7 @@ impl Cluster {
         layout["version"].as_u64().expect("a version")
     }
 
-    /// Starts a node, or starts it again, on what its folder holds.
+    /// Starts or restarts a node on its folder.
     pub(crate) fn start_node(&mut self, at: usize) {
         let config = self.config(at);
         let credentials = self.credentials.clone();
@@ -126,7 +127,7 @@ impl Cluster {
         member.node = Some(node);
     }
 
-    /// The same, without waiting for it.
+    /// Like [`Cluster::start_node`], without waiting for the node.
     pub(crate) fn start_node_unawaited(&mut self, at: usize) {
         let config = self.config(at);
         let credentials = self.credentials.clone();
@@ -137,34 +138,35 @@ impl Cluster {
         member.node = Some(node);
     }
 
-    /// The same under these environment variables, until its process ends.
+    /// Like [`Cluster::start_node`], with environment variables for this process only.
     pub(crate) fn start_node_under(&mut self, at: usize, environment: &[(&str, &str)]) {
         let usual = std::mem::replace(&mut self.environment, owned(environment));
         self.start_node(at);
         self.environment = usual;
     }
 
-    /// The same with this number of copies in its configuration, which is not the cluster's.
+    /// Like [`Cluster::start_node`], with a configured replication factor that differs from the cluster's.
     pub(crate) fn start_node_configured(&mut self, at: usize, replication_factor: usize) {
         let usual = std::mem::replace(&mut self.replication_factor, replication_factor);
         self.start_node(at);
         self.replication_factor = usual;
     }
 
-    /// Gives a running node away, for a story that knows nothing of the others. They run as long as the node's folder is held.
+    /// Hands a running node to a test that is unaware of the cluster. The other nodes run until the node's [`Home`] is
+    /// dropped.
     pub(crate) fn lend(mut self, at: usize) -> Node {
         let mut node = self.members[at].node.take().expect("the node is running");
         node.credentials = self.credentials.clone();
         let admin = format!("http://{}", self.members[at].admin_addr);
         node.exports.insert("ADMIN_ENDPOINT".to_owned(), admin);
-        node.home.others = Some(Box::new(Others { cluster: self, at }));
+        node.home.others = Some(Box::new(Lender { cluster: self, at }));
         node
     }
 
-    /// Starts a node again that was lent, after its process ended. A write that nobody answered may lie at one replica alone,
-    /// and turn up whenever that is read: the node is lent again once it has compared everything, which settles them.
+    /// Restarts a lent node. An unacknowledged write may be on one replica only, and appear whenever that replica is
+    /// read. So this waits until anti-entropy has compared every shard, which settles such writes.
     pub(crate) fn start_lent(mut home: Home, environment: &[(&str, &str)]) -> Node {
-        let Others { mut cluster, at } = *home.others.take().expect("the node was lent by a cluster");
+        let Lender { mut cluster, at } = *home.others.take().expect("the node was lent by a cluster");
         cluster.members[at].home = Some(home);
         cluster.start_node_under(at, environment);
         cluster.wait_until_served(at);
@@ -187,7 +189,7 @@ impl Cluster {
         self.kill(at);
     }
 
-    /// Sends the node's process a signal of that name.
+    /// Sends the named signal to the node's process.
     pub(crate) fn signal(&self, at: usize, name: &str) {
         let pid = self.node(at).pid();
         let script = format!("kill -{name} {pid}");
@@ -218,7 +220,7 @@ impl Cluster {
         Admin::at(find(home, "admin.sock").expect("a running node has an admin socket"))
     }
 
-    /// A whole number among the node's metrics.
+    /// The value of an integer metric of the node.
     pub(crate) fn gauge(&self, at: usize, name: &str) -> u64 {
         let metrics = self.admin(at).get("/metrics", &[]).expect(200);
         let start = format!("troupe_{name} ");
@@ -226,7 +228,7 @@ impl Cluster {
         line.and_then(|number| number.parse().ok()).unwrap_or_else(|| panic!("no {name} among {metrics}"))
     }
 
-    /// Runs a command of the program at a node, and gives what it prints. It must succeed.
+    /// Runs a `troupe` command at a node and returns its output. The command must succeed.
     #[track_caller]
     pub(crate) fn command(&self, at: usize, arguments: &[&str]) -> String {
         let Output { status, stdout, stderr } = self.try_command(at, arguments);
@@ -242,7 +244,7 @@ impl Cluster {
         run(command)
     }
 
-    /// Waits until the node answers a read of this bucket as somebody who is not in doubt would.
+    /// Waits until the node serves reads of the bucket without an error.
     pub(crate) fn wait_until_served(&self, at: usize) {
         let client = self.client(at);
         wait_until(&format!("node {at} serves"), || {
@@ -254,27 +256,28 @@ impl Cluster {
         });
     }
 
-    /// Waits until the node has compared everything that it holds with the other replicas.
+    /// Waits until the node has compared all its shards with the other replicas.
     pub(crate) fn wait_until_compared(&self, at: usize) {
         wait_until(&format!("node {at} has compared everything"), || {
             let gauge = |name| self.gauge(at, &format!("entropy_{name}"));
-            // Nothing is left either before the first look: it is asked for first, as each number is read at another moment.
+            // The other gauges are 0 before the first comparison too. Read this one first: each is read at another
+            // moment.
             let has_begun = gauge("comparisons") > 0;
             let left = gauge("never_compared") + gauge("waiting") + gauge("running");
             if has_begun && left == 0 { Ok(()) } else { Err(format!("{left} are left")) }
         });
     }
 
-    /// Waits until the other running nodes have written down what they heard of a node's stores, two seconds at most: before that nobody
-    /// notices that it lost its disk.
-    pub(crate) fn wait_until_remembered(&self, at: usize) {
+    /// Waits until the other running nodes have persisted a node's incarnation, which takes two seconds at most. Before
+    /// that they cannot detect that it lost its disk.
+    pub(crate) fn wait_until_incarnation_is_persisted(&self, at: usize) {
         let id = hex::decode(&self.members[at].id).expect("hex digits");
         for other in (0..self.members.len()).filter(|&other| other != at && self.is_running(other)) {
             let file = self.node(other).home.path().join("meta/incarnation");
-            wait_until(&format!("node {other} remembers node {at}"), || {
+            wait_until(&format!("node {other} has persisted the incarnation of node {at}"), || {
                 let kept = std::fs::read(&file).map_err(|error| error.to_string())?;
-                let has_heard = kept.windows(id.len()).any(|bytes| bytes == id);
-                if has_heard { Ok(()) } else { Err("it has not heard of it".to_owned()) }
+                let is_persisted = kept.windows(id.len()).any(|bytes| bytes == id);
+                if is_persisted { Ok(()) } else { Err("the file lacks the node".to_owned()) }
             });
         }
     }
@@ -318,15 +321,15 @@ fn owned(environment: &[(&str, &str)]) -> Vec<(String, String)> {
     environment.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
 }
 
-/// The cluster that a node was lent by, and which of its members it is.
+/// The cluster that lent a node, and the node's index in it.
 #[derive(Debug)]
-pub(crate) struct Others {
+pub(crate) struct Lender {
     pub(crate) cluster: Cluster,
     at: usize,
 }
 
 impl Member {
-    /// Its process, if it runs and was not lent.
+    /// The member's node, if it runs and was not lent.
     pub(super) fn node(&self) -> Option<&Node> {
         self.node.as_ref()
     }
@@ -352,7 +355,7 @@ impl Member {
         )
     }
 
-    /// The node's id, made before its first start.
+    /// Creates the node's id before its first start.
     fn learn_id(&mut self) {
         let home = self.home.as_ref().expect("the node is not running");
         let config = format!("{}[k2v_api]\napi_bind_addr = \"{}\"\n", self.config_head(3), self.k2v_addr);
@@ -366,18 +369,18 @@ impl Member {
     }
 }
 
-/// Waits until `look` is content. What it looks at announces itself to nobody, so it is asked again and again.
+/// Polls `check` until it returns `Ok`. On a timeout, panics with `what` and the last error.
 #[track_caller]
-pub(crate) fn wait_until(what: &str, look: impl FnMut() -> Result<(), String>) {
-    wait_within(PATIENCE, what, look);
+pub(crate) fn wait_until(what: &str, check: impl FnMut() -> Result<(), String>) {
+    wait_within(TIMEOUT, what, check);
 }
 
-/// The same, with patience of its own.
+/// Like [`wait_until`], with its own timeout.
 #[track_caller]
-pub(crate) fn wait_within(patience: Duration, what: &str, mut look: impl FnMut() -> Result<(), String>) {
-    let deadline = Instant::now() + patience;
-    while let Err(seen) = look() {
-        assert!(Instant::now() < deadline, "not yet, and never: {what}. Last seen: {seen}");
+pub(crate) fn wait_within(timeout: Duration, what: &str, mut check: impl FnMut() -> Result<(), String>) {
+    let deadline = Instant::now() + timeout;
+    while let Err(seen) = check() {
+        assert!(Instant::now() < deadline, "timed out waiting until: {what}. Last seen: {seen}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }

@@ -1,12 +1,12 @@
-use super::told::one_of;
+use super::topology::one_of;
 use super::{Request, Response};
 use socket2::{Domain, Socket, Type};
 use std::io::{self, BufReader, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::time::Duration;
 
-/// Nothing that a story asks takes so long: a server that does not answer fails the story instead of hanging it.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// The I/O timeout: a server that does not respond fails the test instead of hanging it.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// One TCP connection, to be used for one request after the other.
 #[derive(Debug)]
@@ -15,7 +15,7 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// A connection with the node at this address, or with another one of its cluster, see [`super::told`].
+    /// Connects to the node at this address, or to another node of its cluster: see [`super::topology`].
     pub(crate) fn open(addr: SocketAddr) -> io::Result<Connection> {
         Connection::open_at(one_of(addr))
     }
@@ -24,16 +24,16 @@ impl Connection {
         let stream = TcpStream::connect(addr)?;
         stream.set_nodelay(true)?;
         let connection = Connection::of(stream);
-        connection.set_patience(PATIENCE)?;
+        connection.set_timeout(TIMEOUT)?;
         Ok(connection)
     }
 
-    /// A connection into which the kernel takes little of an answer that is not read.
+    /// Connects with a small receive buffer, so that the kernel accepts little of an unread response.
     pub(crate) fn open_narrow(addr: SocketAddr) -> io::Result<Connection> {
         let socket = Socket::new(Domain::for_address(addr), Type::STREAM, None)?;
         socket.set_recv_buffer_size(32 << 10)?;
         socket.connect(&addr.into())?;
-        socket.set_read_timeout(Some(PATIENCE))?;
+        socket.set_read_timeout(Some(TIMEOUT))?;
         Ok(Connection::of(socket.into()))
     }
 
@@ -41,7 +41,7 @@ impl Connection {
         Connection { reader: BufReader::with_capacity(64 << 10, stream) }
     }
 
-    /// The socket, once every answer was read.
+    /// The socket. Every response must have been read.
     pub(crate) fn into_stream(self) -> TcpStream {
         assert!(self.reader.buffer().is_empty(), "bytes of an answer would be lost");
         self.reader.into_inner()
@@ -60,24 +60,24 @@ impl Connection {
         Response::read(&mut self.reader, request.method == "HEAD")
     }
 
-    /// Waits no longer than this for any part of an answer, and for any part of a request to be taken.
-    pub(crate) fn set_patience(&self, patience: Duration) -> io::Result<()> {
+    /// Sets the timeout of each read and each write.
+    pub(crate) fn set_timeout(&self, timeout: Duration) -> io::Result<()> {
         let stream = self.reader.get_ref();
-        stream.set_read_timeout(Some(patience))?;
-        stream.set_write_timeout(Some(patience))
+        stream.set_read_timeout(Some(timeout))?;
+        stream.set_write_timeout(Some(timeout))
     }
 
-    /// Tells the server that nothing more comes; the answer can still be read.
+    /// Closes the sending half. The response can still be read.
     pub(crate) fn finish_sending(&mut self) -> io::Result<()> {
         self.reader.get_mut().shutdown(Shutdown::Write)
     }
 
-    /// Everything up to the end of the connection.
+    /// Reads until the connection ends.
     pub(crate) fn read_to_end(&mut self, bytes: &mut Vec<u8>) -> io::Result<usize> {
         self.reader.read_to_end(bytes)
     }
 
-    /// Whether the server has closed the connection, waiting for it to do so.
+    /// Waits for the server to close the connection, and returns whether it did.
     pub(crate) fn is_closed_by_server(&mut self) -> bool {
         use std::io::BufRead;
         match self.reader.fill_buf() {

@@ -7,7 +7,7 @@ use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
@@ -28,19 +28,19 @@ pub(crate) fn send(addr: SocketAddr, bytes: &[u8], count: usize) -> Vec<TcpStrea
     (0..count).map(open).collect()
 }
 
-/// The kernel takes little of the answers on this connection.
+/// Connects with a small receive buffer.
 fn connect(addr: SocketAddr) -> io::Result<TcpStream> {
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
     if addr.ip().is_loopback() {
         socket.bind(&SocketAddr::from(([127, 0, 0, 2], 0)).into())?;
     }
     socket.set_recv_buffer_size(8 << 10)?;
-    socket.connect_timeout(&addr.into(), PATIENCE)?;
-    socket.set_read_timeout(Some(PATIENCE))?;
+    socket.connect_timeout(&addr.into(), TIMEOUT)?;
+    socket.set_read_timeout(Some(TIMEOUT))?;
     Ok(socket.into())
 }
 
-/// A connection of HTTP/2 whose streams have a window of 0.
+/// An HTTP/2 connection whose streams have a window of 0.
 pub(crate) struct Windowless {
     tls: Tls,
     streams: u32,
@@ -97,7 +97,7 @@ pub(crate) fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8>
     [&(payload.len() as u32).to_be_bytes()[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
 }
 
-/// A string of HPACK, shorter than 16 KiB.
+/// An HPACK string, shorter than 16 KiB.
 fn literal(text: &str) -> Vec<u8> {
     let length = match text.len().checked_sub(127) {
         None => vec![text.len() as u8],

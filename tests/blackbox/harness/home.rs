@@ -1,4 +1,4 @@
-use super::cluster::Others;
+use super::cluster::Lender;
 use std::fs;
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
@@ -6,21 +6,21 @@ use tempfile::TempDir;
 /// The directory of a node, which outlives its processes.
 #[derive(Debug)]
 pub(crate) struct Home {
-    /// The other nodes of its cluster, which end before the directory goes.
-    pub(super) others: Option<Box<Others>>,
+    /// The other nodes of its cluster. They end before the directory is removed.
+    pub(super) others: Option<Box<Lender>>,
     dir: TempDir,
 }
 
 impl Home {
     pub(crate) fn new() -> Home {
-        Home { others: None, dir: TempDir::with_prefix("troupe-story-").expect("a temporary directory") }
+        Home { others: None, dir: TempDir::with_prefix("troupe-test-").expect("a temporary directory") }
     }
 
     pub(crate) fn path(&self) -> &Path {
         self.dir.path()
     }
 
-    /// Writes a file into it.
+    /// Writes a file into the directory.
     pub(crate) fn write(&self, name: &str, text: &str) -> PathBuf {
         let path = self.path().join(name);
         fs::write(&path, text).expect("the directory is writable");
@@ -42,8 +42,8 @@ pub(crate) fn find(dir: &Path, name: &str) -> Option<PathBuf> {
     below.iter().find_map(|dir| find(dir, name))
 }
 
-/// Replaces bytes by others of the same length wherever they are in the trees below `dir`, as a failing disk might. The node must
-/// have stopped cleanly: what its journal held is in the tree then.
+/// Replaces every occurrence of `bytes` in the trees below `dir` with as many other bytes, as a failing disk might. The
+/// node must have stopped cleanly, so that the tree holds everything from its journal.
 pub(crate) fn damage(dir: &Path, bytes: &[u8], by: &[u8]) {
     let path = find(dir, "data.mdb").expect("there is a store");
     let mut data = fs::read(&path).expect("the tree is readable");
@@ -53,9 +53,9 @@ pub(crate) fn damage(dir: &Path, bytes: &[u8], by: &[u8]) {
     fs::write(&path, data).expect("the tree is writable");
 }
 
-/// Hides the rows with these keys from the trees below `dir`, as a bit might do that flips in a key or on a page above it. What is kept
-/// about them elsewhere stays. On each page a row must be left. The node must have stopped cleanly. How many rows went, those of old
-/// pages included.
+/// Hides the rows with these keys from the trees below `dir`, as a flipped bit in a key or a branch page might. Their
+/// digests and counters stay. Each page must keep at least one row, and the node must have stopped cleanly. Returns the
+/// number of hidden rows, including those on stale pages.
 ///
 /// ```text
 /// leaf page of LMDB:  number u64, unused u16, flags u16 (2: a leaf), end of the places u16, unused u16, places [u16] … rows
@@ -71,7 +71,7 @@ pub(crate) fn hide_rows(dir: &Path, is_hidden: impl Fn(&[u8]) -> bool) -> usize 
     for page in data.chunks_exact_mut(PAGE_BYTES) {
         let number = |page: &[u8], at: usize| u16::from_le_bytes([page[at], page[at + 1]]);
         let end = usize::from(number(page, 12));
-        // What lies behind the head of a long row may look like anything.
+        // An overflow page of a long row may look like a leaf.
         if number(page, 10) != LEAF || !(HEAD_BYTES..PAGE_BYTES).contains(&end) {
             continue;
         }
@@ -83,7 +83,7 @@ pub(crate) fn hide_rows(dir: &Path, is_hidden: impl Fn(&[u8]) -> bool) -> usize 
             !key.is_some_and(&is_hidden)
         };
         let kept: Vec<u16> = places.iter().filter(is_kept).copied().collect();
-        // No tree has a page without rows: this one is left over from before.
+        // A tree has no empty pages, so this page is stale.
         if kept.is_empty() {
             continue;
         }

@@ -1,7 +1,7 @@
-//! The calls of K2V, each a line in a story.
+//! The K2V calls, one method each.
 
 use super::percent::{encoded, query_of};
-use super::told::one_of;
+use super::topology::one_of;
 use super::{Connection, Credentials, Item, Request, Response, page_items};
 use base64::Engine;
 use serde_json::{Value, json};
@@ -9,7 +9,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-/// A client with one bucket, one key, and one connection with each node that it speaks to.
+/// A client with one bucket, one key, and one connection to each node that it uses.
 #[derive(Debug)]
 pub(crate) struct Client {
     pub(crate) addr: SocketAddr,
@@ -52,7 +52,7 @@ impl Client {
         Request::new(method, &path, &query_of(query)).with("host", &self.addr.to_string())
     }
 
-    /// A request with path and query as they are given, for what no well-behaved client would write.
+    /// A request with a literal path and query, for input that no well-behaved client sends.
     pub(crate) fn raw(&self, method: &str, path: &str, query: &str) -> Request {
         Request::new(method, path, query).with("host", &self.addr.to_string())
     }
@@ -62,7 +62,7 @@ impl Client {
         self.exchange(&self.credentials.sign(request))
     }
 
-    /// Sends as it is. A connection that the server closed while it was idle is opened again, once.
+    /// Sends the request unchanged. Reconnects once if the server closed the idle connection.
     pub(crate) fn exchange(&self, request: &Request) -> Response {
         let addr = one_of(self.addr);
         let mut connections = self.connections.borrow_mut();
@@ -112,7 +112,7 @@ impl Client {
         with_token(request, token)
     }
 
-    /// Writes, and says what the item holds afterwards.
+    /// Writes, then reads the item back.
     #[track_caller]
     pub(crate) fn write(&self, pk: &str, sk: &str, token: Option<&str>, value: impl AsRef<[u8]>) -> Item {
         self.put(pk, sk, token, value).expect(204);

@@ -17,7 +17,7 @@ pub(crate) fn anonymous_kib(pid: u32) -> u64 {
     line.trim().trim_end_matches(" kB").parse().expect("a number of KiB")
 }
 
-/// Waits until a process has at most so much memory, for a minute at most. What it has then.
+/// Waits up to a minute until a process uses at most `kib_max`. Returns its memory at that point.
 pub(crate) fn settled_kib(pid: u32, kib_max: u64) -> u64 {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
@@ -25,12 +25,12 @@ pub(crate) fn settled_kib(pid: u32, kib_max: u64) -> u64 {
         if kib <= kib_max || Instant::now() > deadline {
             return kib;
         }
-        // Nobody announces that memory was given back.
+        // Memory use can only be polled.
         std::thread::sleep(Duration::from_millis(100));
     }
 }
 
-/// Looks at the memory of a process every other millisecond, and keeps the highest.
+/// Samples the memory of a process every two milliseconds, and keeps the peak.
 #[derive(Debug)]
 pub(crate) struct Watch {
     kib: Arc<AtomicU64>,
@@ -54,7 +54,7 @@ impl Watch {
         Watch { kib, is_over, watcher: Some(watcher) }
     }
 
-    /// The most that was seen so far.
+    /// The peak so far.
     pub(crate) fn peak_kib(&self) -> u64 {
         self.kib.load(Ordering::Relaxed)
     }
@@ -64,7 +64,7 @@ impl Drop for Watch {
     fn drop(&mut self) {
         self.is_over.store(true, Ordering::Relaxed);
         if let Some(watcher) = self.watcher.take() {
-            // It ends when the process does, which is a story of its own.
+            // The watcher panics if the process ends. The test reports that failure itself.
             let _ = watcher.join();
         }
     }
@@ -83,7 +83,7 @@ impl<R: Read> Peak<R> {
         Peak { inner, pid, watch: Watch::begin(pid) }
     }
 
-    /// The most that was seen so far.
+    /// The peak so far.
     pub(crate) fn kib(&self) -> u64 {
         self.watch.peak_kib()
     }

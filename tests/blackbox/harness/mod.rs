@@ -1,9 +1,9 @@
-//! What every story needs: a real process, a client that controls every byte, and an independent signer.
+//! What every test needs: a real process, a client that controls every byte, and an independent signer.
 
 pub(crate) mod admin;
 pub(crate) mod answers;
 pub(crate) mod bystander;
-#[allow(dead_code, reason = "the stories of clusters use all of it, the others only start one")]
+#[allow(dead_code, reason = "the tests of clusters use all of it, the others only start one")]
 pub(crate) mod cluster;
 pub(crate) mod connection;
 pub(crate) mod flood;
@@ -12,14 +12,14 @@ pub(crate) mod k2v;
 pub(crate) mod memory;
 pub(crate) mod node;
 pub(crate) mod percent;
+mod permit;
 pub(crate) mod request;
 pub(crate) mod response;
 pub(crate) mod sign;
 mod sign_raw;
 pub(crate) mod tls;
 pub(crate) mod token;
-pub(crate) mod told;
-mod turn;
+pub(crate) mod topology;
 
 pub(crate) use admin::Admin;
 pub(crate) use answers::{Item, check_error, page_items};
@@ -30,17 +30,17 @@ pub(crate) use node::Node;
 pub(crate) use request::Request;
 pub(crate) use response::Response;
 pub(crate) use sign::Credentials;
-pub(crate) use told::shared_node;
+pub(crate) use topology::shared_node;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A name that nobody else in this run uses, so that stories share a node without meeting.
+/// A name that is unique in this run, so that tests can share a node without interfering.
 pub(crate) fn unique(what: &str) -> String {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     format!("{what}-{}", NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
-/// How often a long story repeats: `TROUPE_TEST_<name>` in the environment, or what the project promises.
+/// How often a long test repeats: `TROUPE_TEST_<name>` from the environment, or `promised`.
 pub(crate) fn rounds(name: &str, promised: usize) -> usize {
     std::env::var(format!("TROUPE_TEST_{name}"))
         .ok()

@@ -1,7 +1,7 @@
-//! Real processes. Whatever happens to a story, none of its processes outlives it.
+//! Real processes. No process outlives its test, however the test ends.
 
 use super::home::find;
-use super::told::is_spread;
+use super::topology::is_spread;
 use super::{Admin, Client, Connection, Credentials, Home, Request};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -12,15 +12,15 @@ use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-/// Nothing that is waited for here takes so long.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// The timeout of every wait in this file.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The program under test: the one that was built with the stories, or the one that `TROUPE_TEST_PROGRAM` names.
+/// The program under test: the one that was built with the tests, or the one that `TROUPE_TEST_PROGRAM` names.
 fn program() -> PathBuf {
     std::env::var_os("TROUPE_TEST_PROGRAM").map_or_else(|| env!("CARGO_BIN_EXE_troupe").into(), PathBuf::from)
 }
 
-/// The program under test, in an environment that says nothing to it.
+/// A command that runs the program under test, without the environment variables that would configure it.
 pub(crate) fn troupe() -> Command {
     let mut command = Command::new(program());
     for (name, _) in std::env::vars_os() {
@@ -32,7 +32,7 @@ pub(crate) fn troupe() -> Command {
     command
 }
 
-/// A process that is killed, by its id, when the story lets go of it.
+/// A process that is killed, by its id, when it is dropped.
 #[derive(Debug)]
 pub(crate) struct Process {
     child: Child,
@@ -57,15 +57,15 @@ impl Process {
         let _ = self.child.wait();
     }
 
-    /// Asks it to stop.
+    /// Sends `SIGTERM`.
     pub(crate) fn terminate(&self) {
         let script = format!("kill -TERM {}", self.id());
         assert!(Command::new("sh").args(["-c", &script]).status().expect("there is a shell").success());
     }
 
-    /// How it ended; it must have been asked to.
+    /// Waits for the process to exit, which it must be about to do.
     pub(crate) fn wait(&mut self) -> ExitStatus {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             if let Some(status) = self.has_ended() {
                 return status;
@@ -79,7 +79,7 @@ impl Process {
         self.child.try_wait().expect("the process can be asked")
     }
 
-    /// Everything that it has logged, in this life and earlier ones in the same home.
+    /// The log of this process and of earlier ones in the same home.
     pub(crate) fn log(&self) -> String {
         fs::read_to_string(&self.log).unwrap_or_default()
     }
@@ -91,7 +91,7 @@ impl Drop for Process {
     }
 }
 
-/// A running node and what it takes to speak to it.
+/// A running node, with its address and credentials.
 #[derive(Debug)]
 pub(crate) struct Node {
     process: Process,
@@ -99,7 +99,7 @@ pub(crate) struct Node {
     pub(crate) addr: SocketAddr,
     pub(crate) credentials: Credentials,
     pub(crate) bucket: String,
-    /// What `dev` told its user to export.
+    /// The variables that `dev` printed.
     pub(crate) exports: BTreeMap<String, String>,
 }
 
@@ -156,7 +156,8 @@ impl Node {
         Process::start(command, &home.path().join("stderr.log"))
     }
 
-    /// `troupe -c FILE server` with this configuration file and these arguments, once it answers at `addr`. The story knows the bucket and the key.
+    /// Runs `troupe -c FILE server` with this configuration and these arguments, and waits until it responds at `addr`.
+    /// The test supplies the bucket and the key.
     pub(crate) fn server(
         home: Home,
         config: &str,
@@ -168,7 +169,7 @@ impl Node {
         Node::server_under(home, config, addr, arguments, credentials, bucket, &[])
     }
 
-    /// The same under these environment variables.
+    /// Like [`Node::server`], with environment variables.
     pub(crate) fn server_under(
         home: Home,
         config: &str,
@@ -184,7 +185,7 @@ impl Node {
         Node { process, home, addr, credentials, bucket: bucket.to_owned(), exports: BTreeMap::new() }
     }
 
-    /// The same, not waited for.
+    /// Like [`Node::server_under`], without waiting for the node.
     pub(crate) fn server_unawaited(
         home: Home,
         config: &str,
@@ -197,7 +198,7 @@ impl Node {
         Node { process, home, addr, credentials, bucket: bucket.to_owned(), exports: BTreeMap::new() }
     }
 
-    /// The bare process of [`Node::server`], once it answers in the way that the story tries.
+    /// Starts the bare process of [`Node::server`], and waits until `answers` returns true.
     pub(crate) fn server_process(
         home: &Home,
         config: &str,
@@ -233,7 +234,7 @@ impl Node {
             |home: &Home| find(home.path(), "admin.sock").expect("a running node has an admin socket");
         let admin = Admin::at(socket(&self.home));
         let others = self.home.others.iter().flat_map(|others| &others.cluster.members);
-        // Where the next request may go to any node, each must have heard of what one was told.
+        // If the next request may go to any node, a change must have reached all of them.
         if is_spread(self.addr) {
             admin.with_others(others.filter_map(|m| m.node()).map(|n| socket(&n.home)).collect())
         } else {
@@ -253,7 +254,7 @@ impl Node {
         &mut self.process
     }
 
-    /// `kill -9`; what is on disk stays.
+    /// Sends `SIGKILL` and returns the node's directory.
     pub(crate) fn kill(mut self) -> Home {
         self.process.kill();
         self.home
@@ -276,7 +277,7 @@ fn read_exports(process: &mut Process) -> BTreeMap<String, String> {
     let mut exports = BTreeMap::new();
     while !NAMES.iter().all(|name| exports.contains_key(*name)) {
         let Some(Ok(line)) = lines.next() else {
-            panic!("`dev` ended before it said how to use it:\n{}", process.log());
+            panic!("`dev` exited before it printed its variables:\n{}", process.log());
         };
         if let Some(endpoint) = line.strip_prefix("# Admin API: ") {
             let endpoint = endpoint.split(' ').next().unwrap_or_default();
@@ -286,25 +287,26 @@ fn read_exports(process: &mut Process) -> BTreeMap<String, String> {
             exports.insert(name.to_owned(), value.trim_matches(['"', '\'']).to_owned());
         }
     }
-    // Whatever else it prints must find a reader, or it would block.
+    // Drain the rest of the output, or the process would block.
     std::thread::spawn(move || lines.for_each(drop));
     exports
 }
 
-/// Waits until it answers: a socket that is bound takes connections before anybody reads from them.
+/// Waits until the server responds. Connecting is not enough: a bound socket accepts connections before the server
+/// reads.
 fn wait_until(process: &mut Process, answers: impl Fn() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !answers() {
         if let Some(status) = process.has_ended() {
             panic!("the server ended with {status}:\n{}", process.log());
         }
-        assert!(Instant::now() < deadline, "nobody answers:\n{}", process.log());
-        // A socket that is about to be bound announces itself to nobody: asking again is the only way to see it.
+        assert!(Instant::now() < deadline, "the server does not respond:\n{}", process.log());
+        // Polling is the only way to see that a socket was bound.
         std::thread::sleep(Duration::from_millis(10));
     }
 }
 
-/// Runs a command that ends by itself, and takes what it prints. One that does not end is killed, and fails the story.
+/// Runs a command to its end and returns its output. A command that times out is killed, and fails the test.
 pub(crate) fn run(mut command: Command) -> Output {
     let mut child = command
         .stdin(Stdio::null())
@@ -315,7 +317,7 @@ pub(crate) fn run(mut command: Command) -> Output {
     let mut pipes = (child.stdout.take().expect("it is piped"), child.stderr.take().expect("it is piped"));
     let reader = std::thread::spawn(move || {
         let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
-        // Commands say little: neither pipe fills up while the other is read.
+        // Commands print little: neither pipe fills up while the other is read.
         pipes
             .0
             .read_to_end(&mut stdout)
@@ -323,7 +325,7 @@ pub(crate) fn run(mut command: Command) -> Output {
             .expect("pipes can be read");
         (stdout, stderr)
     });
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     let status = loop {
         if let Some(status) = child.try_wait().expect("the process can be asked") {
             break status;
@@ -349,11 +351,11 @@ pub(crate) fn address_of(endpoint: &str) -> SocketAddr {
     host_and_port.parse().expect("an address and a port")
 }
 
-/// An address where nobody listens, below the ports that the kernel gives to outgoing connections.
+/// An unused address, below the ports that the kernel gives to outgoing connections.
 pub(crate) fn free_address() -> SocketAddr {
     static NEXT: Mutex<u16> = Mutex::new(0);
     let mut next = NEXT.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-    // Far from those of a process with the next id: one story starts this program again.
+    // Far from the ports of a process with the next id: one test starts this program again.
     let first = 12_000 + u16::try_from(std::process::id().wrapping_mul(401) % 15_000).expect("below 15,000");
     loop {
         let addr = SocketAddr::from(([127, 0, 0, 1], first + *next));

@@ -1,6 +1,6 @@
 use std::io::{self, BufRead, Read};
 
-/// An answer as it came over the wire, its body unframed.
+/// A response as it came over the wire, with the body's framing removed.
 #[derive(Clone, Debug)]
 pub(crate) struct Response {
     pub(crate) status: u16,
@@ -9,7 +9,7 @@ pub(crate) struct Response {
 }
 
 impl Response {
-    /// Reads one answer. `has_no_body` is for `HEAD`, whose `Content-Length` speaks of a body that does not come.
+    /// Reads one response. Set `has_no_body` for `HEAD`, whose `Content-Length` describes a body that is not sent.
     pub(crate) fn read(reader: &mut impl BufRead, has_no_body: bool) -> io::Result<Response> {
         let status_line = line(reader)?;
         let status = status_line
@@ -85,7 +85,7 @@ impl Response {
         serde_json::from_slice(&self.body).unwrap_or_else(|error| panic!("{error}: {self}"))
     }
 
-    /// This answer, if it has that status.
+    /// Asserts the status and returns the response.
     #[track_caller]
     pub(crate) fn expect(self, status: u16) -> Response {
         assert_eq!(self.status, status, "{self}");

@@ -1,4 +1,4 @@
-//! Signatures by a widely used client library that shares no line with the server.
+//! Signs with a widely used client library that shares no code with the server.
 
 use super::Request;
 use super::percent::encoded;
@@ -9,7 +9,7 @@ use aws_sigv4::http_request::{
 use aws_sigv4::sign::v4;
 use std::time::{Duration, SystemTime};
 
-/// An access key and where it signs for.
+/// An access key and its region.
 #[derive(Clone, Debug)]
 pub(crate) struct Credentials {
     pub(crate) key_id: String,
@@ -17,7 +17,7 @@ pub(crate) struct Credentials {
     pub(crate) region: String,
 }
 
-/// How a request is signed, where it is not as usual.
+/// Deviations from the usual way to sign a request.
 #[derive(Clone, Debug)]
 pub(crate) struct Signing {
     pub(crate) service: &'static str,

@@ -1,4 +1,4 @@
-//! A signer for what no library lets through: queries that are no text.
+//! A signer for queries that are not valid UTF-8, which no library accepts.
 
 use super::{Credentials, Request};
 use hmac::{Hmac, KeyInit, Mac};
@@ -8,7 +8,7 @@ impl Credentials {
     /// Signs a request without a body whose path and query are canonical already, whatever bytes they stand for.
     pub(crate) fn sign_raw(&self, request: Request) -> Request {
         let host = request.header("host").expect("requests are signed with their host").to_owned();
-        // The library knows what time it is.
+        // Take the timestamp from a request that the library signed.
         let dated = self.sign(Request::new("GET", "/", "").with("host", &host));
         let header = |name: &str| dated.header(name).expect("a signed request has it").to_owned();
         let (date, payload) = (header("x-amz-date"), header("x-amz-content-sha256"));

@@ -1,6 +1,6 @@
 //! Certificates, and clients that trust them.
 
-#![allow(clippy::unwrap_used, reason = "a story that cannot go on has failed")]
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
 use super::{Request, Response};
 use rcgen::{CertificateParams, Issuer, KeyPair};
@@ -15,7 +15,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// An authority of its own, and what it signed for 127.0.0.1.
+/// A private certificate authority, and a certificate that it signed for 127.0.0.1.
 pub(crate) struct Signed {
     pub(crate) authority: String,
     pub(crate) certificate: String,
@@ -27,7 +27,7 @@ impl Signed {
         Signed::valid_until(4000)
     }
 
-    /// Until the end of a year.
+    /// A certificate that expires at the end of `year`.
     pub(crate) fn valid_until(year: i32) -> Signed {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
@@ -65,7 +65,7 @@ pub(crate) fn client_config(signed: &Signed, protocols: &[&[u8]]) -> ClientConfi
     config
 }
 
-/// A connection of HTTP/1.1.
+/// Opens an HTTP/1.1 connection.
 pub(crate) fn connect(addr: SocketAddr, signed: &Signed) -> io::Result<Tls> {
     handshake(TcpStream::connect(addr)?, signed, b"http/1.1")
 }

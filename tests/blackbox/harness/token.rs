@@ -1,4 +1,4 @@
-//! What a causality token is made of. Clients need not know; a story that counts dots does.
+//! Decodes causality tokens. They are opaque to clients, but tests that count dots look inside.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;

@@ -13,17 +13,17 @@ const REPLACED_KEYS: usize = 6;
 const BATCH_KEYS: usize = 5;
 const SIBLINGS_MAX: usize = 40;
 
-/// A dot: who minted it, and when.
+/// A dot: an actor id and a time.
 pub(super) type Dot = (u64, u64);
 
-/// One key: what it holds for certain, and the tokens that were seen.
+/// One key: its certain content, and the tokens that were read.
 #[derive(Clone, Debug, Default)]
 struct Known {
     values: Vec<Option<Vec<u8>>>,
     token: Option<String>,
 }
 
-/// What the unanswered request would make of some keys.
+/// The content that the unanswered request would give some keys.
 type Uncertain = BTreeMap<String, Vec<Option<Vec<u8>>>>;
 
 #[derive(Debug)]
@@ -54,12 +54,12 @@ impl Ledger {
         self.acknowledged
     }
 
-    /// The dots that came to light since this was last asked.
+    /// The dots that were observed since the last call.
     pub(super) fn take_dots(&mut self) -> Vec<Dot> {
         std::mem::take(&mut self.new_dots)
     }
 
-    /// Each key holds what it held, but for the unanswered request, which happened as a whole or not at all.
+    /// Checks that each key is unchanged, except for the unanswered request, which was applied in whole or not at all.
     pub(super) fn check_after_restart(&mut self, client: &Client) {
         let query = json!({ "partitionKey": self.pk, "tombstones": true });
         let found: BTreeMap<String, Item> = client.list(&query).into_iter().collect();
@@ -82,7 +82,7 @@ impl Ledger {
         }
     }
 
-    /// Takes note of what a read showed. A key whose context moved on shows the dots that moved it.
+    /// Records the result of a read. If a key's context advanced, the difference is its new dots.
     fn learn(&mut self, sk: &str, item: Item) {
         let before =
             self.known.get(sk).and_then(|known| known.token.as_deref()).map(context_of).unwrap_or_default();
@@ -107,7 +107,7 @@ impl Ledger {
             self.acknowledged += 1;
             let promised = std::mem::take(&mut self.uncertain);
             for (sk, values) in &promised {
-                // From here on it is a promise, whether or not the reads below are answered.
+                // The write is acknowledged from here on, whether or not the reads below succeed.
                 self.known.entry(sk.clone()).or_default().values.clone_from(values);
             }
             for sk in promised.into_keys() {

@@ -1,5 +1,5 @@
-//! The contract for one bucket on one node, in the plainest words: every write is an event, an item is the set of the
-//! events that no later write knew of.
+//! The contract for one bucket on one node: every write is an event, and an item is the set of events that no later
+//! write has seen.
 
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -66,7 +66,7 @@ struct ModelItem {
 }
 
 impl ModelItem {
-    /// What a read shows: equal values once.
+    /// What a read returns. Equal values appear once.
     fn values(&self) -> Vec<Option<String>> {
         self.events.values().cloned().collect::<BTreeSet<_>>().into_iter().collect()
     }
@@ -87,7 +87,7 @@ impl Model {
         self.items.get(pk)?.get(sk).filter(|item| !item.events.is_empty())
     }
 
-    /// A write knows of the events up to the one that its token's read showed last.
+    /// A write has seen the events up to the last one that its token's read returned.
     pub(super) fn write(&mut self, pk: &str, sk: &str, token: Option<&str>, value: Option<String>) {
         self.last_event += 1;
         let item = self.items.entry(pk.to_owned()).or_default().entry(sk.to_owned()).or_default();
@@ -98,7 +98,7 @@ impl Model {
         item.events.insert(self.last_event, value);
     }
 
-    /// Takes note of the token that a read came with.
+    /// Records the token of a read.
     pub(super) fn seen(&mut self, pk: &str, sk: &str, token: String) {
         let item = self.items.entry(pk.to_owned()).or_default().entry(sk.to_owned()).or_default();
         if item.tokens.last().is_none_or(|(last, _)| *last != token) {
@@ -115,7 +115,7 @@ impl Model {
         self.item(pk, sk).map(ModelItem::values)
     }
 
-    /// Deletes everything in the range that is not deleted already, and says how many items that were.
+    /// Deletes every item in the range that is not deleted already, and returns their number.
     pub(super) fn delete(&mut self, pk: &str, listing: &Listing) -> usize {
         let (keys, _) = self.list(pk, listing, false, false);
         for sk in &keys {

@@ -1,8 +1,8 @@
-//! Where this `k2v-cli` answers otherwise than the older one did. `client/README.md` tells its users.
+//! Where this `k2v-cli` deviates from the older one. `client/README.md` lists the same for users.
 
 /// One call and what is answered today.
 pub(super) struct Deviation {
-    /// As `client/README.md` has it.
+    /// The wording of `client/README.md`.
     pub(super) reason: &'static str,
     pub(super) args: &'static [&'static str],
     pub(super) code: i32,

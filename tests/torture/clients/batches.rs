@@ -10,7 +10,7 @@ use std::net::IpAddr;
 
 const ITEMS_OF_A_BATCH: usize = 5;
 
-/// So many batches are there before one is deleted for each that is inserted.
+/// Once this many batches exist, one is deleted for each that is inserted.
 const BATCHES_KEPT: usize = 40;
 
 pub(super) struct Writer {
@@ -57,7 +57,7 @@ impl Writer {
                 caller.findings.add(format!("of batch {number}, {deleted} items were deleted at {node}"));
             }
         } else if outcome == Outcome::Refused {
-            // It looks first and deletes then, item by item.
+            // DeleteBatch lists first and then deletes, item by item.
             outcome = Outcome::Unknown;
         }
         self.batches[number].end_deletion(outcome);
@@ -86,7 +86,7 @@ impl Book for Writer {
         self.insert(caller);
         let number = caller.rng.random_range(0..self.batches.len());
         let node = caller.pick();
-        // A node that cannot answer is asked another time.
+        // An unavailable node is tried again later.
         let _ = self.look(caller, node, &[number], true);
         let there: Vec<usize> = (0..self.batches.len()).filter(|&at| self.batches[at].is_there()).collect();
         if there.len() > BATCHES_KEPT {

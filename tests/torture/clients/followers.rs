@@ -1,4 +1,4 @@
-//! Clients that poll through any node. In the end each must have been shown the state that everybody else sees.
+//! Clients that poll through any node. In the end, each must have received the final state.
 
 use super::Book;
 use crate::caller::{Caller, call, sorted};
@@ -9,10 +9,10 @@ use std::time::Duration;
 
 const TIMEOUT_SECONDS: u64 = 2;
 
-/// A poll in the end, when nobody writes any more, waits no longer for nothing to come.
+/// The timeout of the final polls, after the writers have stopped.
 const LAST_TIMEOUT_SECONDS: u64 = 1;
 
-/// What was shown is not shown for ever: so many polls are enough to be told everything once nobody writes.
+/// A change is not delivered for ever: this many polls must deliver everything after the writers have stopped.
 const LAST_POLLS_MAX: usize = 40;
 
 pub(super) struct OfRange {
@@ -27,7 +27,7 @@ impl OfRange {
         OfRange { pk, shown: BTreeMap::new(), marker: Value::Null, is_done: false }
     }
 
-    /// Asks once, and tells whether anything came.
+    /// Polls once, and returns whether there were changes.
     fn ask(&mut self, caller: &mut Caller, node: IpAddr, timeout: u64) -> Option<bool> {
         let body = json!({ "seenMarker": self.marker, "timeout": timeout });
         let request = call("SEARCH", &self.pk, &[("poll_range", "")]).with_body(body.to_string());
@@ -35,7 +35,7 @@ impl OfRange {
         match answer.status {
             304 => return Some(false),
             200 => {}
-            // The marker is too old: all of it, once more.
+            // The marker is too old: start over.
             400 if answer.json()["code"] == "SeenMarkerExpired" => {
                 self.marker = Value::Null;
                 return Some(true);
@@ -54,7 +54,7 @@ impl OfRange {
 impl Book for OfRange {
     fn turn(&mut self, caller: &mut Caller) {
         let node = caller.pick();
-        // A node that cannot answer is asked another time.
+        // An unavailable node is tried again later.
         let _ = self.ask(caller, node, TIMEOUT_SECONDS);
     }
 
@@ -86,7 +86,7 @@ impl Book for OfRange {
 pub(super) struct OfItem {
     pk: &'static str,
     sk: String,
-    /// The token and the values that were shown last.
+    /// The token and the values that were received last.
     shown: Option<(String, Vec<Option<String>>)>,
     is_done: bool,
 }
@@ -96,7 +96,7 @@ impl OfItem {
         OfItem { pk, sk, shown: None, is_done: false }
     }
 
-    /// Reads, or polls with the token of the last time; tells whether anything came.
+    /// Reads, or polls with the last token. Returns whether there were changes.
     fn ask(&mut self, caller: &mut Caller, node: IpAddr, timeout: u64) -> Option<bool> {
         let seconds = timeout.to_string();
         let mut query = vec![("sort_key", self.sk.as_str())];
@@ -119,7 +119,7 @@ impl OfItem {
 impl Book for OfItem {
     fn turn(&mut self, caller: &mut Caller) {
         let node = caller.pick();
-        // A node that cannot answer is asked another time.
+        // An unavailable node is tried again later.
         let _ = self.ask(caller, node, TIMEOUT_SECONDS);
     }
 

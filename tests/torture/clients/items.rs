@@ -66,7 +66,7 @@ impl Book for Writer {
         let kind = caller.rng.random_range(0..10);
         if kind < 4 {
             let node = caller.pick();
-            // A node that cannot answer is asked another time.
+            // An unavailable node is tried again later.
             let _ = self.read(caller, node, &sk);
             return;
         }

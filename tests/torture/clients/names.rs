@@ -1,5 +1,5 @@
-//! Operators at all nodes who want the same names, make keys and revoke them, and take a right from the default key, which every start of every
-//! node would like to give.
+//! Operators at all nodes. They compete for the same names, create and revoke keys, and deny the default key a
+//! permission that every node start tries to grant.
 
 use super::Book;
 use crate::arena::{Arena, PROVISIONED_BUCKET, PROVISIONED_KEY};
@@ -14,15 +14,15 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// So many names are fought for in one run.
+/// The number of contested names in one run.
 const NAMES_MAX: u32 = 150;
 
 /// Operators are slower than programs.
 const REST: Duration = Duration::from_millis(250);
 
-/// What operators were told is done, by any node. Nobody removes a bucket, and nobody gives a right back.
+/// The changes that any node acknowledged to an operator. No bucket is removed, and no permission is granted again.
 #[derive(Debug, Default)]
-pub(super) struct Told {
+pub(super) struct Acknowledged {
     buckets: BTreeMap<String, String>,
     revoked: BTreeSet<String>,
     is_denied: bool,
@@ -30,19 +30,19 @@ pub(super) struct Told {
 
 pub(super) struct Operator {
     sockets: BTreeMap<IpAddr, PathBuf>,
-    told: Arc<Mutex<Told>>,
+    acknowledged: Arc<Mutex<Acknowledged>>,
     turns: u32,
 }
 
 impl Operator {
-    pub(super) fn new(arena: &Arena, told: &Arc<Mutex<Told>>) -> Operator {
+    pub(super) fn new(arena: &Arena, acknowledged: &Arc<Mutex<Acknowledged>>) -> Operator {
         let socket = |at: usize| (arena.members[at].addr, arena.meta(at).join("admin.sock"));
         let sockets = (0..arena.members.len()).map(socket).collect();
-        Operator { sockets, told: Arc::clone(told), turns: 0 }
+        Operator { sockets, acknowledged: Arc::clone(acknowledged), turns: 0 }
     }
 
-    fn told(&self) -> MutexGuard<'_, Told> {
-        self.told.lock().unwrap_or_else(PoisonError::into_inner)
+    fn acknowledged(&self) -> MutexGuard<'_, Acknowledged> {
+        self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn call(&self, node: IpAddr, request: Request) -> Option<Response> {
@@ -65,7 +65,7 @@ impl Operator {
             return;
         };
         let id = made["id"].as_str().unwrap_or_default().to_owned();
-        if let Some(other) = self.told().buckets.insert(name.clone(), id.clone()) {
+        if let Some(other) = self.acknowledged().buckets.insert(name.clone(), id.clone()) {
             caller.findings.add(format!("the name {name} was given to {other} and to {id}"));
         }
     }
@@ -76,7 +76,7 @@ impl Operator {
         };
         let id = made["accessKeyId"].as_str().unwrap_or_default().to_owned();
         if self.post(other, "/v2/DeleteKey", &[("id", &id)], &Value::Null).is_some() {
-            self.told().revoked.insert(id);
+            self.acknowledged().revoked.insert(id);
         }
     }
 
@@ -88,7 +88,7 @@ impl Operator {
         let body =
             json!({ "bucketId": bucket["id"], "accessKeyId": PROVISIONED_KEY, "permissions": permissions });
         let is_denied = self.post(node, "/v2/DenyBucketKey", &[], &body).is_some();
-        self.told().is_denied |= is_denied;
+        self.acknowledged().is_denied |= is_denied;
     }
 }
 
@@ -101,7 +101,7 @@ impl Book for Operator {
         self.turns += 1;
         let (node, other) = (caller.pick(), caller.pick());
         match caller.rng.random_range(0..8) {
-            0 if !self.told().is_denied => self.deny(node),
+            0 if !self.acknowledged().is_denied => self.deny(node),
             0..2 => self.revoke_a_key(node, other),
             // Another operator wants the same at the same moment.
             _ => self.make_bucket(caller, node, format!("name-{}", self.turns)),
@@ -112,13 +112,13 @@ impl Book for Operator {
         let buckets = self.get(node, "/v2/ListBuckets", &[])?;
         let keys = self.get(node, "/v2/ListKeys", &[])?;
         let info = self.get(node, "/v2/GetBucketInfo", &[("globalAlias", PROVISIONED_BUCKET)])?;
-        let told = self.told();
+        let acknowledged = self.acknowledged();
         let names = buckets.as_array()?.iter().flat_map(|bucket| {
             let names = bucket["globalAliases"].as_array().into_iter().flatten();
             names.filter_map(|name| Some((name.as_str()?.to_owned(), bucket["id"].as_str()?.to_owned())))
         });
         let names: BTreeMap<String, String> = names.collect();
-        for (name, id) in &told.buckets {
+        for (name, id) in &acknowledged.buckets {
             if names.get(name) != Some(id) {
                 let shown = names.get(name);
                 caller
@@ -127,13 +127,13 @@ impl Book for Operator {
             }
         }
         for key in keys.as_array()?.iter().filter_map(|key| key["id"].as_str()) {
-            if told.revoked.contains(key) {
+            if acknowledged.revoked.contains(key) {
                 caller.findings.add(format!("the key {key} was deleted, and is there at {node}"));
             }
         }
         let writes =
             |key: &Value| key["accessKeyId"] == PROVISIONED_KEY && key["permissions"]["write"] == true;
-        if told.is_denied && info["keys"].as_array()?.iter().any(writes) {
+        if acknowledged.is_denied && info["keys"].as_array()?.iter().any(writes) {
             caller.findings.add(format!("the default key may write again at {node}"));
         }
         Some(())

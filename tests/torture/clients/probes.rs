@@ -1,4 +1,4 @@
-//! Clients that each know one node, and ask whether it serves: a write and a read of all parts of the key space by turns.
+//! Clients that each probe one node: they alternate writes and reads over the whole key space.
 
 use super::Book;
 use crate::caller::{Caller, call};
@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// A user who waits longer tries another node.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 const PARTITIONS: usize = 8;
 
@@ -31,7 +31,7 @@ impl Book for Probe {
         std::thread::sleep(Duration::from_millis(40));
         // Overwriting without a token would pile values up: what it holds is read and then covered.
         let get = call("GET", &pk, &[("sort_key", &sk)]).with("accept", "application/json");
-        let Some(answer) = caller.call_within(self.node, get, PATIENCE) else { return };
+        let Some(answer) = caller.call_within(self.node, get, TIMEOUT) else { return };
         if !matches!(answer.status, 200 | 404) {
             return;
         }
@@ -39,7 +39,7 @@ impl Book for Probe {
         if answer.status == 200 {
             put = put.with("x-garage-causality-token", &answer.token());
         }
-        if caller.call_within(self.node, put, PATIENCE).is_some_and(|answer| answer.status == 204) {
+        if caller.call_within(self.node, put, TIMEOUT).is_some_and(|answer| answer.status == 204) {
             self.service.succeeded(Instant::now());
         }
     }

@@ -1,6 +1,6 @@
 //! Disks that are full, slow, wiped, damaged, or put back to what they were.
 
-use super::processes::{start_amnesiac, start_or_report};
+use super::processes::{start_or_report, start_recovering};
 use crate::arena::Arena;
 use crate::network::PREFIX;
 use rand::RngExt;
@@ -16,7 +16,7 @@ fn problem(error: impl std::fmt::Display) -> String {
     error.to_string()
 }
 
-/// Somebody else fills the file system of the node's folder to its last byte.
+/// Another program fills the file system of the node's folder to its last byte.
 pub(super) fn fill(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(), String> {
     arena.hinder(at);
     let mut file = File::create(ballast(arena, at)).map_err(problem)?;
@@ -76,7 +76,7 @@ fn group(at: usize) -> PathBuf {
 
 /// Everything but the node's key is gone.
 pub(super) fn wipe(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(), String> {
-    arena.lost_memory = true;
+    arena.lost_data = true;
     arena.kill(at);
     remove_contents(&arena.meta(at), &["node_key"]).map_err(problem)
 }
@@ -122,21 +122,21 @@ pub(super) fn put_back_stopped(arena: &mut Arena, at: usize, rng: &mut StdRng) -
 }
 
 fn put_back(arena: &mut Arena, at: usize, rng: &mut StdRng) -> Result<(), String> {
-    arena.lost_memory = true;
+    arena.lost_data = true;
     let (meta, image) = (arena.meta(at), image(arena, at));
     if image.exists() {
         remove_contents(&meta, &[]).map_err(problem)?;
         copy(&image, &meta)?;
         fs::remove_dir_all(&image).map_err(problem)?;
     }
-    start_amnesiac(arena, at, rng)
+    start_recovering(arena, at, rng)
 }
 
 fn image(arena: &Arena, at: usize) -> PathBuf {
     arena.members[at].dir.join("image")
 }
 
-/// Sockets are left out: nobody listens on them.
+/// Sockets are not copied.
 fn copy(from: &Path, to: &Path) -> Result<(), String> {
     fs::create_dir_all(to).map_err(problem)?;
     let contents = from.join(".");
@@ -164,12 +164,12 @@ pub(super) fn flip_bits(arena: &mut Arena, at: usize, rng: &mut StdRng) -> Resul
     }
     let begun = Instant::now();
     match arena.start_node(at) {
-        // What a node cannot do without it says, and an operator does what it asks for.
+        // A node that cannot start names the next step, and the operator takes it.
         Err(error) if error.contains("empty it but for") => {
             arena.say("it does not start on what the disk damaged, and gets an empty one");
-            arena.lost_memory = true;
+            arena.lost_data = true;
             remove_contents(&arena.meta(at), &["node_key"]).map_err(problem)?;
-            return start_amnesiac(arena, at, rng);
+            return start_recovering(arena, at, rng);
         }
         Err(error) => arena.findings.add(error),
         Ok(_) => {}

@@ -28,7 +28,7 @@ pub(super) fn intrude(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<()
     Ok(())
 }
 
-/// Opens more streams than the admin port has places, and takes one byte of each answer. Random frames follow.
+/// Opens more streams than the admin port admits, and takes one byte of each response. Random frames follow.
 pub(super) fn flood(arena: &mut Arena, at: usize, random: &mut StdRng) -> Result<(), String> {
     if !arena.is_running(at) || arena.members[at].hindrances > 0 {
         return Err(format!("node {at} is not at work"));

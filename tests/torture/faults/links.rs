@@ -1,4 +1,4 @@
-//! Links that carry nothing, late, in another order, or not everything.
+//! Links that are cut, slow or lossy, or that reorder packets.
 
 use crate::arena::Arena;
 use crate::network::Link;
@@ -64,7 +64,7 @@ pub(super) fn lose(arena: &mut Arena, _: usize, rng: &mut StdRng) -> Result<(), 
     Ok(())
 }
 
-/// Packets take so different times that they overtake each other.
+/// The delay varies so much that packets overtake each other.
 pub(super) fn reorder(arena: &mut Arena, _: usize, rng: &mut StdRng) -> Result<(), String> {
     let jitter = Duration::from_millis(rng.random_range(5..60));
     change(arena, |_, _| true, |link| link.jitter = jitter);

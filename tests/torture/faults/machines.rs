@@ -1,4 +1,4 @@
-//! Machines whose clocks jump and whose processes may have little.
+//! Clock jumps and resource limits.
 
 use crate::arena::Arena;
 use rand::RngExt;

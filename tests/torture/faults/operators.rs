@@ -1,4 +1,4 @@
-//! Operators who change the layout, two at once too, and who take a key its permissions.
+//! Operators who change the layout, also two at once, and who revoke a key's permissions.
 
 use crate::arena::{Arena, BUCKET, K2V_PORT};
 use crate::harness::{Client, Connection, Request};
@@ -6,10 +6,10 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 use std::time::{Duration, Instant};
 
-/// How long a change of the control plane may take to be in force at every node that is linked with the others.
+/// How long a change of the control plane may take to reach every connected node.
 const SPREAD: Duration = Duration::from_secs(2);
 
-/// How long it may take until all nodes speak again with one that was removed, and is to get a role.
+/// How long all nodes may take to reconnect to a removed node that is about to get a role.
 const LINKED_AGAIN: Duration = Duration::from_secs(20);
 
 /// The node without a role.
@@ -30,7 +30,7 @@ fn assign(arena: &Arena, by: usize, at: usize, zone: &str) -> Result<(), String>
     arena.command(by, &["layout", "assign", "-z", zone, "-c", "1G", &arena.members[at].id]).map(drop)
 }
 
-/// Stages a role for a node. If it had lost one, the others speak with it again.
+/// Stages a role for a node. If the node was removed, the others reconnect to it.
 fn take_in(arena: &mut Arena, by: usize, at: usize, zone: &str) -> Result<(), String> {
     assign(arena, by, at, zone)?;
     if std::mem::replace(&mut arena.members[at].is_cut_off, false) {
@@ -54,7 +54,7 @@ fn apply(arena: &mut Arena, by: usize) -> Result<(), String> {
     let version = version(arena, by)? + 1;
     let applied = arena.command(by, &["layout", "apply", "--version", &version.to_string()]);
     if let Err(error) = applied {
-        // What is staged is in nobody's way later.
+        // Revert the staged changes, so that they do not affect later faults.
         let _ = arena.command(by, &["layout", "revert"]);
         return Err(error);
     }
@@ -181,8 +181,8 @@ pub(super) fn apply_at_once(arena: &mut Arena, at: usize, rng: &mut StdRng) -> R
     arena.say(&format!("two applies at once: {first:?} and {second:?}"));
     let reached = version(arena, one)?;
     if first.is_ok() && second.is_ok() && reached.to_string() == next {
-        // Both may be told of success if what they had staged had met before.
-        arena.say("both were told that they made the same version");
+        // Both may succeed if their staged changes were merged first.
+        arena.say("both succeeded with the same version");
     }
     Ok(())
 }
@@ -216,7 +216,7 @@ pub(super) fn revoke(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(),
         let addr = std::net::SocketAddr::new(arena.members[node].addr, K2V_PORT);
         let put = Client::new(addr, key.clone(), BUCKET).put_request("revoked", &node.to_string(), None, "x");
         let mut connection = Connection::open(addr)?;
-        connection.set_patience(SPREAD * 5)?;
+        connection.set_timeout(SPREAD * 5)?;
         connection.call(&key.sign(put)).map(|answer| answer.status)
     };
     while !nodes.iter().all(|&node| status(node).is_ok_and(|status| status == 204)) {

@@ -28,9 +28,9 @@ pub(super) fn start_or_report(arena: &mut Arena, at: usize) {
     }
 }
 
-/// The same for a node that lost memory: it counts as away until it has everything again.
-pub(super) fn start_amnesiac(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(), String> {
-    arena.members[at].is_amnesiac = true;
+/// Restarts a node that lost data. It counts as down until its replicas are complete.
+pub(super) fn start_recovering(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(), String> {
+    arena.members[at].is_recovering = true;
     start_or_report(arena, at);
     Ok(())
 }

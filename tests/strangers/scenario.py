@@ -27,7 +27,7 @@ def encoded(value):
 
 
 class Partition:
-    """A partition that only this run of the story writes to."""
+    """A partition that only this run of the scenario writes to."""
 
     def __init__(self, send, name):
         self.send = send
@@ -123,7 +123,7 @@ def many_at_once(partition):
     check(deleted["deletedItems"], 4)
 
 
-def tell(send, who):
+def run(send, who):
     for part in [items_one_by_one, bytes_of_any_kind, many_at_once]:
         part(Partition(send, f"{who}//{part.__name__} & Ωmega/.."))
         print(f"{who}: {part.__name__}")

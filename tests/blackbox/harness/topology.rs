@@ -1,8 +1,8 @@
-//! Whom stories are told to: a process by itself, or the nodes of a cluster, which must not make a difference.
+//! What the tests run against: a single node, or a cluster. The results must be the same.
 //!
-//! `TROUPE_TEST_CLUSTER` is `1`, `2` or `3`, one of three nodes, or `spread`: then each request to the shared node goes to
-//! any of them. Stories that concern one process, its files, signals and exit codes, start it with [`Node::dev`]
-//! and its like, and are told to that in any case.
+//! `TROUPE_TEST_CLUSTER` is `1`, `2` or `3` for one of three nodes, or `spread`, which sends each request for the
+//! shared node to a random one. Tests of one process (its files, signals and exit codes) start it with [`Node::dev`] or
+//! a variant, and always run against a single node.
 
 use super::cluster::Cluster;
 use super::node::{Process, troupe};
@@ -15,27 +15,27 @@ use std::sync::{Arc, OnceLock};
 const NODES: usize = 3;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Told {
-    /// To a process by itself.
+enum Topology {
+    /// A single node.
     Alone,
-    /// To one of several nodes, counted from 0.
+    /// One node of a cluster, counted from 0.
     Node(usize),
-    /// To all of them.
+    /// All nodes of a cluster.
     Spread,
 }
 
-fn told() -> Told {
+fn topology() -> Topology {
     match std::env::var("TROUPE_TEST_CLUSTER").as_deref() {
-        Err(_) | Ok("") => Told::Alone,
-        Ok("spread") => Told::Spread,
+        Err(_) | Ok("") => Topology::Alone,
+        Ok("spread") => Topology::Spread,
         Ok(number) => match number.parse() {
-            Ok(number @ 1..=NODES) => Told::Node(number - 1),
+            Ok(number @ 1..=NODES) => Topology::Node(number - 1),
             _ => panic!("TROUPE_TEST_CLUSTER is {number}: 1, 2, 3 and spread are known"),
         },
     }
 }
 
-/// The addresses of the shared cluster, if requests to one of them are to go to any.
+/// The addresses of the shared cluster, if requests are spread over them.
 static SPREAD: OnceLock<Vec<SocketAddr>> = OnceLock::new();
 
 /// Where a request to this address goes.
@@ -52,19 +52,19 @@ pub(super) fn is_spread(addr: SocketAddr) -> bool {
 }
 
 impl Node {
-    /// A node that the story may end, measure and configure by the environment. Of a cluster it is the one that stories are
-    /// told to.
+    /// A node that the test may stop, measure and configure through the environment. In a cluster, it is the node that
+    /// `TROUPE_TEST_CLUSTER` selects.
     pub(crate) fn fresh(environment: &[(&str, &str)]) -> Node {
-        let at = match told() {
-            Told::Alone => return Node::dev_in(Home::new(), environment),
-            Told::Node(at) => at,
-            Told::Spread => 0,
+        let at = match topology() {
+            Topology::Alone => return Node::dev_in(Home::new(), environment),
+            Topology::Node(at) => at,
+            Topology::Spread => 0,
         };
         Cluster::start_at_once(NODES, "", environment).lend(at)
     }
 
-    /// Starts a fresh node again, after its process ended.
-    pub(crate) fn again(home: Home, environment: &[(&str, &str)]) -> Node {
+    /// Restarts a node from [`Node::fresh`] after its process ended.
+    pub(crate) fn restart(home: Home, environment: &[(&str, &str)]) -> Node {
         if home.others.is_some() {
             Cluster::start_lent(home, environment)
         } else {
@@ -72,8 +72,8 @@ impl Node {
         }
     }
 
-    /// The bare process of [`Node::again`], not waited for.
-    pub(crate) fn process_again(home: &Home) -> Process {
+    /// Starts the bare process of [`Node::restart`], without waiting for it.
+    pub(crate) fn restart_process(home: &Home) -> Process {
         if home.others.is_none() {
             return Node::dev_process(home);
         }
@@ -83,13 +83,13 @@ impl Node {
     }
 }
 
-/// A node that stories share. They keep to buckets and partitions of their own, see [`super::unique`].
+/// A node that tests share. Each uses its own buckets and partitions: see [`super::unique`].
 pub(crate) fn shared_node() -> Arc<Node> {
     static SHARED: OnceLock<(Arc<Node>, Child)> = OnceLock::new();
     let (node, _) = SHARED.get_or_init(|| {
         let node = Node::fresh(&[]);
         let members = node.home.others.as_ref().map_or(&[][..], |others| &others.cluster.members);
-        if told() == Told::Spread {
+        if topology() == Topology::Spread {
             SPREAD.set(members.iter().map(|member| member.k2v_addr).collect()).expect("this is done once");
         }
         let others: Vec<&Node> = members.iter().filter_map(|member| member.node()).collect();
@@ -99,8 +99,8 @@ pub(crate) fn shared_node() -> Arc<Node> {
     Arc::clone(node)
 }
 
-/// Has a shell end these nodes and remove their folders as soon as this process has ended, in whatever way: nothing is
-/// dropped then. The shell notices by its input, of which this process holds the other end.
+/// Starts a shell that kills these nodes and removes their folders when this process ends, because statics are never
+/// dropped. The shell waits for the end of its input, a pipe that this process holds.
 fn end_with_this_process(nodes: &[&Node]) -> Child {
     let pids: Vec<String> = nodes.iter().map(|node| node.pid().to_string()).collect();
     let script = format!("read -r _; kill -9 {}; sleep 1; rm -rf \"$@\"", pids.join(" "));

@@ -1,4 +1,4 @@
-//! Deletions that every node forgets for itself, while one of them is away.
+//! Each node collects tombstones by itself, also while one node is down.
 
 use crate::cluster::{Cluster, wait_within};
 use crate::replicas::wait_until_nodes_agree;
@@ -7,7 +7,7 @@ use std::time::Duration;
 const ITEMS: usize = 50;
 
 #[test]
-fn a_node_that_was_away_brings_nothing_back_that_the_others_have_forgotten() {
+fn a_node_that_was_away_resurrects_no_item_whose_tombstone_was_collected() {
     let mut cluster = Cluster::start_under(3, "", &[("TROUPE_TOMBSTONE_DELAY_SECONDS", "1")]);
     let names: Vec<String> = (0..ITEMS).map(|n| format!("pk{n}")).collect();
     for name in &names {
@@ -20,7 +20,8 @@ fn a_node_that_was_away_brings_nothing_back_that_the_others_have_forgotten() {
         client.delete(name, "sk", Some(&client.read(name, "sk").token)).expect(204);
     }
     for at in 0..2 {
-        // By itself, or as the other one told it that it had: some comparisons after each other, 20 seconds apart.
+        // It collects the tombstone itself, or follows the other node. That takes several comparisons, 20 seconds
+        // apart.
         wait_within(Duration::from_mins(3), "the deletions are forgotten", || {
             match cluster.gauge(at, "tombstones") {
                 0 => Ok(()),

@@ -1,4 +1,4 @@
-//! Deletions are forgotten after a while, and whoever has not heard of them by then is told to begin again.
+//! Tombstones are collected after a while. A follower that missed a collected tombstone must start over.
 
 use crate::harness::answers::sort_keys_of;
 use crate::harness::cluster::wait_until;
@@ -15,7 +15,7 @@ fn is_gone(node: &Node, pk: &str, sk: &str) -> Result<(), String> {
 }
 
 #[test]
-fn a_deletion_is_forgotten_and_a_follower_who_missed_it_begins_again() {
+fn a_tombstone_is_collected_and_a_follower_that_missed_it_starts_over() {
     let node = Node::dev_in(Home::new(), SOON);
     let client = node.client();
     client.fill("pk", &["a", "b", "c"]);
@@ -33,7 +33,7 @@ fn a_deletion_is_forgotten_and_a_follower_who_missed_it_begins_again() {
     let page = client.poll_range("pk", &json!({})).expect(200).json();
     assert_eq!(sort_keys_of(&page), ["a", "c"]);
 
-    // A token of what is gone still serves, and a new value is a new item's.
+    // A token of a collected item is still accepted, and the new value starts a new item.
     client.put("pk", "b", Some(&b.token), "again").expect(204);
     assert!(client.read("pk", "b").holds(&[Some("again")]));
 
