@@ -49,11 +49,11 @@ struct ControlActor {
     core: ControlCore,
     lane: LaneHandle,
     next_batch: BatchId,
-    shared: Arc<Shared>,
+    shared: Arc<PublishedState>,
     start: Option<Event>,
     /// The caller that starts the node, until the first snapshot is published.
     starter: Option<oneshot::Sender<Result<(), PersistError>>>,
-    askers: BTreeMap<RequestId, oneshot::Sender<Result<(), ControlError>>>,
+    callers: BTreeMap<RequestId, oneshot::Sender<Result<(), ControlError>>>,
     next_request: u64,
     peers: Option<Peers>,
     on_cluster: Option<OnCluster>,
@@ -62,7 +62,7 @@ struct ControlActor {
 }
 
 /// The state that handles read without a message to the actor.
-struct Shared {
+struct PublishedState {
     snapshot: ArcSwap<ControlSnapshot>,
     layout_changed: watch::Sender<()>,
     status: ArcSwap<ControlStatus>,
@@ -76,7 +76,7 @@ pub type OnCluster = Box<dyn Fn(ClusterId) + Send>;
 #[derive(Clone)]
 pub struct Control {
     actor: Addr<ControlActor>,
-    shared: Arc<Shared>,
+    shared: Arc<PublishedState>,
 }
 
 impl Control {
@@ -98,7 +98,7 @@ impl Control {
             foreign: BTreeSet::new(),
             is_recovering_promises: false,
         };
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(PublishedState {
             snapshot: ArcSwap::from_pointee(ControlSnapshot::empty(&token_key)),
             layout_changed: watch::Sender::default(),
             status: ArcSwap::from_pointee(status),
@@ -112,7 +112,7 @@ impl Control {
             shared: Arc::clone(&shared),
             start: Some(Event::Start { token_key, incarnation, has_peers }),
             starter: Some(sender),
-            askers: BTreeMap::new(),
+            callers: BTreeMap::new(),
             next_request: 0,
             peers: None,
             on_cluster: None,
@@ -156,31 +156,31 @@ impl Control {
     /// # Errors
     /// [`ControlError`] gives the reason why the change was not made or not confirmed.
     pub async fn change(&self, command: Command) -> Result<(), ControlError> {
-        self.actor.send(Change(command)).await.unwrap_or(Err(ControlError::Stopped))
+        self.actor.send(Submit(command)).await.unwrap_or(Err(ControlError::Stopped))
     }
 
     /// Reports that this node holds all data of `shards` that the replicas of older layout versions hold. `version` is
     /// the layout's `sync_version` at the time of the comparison.
     pub async fn synced(&self, version: u64, shards: ShardSet) {
         // A node that stops compares again after its next start.
-        let _ = self.actor.send(Happened(Event::Synced { version, shards })).await;
+        let _ = self.actor.send(CoreEvent(Event::Synced { version, shards })).await;
     }
 
     /// Reports whether this node still has everything that it ever stored. The default is `true`.
     pub async fn set_data_intact(&self, is_intact: bool) {
         // A node that stops checks again after its next start.
-        let _ = self.actor.send(Happened(Event::DataIntact(is_intact))).await;
+        let _ = self.actor.send(CoreEvent(Event::DataIntact(is_intact))).await;
     }
 
     /// Lets this node vote again although too few voters answered the recovery of its lost promises.
     pub async fn accept_lost_promises(&self) {
         // If the node stops, the operator repeats the command.
-        let _ = self.actor.send(Happened(Event::PromisesLost)).await;
+        let _ = self.actor.send(CoreEvent(Event::PromisesLost)).await;
     }
 
     /// The service for peers' messages, to be registered as [`Subsystem::Control`].
     pub fn service(&self) -> Arc<dyn PeerService> {
-        Arc::new(Service { actor: self.actor.clone() })
+        Arc::new(ControlService { actor: self.actor.clone() })
     }
 
     /// Connects the control plane to the transport.
@@ -190,7 +190,7 @@ impl Control {
     }
 }
 
-impl Shared {
+impl PublishedState {
     fn uptime_ms(&self) -> u64 {
         let uptime = monotonic_now().saturating_duration_since(self.started);
         u64::try_from(uptime.as_millis()).unwrap_or(u64::MAX)
@@ -205,18 +205,18 @@ impl std::fmt::Debug for Control {
 
 /// Receives peers' messages. A message that does not fit in the mailbox is dropped, and the next exchange makes up for
 /// it.
-struct Service {
+struct ControlService {
     actor: Addr<ControlActor>,
 }
 
-impl PeerService for Service {
+impl PeerService for ControlService {
     fn serve(&self, _: NodeId, _: Bytes) -> BoxFuture<'static, Result<Bytes, Refusal>> {
         ready(Err(Refusal::NotServed)).boxed()
     }
 
     fn on_tell(&self, from: NodeId, body: Bytes) {
         if let Some(envelope) = Envelope::decode(&body) {
-            let _ = self.actor.try_send(Happened(Event::Received { from, envelope }));
+            let _ = self.actor.try_send(CoreEvent(Event::Received { from, envelope }));
         }
     }
 
@@ -226,21 +226,21 @@ impl PeerService for Service {
     }
 
     fn link(&self, _: NodeId, _: bool) {
-        let _ = self.actor.try_send(LooksAtLinks);
+        let _ = self.actor.try_send(SyncLinks);
     }
 }
 
 #[derive(Message)]
 #[rtype(result = "Result<(), ControlError>")]
-struct Change(Command);
+struct Submit(Command);
 
 #[derive(Message)]
 #[rtype(result = "()")]
-struct Happened(Event);
+struct CoreEvent(Event);
 
 #[derive(Message)]
 #[rtype(result = "()")]
-struct LooksAtLinks;
+struct SyncLinks;
 
 #[derive(Message)]
 #[rtype(result = "()")]
@@ -258,39 +258,39 @@ impl Actor for ControlActor {
             self.run(start, context);
         }
         context.run_interval(Duration::from_millis(CONTROL_TICK_MS), |actor, context| {
-            actor.look_at_links(context);
+            actor.sync_links(context);
             let uptime_ms = actor.shared.uptime_ms();
             actor.run(Event::Tick { uptime_ms }, context);
         });
     }
 }
 
-impl Handler<Change> for ControlActor {
+impl Handler<Submit> for ControlActor {
     type Result = ResponseFuture<Result<(), ControlError>>;
 
-    fn handle(&mut self, Change(command): Change, context: &mut Context<Self>) -> Self::Result {
+    fn handle(&mut self, Submit(command): Submit, context: &mut Context<Self>) -> Self::Result {
         let (sender, receiver) = oneshot::channel();
         let request = RequestId(self.next_request);
         self.next_request += 1;
-        self.askers.insert(request, sender);
+        self.callers.insert(request, sender);
         self.run(Event::Command { request, command }, context);
         Box::pin(async { receiver.await.unwrap_or(Err(ControlError::Stopped)) })
     }
 }
 
-impl Handler<Happened> for ControlActor {
+impl Handler<CoreEvent> for ControlActor {
     type Result = ();
 
-    fn handle(&mut self, Happened(event): Happened, context: &mut Context<Self>) {
+    fn handle(&mut self, CoreEvent(event): CoreEvent, context: &mut Context<Self>) {
         self.run(event, context);
     }
 }
 
-impl Handler<LooksAtLinks> for ControlActor {
+impl Handler<SyncLinks> for ControlActor {
     type Result = ();
 
-    fn handle(&mut self, _: LooksAtLinks, context: &mut Context<Self>) {
-        self.look_at_links(context);
+    fn handle(&mut self, _: SyncLinks, context: &mut Context<Self>) {
+        self.sync_links(context);
     }
 }
 
@@ -304,7 +304,7 @@ impl Handler<Connect> for ControlActor {
             self.on_cluster = Some(on_cluster);
         }
         self.peers = Some(peers);
-        self.look_at_links(context);
+        self.sync_links(context);
     }
 }
 
@@ -316,7 +316,7 @@ impl ControlActor {
                 Effect::Publish(snapshot) => self.publish(snapshot),
                 Effect::Answer { request, result } => {
                     // A caller that has hung up needs no answer.
-                    let _ = self.askers.remove(&request).map(|asker| asker.send(result));
+                    let _ = self.callers.remove(&request).map(|caller| caller.send(result));
                 }
                 Effect::Send { to, envelope } => {
                     // The next exchange makes up for a message that is not sent.
@@ -363,7 +363,7 @@ impl ControlActor {
     }
 
     /// Compares the transport's links with the known ones, because link events can be lost in a full mailbox.
-    fn look_at_links(&mut self, context: &mut Context<Self>) {
+    fn sync_links(&mut self, context: &mut Context<Self>) {
         let Some(peers) = &self.peers else { return };
         let links = peers.links();
         let up: BTreeSet<NodeId> =

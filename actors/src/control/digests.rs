@@ -7,7 +7,7 @@ pub(super) const BUCKETS: usize = 256;
 
 /// Hashes of all rows, with which two nodes cheaply find the rows that differ.
 #[derive(Clone, Debug)]
-pub(super) struct Digests {
+pub(super) struct RowDigests {
     /// The hash of each row, by its bucket and its key.
     rows: BTreeMap<(u8, Vec<u8>), u64>,
     /// XOR over the hashes of each bucket's rows.
@@ -16,9 +16,9 @@ pub(super) struct Digests {
     decreed: u64,
 }
 
-impl Digests {
-    pub(super) fn of(rows: &[Row]) -> Digests {
-        let mut digests = Digests { rows: BTreeMap::new(), buckets: [0; BUCKETS], decreed: 0 };
+impl RowDigests {
+    pub(super) fn of(rows: &[Row]) -> RowDigests {
+        let mut digests = RowDigests { rows: BTreeMap::new(), buckets: [0; BUCKETS], decreed: 0 };
         digests.put(rows);
         digests
     }

@@ -33,7 +33,7 @@ pub enum ControlMessage {
         /// `true` for a broadcast of rows that just became durable. `false` for a reply in an exchange, after which the
         /// receiver compares digests again. Comparing after every broadcast would mostly send digests that are outdated
         /// on arrival.
-        is_news: bool,
+        is_broadcast: bool,
         /// The rows in their persisted form.
         rows: Vec<Row>,
     },
@@ -59,14 +59,14 @@ pub enum ControlMessage {
         asked_ms: u64,
         /// `false` if the sender may have lost rows that it once confirmed. Agreeing with it then does not count
         /// towards a majority.
-        remembers: bool,
+        is_intact: bool,
     },
     /// The receiver of a summary has the same rows.
     Same {
         /// Echoed from the summary.
         asked_ms: u64,
         /// As in the summary.
-        remembers: bool,
+        is_intact: bool,
     },
     /// The receiver of a summary has different rows, and returns its digest of each bucket.
     Buckets {

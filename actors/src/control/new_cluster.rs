@@ -4,8 +4,8 @@ use super::actor::write_rows;
 use super::decree::Acceptor;
 use super::merge::Stamp;
 use super::options::StartError;
-use super::place::Place;
-use super::rows::{Row, acceptor_row, is_local, place_row, read_place};
+use super::position::DecreePosition;
+use super::rows::{Row, acceptor_row, is_local, position_row, read_position};
 use super::state::ControlState;
 use crate::clock::WallMs;
 use crate::ids::{ClusterId, NodeId};
@@ -51,14 +51,15 @@ impl NewCluster {
     /// [`NewClusterError`].
     pub fn of(rows: &[Row], old: NodeId, node: NodeId, now: WallMs) -> Result<NewCluster, NewClusterError> {
         let state = ControlState::from_rows(rows).map_err(StartError::from)?;
-        let place = read_place(rows).map_err(StartError::from)?;
+        let position = read_position(rows).map_err(StartError::from)?;
         let current = state.current_layout();
         let role = current.roles.get(&old).filter(|role| role.capacity_bytes.is_some());
         let role = role.ok_or(NewClusterError::NothingHeld)?.clone();
         let others = current.storage_nodes().into_iter().filter(|other| *other != old).collect();
         let stamp = Stamp { time_ms: now.0, node };
         let layout = alone(node, role, current.number + 1, stamp)?;
-        let place = Place { cluster: Some(ClusterId(layout.id().0)), decided: place.decided + 1 };
+        let position =
+            DecreePosition { cluster: Some(ClusterId(layout.id().0)), decided: position.decided + 1 };
         let after = ControlState {
             electorate: layout.number,
             layouts: [(layout.number, Arc::new(layout))].into(),
@@ -75,7 +76,7 @@ impl NewCluster {
         let dropped = rows.iter().filter(|(key, _)| !is_local(key) && !keys.contains(key.as_slice()));
         let dropped: Vec<Row> = dropped.map(|(key, _)| (key.clone(), Vec::new())).collect();
         written.extend(dropped);
-        written.extend([place_row(place), acceptor_row(&Acceptor::default())]);
+        written.extend([position_row(position), acceptor_row(&Acceptor::default())]);
         let shards_held = current.assignment.shards_on(old).min(SHARD_COUNT);
         Ok(NewCluster { version: current.number, others, shards_held, rows: written })
     }

@@ -30,7 +30,7 @@ use super::decree::Acceptor;
 use super::entities::{ClusterSecret, Secrets};
 use super::merge::Merge;
 use super::names::{AdminTokenId, Alias, KeyId};
-use super::place::Place;
+use super::position::DecreePosition;
 use super::state::ControlState;
 use crate::ids::{BucketId, NodeId};
 use crate::layout::{Incarnation, LayoutVersion, Tracker};
@@ -90,7 +90,7 @@ const KIND_MAX: u8 = LAYOUT_SIGNATURE;
 /// Row kinds from here on are local to this node.
 const LOCAL: u8 = 0x80;
 const ACCEPTOR: u8 = LOCAL;
-const PLACE: u8 = 0x81;
+const POSITION: u8 = 0x81;
 
 /// The row of what this node promised and accepted.
 pub(super) fn acceptor_row(acceptor: &Acceptor) -> Row {
@@ -98,8 +98,8 @@ pub(super) fn acceptor_row(acceptor: &Acceptor) -> Row {
 }
 
 /// The row that records which decrees this node holds.
-pub(super) fn place_row(place: Place) -> Row {
-    (key(PLACE, &[]), [&[FORMAT][..], &place.encode()].concat())
+pub(super) fn position_row(position: DecreePosition) -> Row {
+    (key(POSITION, &[]), [&[FORMAT][..], &position.encode()].concat())
 }
 
 /// Whether a row is local to this node.
@@ -314,8 +314,8 @@ pub(super) fn read_acceptor(rows: &[Row]) -> Result<Acceptor, RowError> {
 ///
 /// # Errors
 /// [`RowError`] if it cannot be decoded.
-pub(super) fn read_place(rows: &[Row]) -> Result<Place, RowError> {
-    local_row(rows, PLACE, Place::decode).map(Option::unwrap_or_default)
+pub(super) fn read_position(rows: &[Row]) -> Result<DecreePosition, RowError> {
+    local_row(rows, POSITION, DecreePosition::decode).map(Option::unwrap_or_default)
 }
 
 fn local_row<T>(rows: &[Row], kind: u8, read: impl Fn(&[u8]) -> Option<T>) -> Result<Option<T>, RowError> {

@@ -11,7 +11,7 @@ use crate::effort::tried;
 use crate::happening::STEPS_LEFT_OUT;
 use cluster::{Bounds, Cluster, Happening, NODES, tell};
 use std::collections::{HashMap, VecDeque};
-use troupe_actors::control::decree::Stage;
+use troupe_actors::control::decree::ProposerPhase;
 use troupe_actors::mutation::{Mutation, turn_on};
 
 fn beginning() -> Vec<Happening> {
@@ -19,18 +19,18 @@ fn beginning() -> Vec<Happening> {
 }
 
 fn first_has_proposed() -> Vec<Happening> {
-    until(Stage::Proposed)
+    until(ProposerPhase::Proposed)
 }
 
 fn first_has_passed() -> Vec<Happening> {
-    until(Stage::Chosen)
+    until(ProposerPhase::Chosen)
 }
 
 /// The third node promised something to a second proposer, and its answer is on its way. It has lost its disk since, and the
 /// others told it all that they know. Then it and the first node hear of what the first proposer proposes, and the second
 /// proposer's own acceptor of its question.
 fn third_has_recalled() -> Vec<Happening> {
-    let mut way = until(Stage::Proposed);
+    let mut way = until(ProposerPhase::Proposed);
     let mut cluster = Cluster::default();
     way.iter().for_each(|happening| cluster.happens(*happening));
     let mut go = |cluster: &mut Cluster, happening| {
@@ -53,7 +53,7 @@ fn third_has_recalled() -> Vec<Happening> {
 }
 
 /// The first node applies, and what it and the second one say to each other arrives, until it stands so.
-fn until(stage: Stage) -> Vec<Happening> {
+fn until(stage: ProposerPhase) -> Vec<Happening> {
     let mut way = vec![Happening::Apply { at: 0 }];
     let mut cluster = Cluster::default();
     cluster.happens(way[0]);

@@ -66,7 +66,7 @@ impl Acceptor {
     /// Restores the state for one decree number from a finished recovery.
     pub fn restore(&mut self, recovered: RecoveredPromise) {
         let RecoveredPromise { number, ballot, accepted } = recovered;
-        self.turn_to(number);
+        self.advance_to(number);
         if number < self.number {
             return;
         }
@@ -79,7 +79,7 @@ impl Acceptor {
     }
 
     fn prepare(&mut self, number: u64, ballot: Ballot) -> DecreeMessage {
-        self.turn_to(number);
+        self.advance_to(number);
         if number < self.number || ballot < self.promised {
             return DecreeMessage::Refused { number, ballot, promised: self.promised };
         }
@@ -90,7 +90,7 @@ impl Acceptor {
 
     fn accept(&mut self, ballot: Ballot, decree: Box<Decree>) -> DecreeMessage {
         let number = decree.number;
-        self.turn_to(number);
+        self.advance_to(number);
         if number < self.number || ballot < self.promised {
             return DecreeMessage::Refused { number, ballot, promised: self.promised };
         }
@@ -99,7 +99,7 @@ impl Acceptor {
         DecreeMessage::Accepted { number, ballot }
     }
 
-    fn turn_to(&mut self, number: u64) {
+    fn advance_to(&mut self, number: u64) {
         if number > self.number {
             *self = Acceptor { number, forgotten_from: self.forgotten_from, ..Acceptor::default() };
         }

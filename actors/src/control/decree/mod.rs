@@ -46,7 +46,7 @@ mod recovery;
 mod tests;
 
 pub use acceptor::{Accepted, Acceptor};
-pub use proposer::{Proposer, Stage};
+pub use proposer::{Proposer, ProposerPhase};
 pub use recovery::{AcceptorRecovery, RecoveredPromise};
 
 use super::rows::Row;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The phase of a proposer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Stage {
+pub enum ProposerPhase {
     /// It asks for promises.
     Preparing,
     /// A quorum has promised, and none of it has accepted a decree: call [`Proposer::propose`].
@@ -68,12 +68,12 @@ impl Proposer {
     }
 
     /// The current phase.
-    pub fn stage(&self) -> Stage {
+    pub fn stage(&self) -> ProposerPhase {
         match (&self.chosen, &self.proposed) {
-            (Some(_), _) => Stage::Chosen,
-            (None, Some(_)) => Stage::Proposed,
-            (None, None) if self.is_promised() => Stage::Promised,
-            (None, None) => Stage::Preparing,
+            (Some(_), _) => ProposerPhase::Chosen,
+            (None, Some(_)) => ProposerPhase::Proposed,
+            (None, None) if self.is_promised() => ProposerPhase::Promised,
+            (None, None) => ProposerPhase::Preparing,
         }
     }
 
@@ -98,16 +98,16 @@ impl Proposer {
     /// The requests to send now, and to resend periodically.
     pub fn requests(&self) -> Vec<(NodeId, DecreeMessage)> {
         let request = match (&self.proposed, self.stage()) {
-            (_, Stage::Chosen | Stage::Promised) => return Vec::new(),
+            (_, ProposerPhase::Chosen | ProposerPhase::Promised) => return Vec::new(),
             (None, _) => DecreeMessage::Prepare { number: self.number, ballot: self.ballot },
             (Some(decree), _) => DecreeMessage::Accept { ballot: self.ballot, decree: decree.clone() },
         };
         self.waits_for().into_iter().map(|node| (node, request.clone())).collect()
     }
 
-    /// Proposes `mine`. Only in [`Stage::Promised`]; nothing happens in any other.
+    /// Proposes `mine`. Only in [`ProposerPhase::Promised`]; nothing happens in any other.
     pub fn propose(&mut self, mine: Decree) {
-        if self.stage() == Stage::Promised {
+        if self.stage() == ProposerPhase::Promised {
             self.mine = Some(Box::new(mine));
             self.propose_if_ready();
         }
@@ -117,16 +117,16 @@ impl Proposer {
     /// [`Proposer::requests`].
     pub fn on_reply(&mut self, from: NodeId, answer: DecreeMessage) -> bool {
         match answer {
-            DecreeMessage::Promise { number, ballot, accepted } if self.is_present(number, ballot) => {
+            DecreeMessage::Promise { number, ballot, accepted } if self.is_current(number, ballot) => {
                 let was_promised = self.is_promised();
                 self.promises.insert(from, accepted);
                 self.propose_if_ready() || (self.proposed.is_none() && !was_promised && self.is_promised())
             }
-            DecreeMessage::Accepted { number, ballot } if self.is_present(number, ballot) => {
+            DecreeMessage::Accepted { number, ballot } if self.is_current(number, ballot) => {
                 self.accepted_by.insert(from);
                 self.choose_if_enough()
             }
-            DecreeMessage::Refused { number, ballot, promised } if self.is_present(number, ballot) => {
+            DecreeMessage::Refused { number, ballot, promised } if self.is_current(number, ballot) => {
                 self.try_above(promised.round)
             }
             DecreeMessage::Promise { .. }
@@ -137,7 +137,7 @@ impl Proposer {
         }
     }
 
-    fn is_present(&self, number: u64, ballot: Ballot) -> bool {
+    fn is_current(&self, number: u64, ballot: Ballot) -> bool {
         self.chosen.is_none() && number == self.number && ballot == self.ballot
     }
 

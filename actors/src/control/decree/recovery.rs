@@ -45,7 +45,7 @@ impl AcceptorRecovery {
             ballot: Ballot::ZERO,
             answers: BTreeMap::new(),
         };
-        recovery.go_on();
+        recovery.advance();
         recovery
     }
 
@@ -66,14 +66,14 @@ impl AcceptorRecovery {
     pub fn on_reply(&mut self, from: NodeId, answer: &DecreeMessage) -> bool {
         match answer {
             DecreeMessage::Promise { number, ballot, accepted }
-                if self.is_present(from, *number, *ballot) =>
+                if self.is_current(from, *number, *ballot) =>
             {
                 self.answers.insert(from, accepted.clone());
             }
             // An acceptor that knows the number to be decided refuses without a greater promise. That reply does not
             // count.
             DecreeMessage::Refused { number, ballot, promised }
-                if self.is_present(from, *number, *ballot) && promised > ballot =>
+                if self.is_current(from, *number, *ballot) && promised > ballot =>
             {
                 self.greatest = self.greatest.max(*promised);
                 if self.ballot == Ballot::ZERO {
@@ -89,7 +89,7 @@ impl AcceptorRecovery {
             | DecreeMessage::Prepare { .. }
             | DecreeMessage::Accept { .. } => return false,
         }
-        self.go_on()
+        self.advance()
     }
 
     /// Stops waiting, because an operator declared that the voters which have not replied lost their state too.
@@ -109,11 +109,11 @@ impl AcceptorRecovery {
         })
     }
 
-    fn is_present(&self, from: NodeId, number: u64, ballot: Ballot) -> bool {
+    fn is_current(&self, from: NodeId, number: u64, ballot: Ballot) -> bool {
         self.others.contains(&from) && number == self.number && ballot == self.ballot
     }
 
-    fn go_on(&mut self) -> bool {
+    fn advance(&mut self) -> bool {
         let is_enough = self.answers.len() >= self.needed;
         if is_enough && self.ballot == Ballot::ZERO {
             self.ask_above();

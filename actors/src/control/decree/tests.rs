@@ -198,14 +198,14 @@ fn the_loser_brings_the_winners_decree_to_its_end_and_not_its_own() {
         }
     };
     talk(&mut early, &[1, 2]);
-    assert_eq!((early.stage(), early.has_proposed()), (Stage::Promised, false));
+    assert_eq!((early.stage(), early.has_proposed()), (ProposerPhase::Promised, false));
     early.propose(first.clone());
-    assert_eq!((early.stage(), early.has_proposed()), (Stage::Proposed, true));
+    assert_eq!((early.stage(), early.has_proposed()), (ProposerPhase::Proposed, true));
     talk(&mut early, &[1]);
-    assert_eq!(early.stage(), Stage::Proposed, "one of three is no majority");
+    assert_eq!(early.stage(), ProposerPhase::Proposed, "one of three is no majority");
     for _ in 0..3 {
         talk(&mut late, &[1, 3]);
         late.propose(second.clone());
     }
-    assert_eq!((late.stage(), late.chosen()), (Stage::Chosen, Some(&first)));
+    assert_eq!((late.stage(), late.chosen()), (ProposerPhase::Chosen, Some(&first)));
 }

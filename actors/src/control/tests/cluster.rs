@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::control::decree::{Ballot, Decree, DecreeMessage};
-use crate::control::rows::{read_acceptor, read_place};
+use crate::control::rows::{read_acceptor, read_position};
 use crate::layout::{Incarnation, LayoutParameters, NodeRole, StagedRole};
 use crate::limits::CONTROL_TICK_MS;
 use crate::mutation::{Mutation, turn_on};
@@ -143,17 +143,17 @@ impl Cluster {
 
     /// Sends a message in the name of `from`, without its core.
     pub(super) fn forge(&mut self, from: NodeId, to: NodeId, message: ControlMessage) {
-        let cluster = read_place(&listed(&self.members[&to].disk)).unwrap().cluster;
+        let cluster = read_position(&listed(&self.members[&to].disk)).unwrap().cluster;
         self.messages.push((from, to, Envelope { cluster, decided: 0, decreed: 0, wall_ms: 0, message }));
     }
 
     /// The three messages that can carry a change of `from` to `to`: gossip, a chosen decree, a proposal.
     pub(super) fn carriers(&self, from: NodeId, to: NodeId, change: &ControlState) -> [ControlMessage; 3] {
-        let number = read_place(&listed(&self.members[&to].disk)).unwrap().decided + 1;
+        let number = read_position(&listed(&self.members[&to].disk)).unwrap().decided + 1;
         let decree = Decree { number, founders: BTreeSet::new(), rows: change.to_rows() };
         let ballot = Ballot { round: 1 << 40, node: from };
         [
-            ControlMessage::Rows { is_news: true, rows: change.to_rows() },
+            ControlMessage::Rows { is_broadcast: true, rows: change.to_rows() },
             ControlMessage::Decided { change: None, decree: decree.clone() },
             ControlMessage::Decree(DecreeMessage::Accept { ballot, decree: Box::new(decree) }),
         ]

@@ -1,8 +1,8 @@
 //! Golden bytes of the persisted rows, which every later version must read.
 
 use super::*;
-use crate::control::place::Place;
-use crate::control::rows::{acceptor_row, place_row, read_acceptor, read_place};
+use crate::control::position::DecreePosition;
+use crate::control::rows::{acceptor_row, position_row, read_acceptor, read_position};
 use crate::ids::ShardIndex;
 use crate::layout::{
     Consistency, Incarnation, NodeRole, ParameterChanges, ShardSet, Skipped, StagedRole, Tracker,
@@ -175,13 +175,13 @@ fn what_was_provisioned_and_who_votes() {
 
 #[test]
 fn what_a_node_keeps_for_itself() {
-    let place = Place { cluster: Some(crate::ids::ClusterId([0xcc; 32])), decided: 258 };
-    let row = place_row(place);
+    let position = DecreePosition { cluster: Some(crate::ids::ClusterId([0xcc; 32])), decided: 258 };
+    let row = position_row(position);
     assert_eq!(hex::encode(&row.1), format!("01{}0000000000000102", "cc".repeat(32)));
-    assert_eq!((row.0.as_slice(), read_place(std::slice::from_ref(&row))), (&[0x81][..], Ok(place)));
+    assert_eq!((row.0.as_slice(), read_position(std::slice::from_ref(&row))), (&[0x81][..], Ok(position)));
     let acceptor = crate::control::decree::Acceptor::default();
     assert_eq!(read_acceptor(&[acceptor_row(&acceptor)]), Ok(acceptor));
-    assert_eq!(read_place(&[]), Ok(Place::default()));
+    assert_eq!(read_position(&[]), Ok(DecreePosition::default()));
 }
 
 #[test]

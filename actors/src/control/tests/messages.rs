@@ -20,13 +20,13 @@ fn check(message: ControlMessage, expected: &str) {
 #[test]
 fn the_bytes_of_messages_never_change() {
     let rows = vec![(vec![1, 2], vec![3]), (vec![4], vec![])];
-    check(ControlMessage::Rows { is_news: true, rows }, "00 01 02 02 0102 01 03 01 04 00");
+    check(ControlMessage::Rows { is_broadcast: true, rows }, "00 01 02 02 0102 01 03 01 04 00");
     let decree = Decree { number: 2, founders: [NODE].into(), rows: vec![(vec![1], vec![3])] };
     let content = format!("02 01 {} 01 01 01 01 03", "aa".repeat(32));
     check(ControlMessage::Decided { change: Some(300), decree }, &format!("01 01 ac02 {content}"));
     check(ControlMessage::Held { change: 300 }, "02 ac02");
-    check(ControlMessage::Summary { digest: 5, asked_ms: 300, remembers: true }, "03 05 ac02 01");
-    check(ControlMessage::Same { asked_ms: 300, remembers: false }, "04 ac02 00");
+    check(ControlMessage::Summary { digest: 5, asked_ms: 300, is_intact: true }, "03 05 ac02 01");
+    check(ControlMessage::Same { asked_ms: 300, is_intact: false }, "04 ac02 00");
     check(ControlMessage::Buckets { digests: vec![1, 300] }, "05 02 01 ac02");
     check(ControlMessage::Wanted { buckets: vec![1, 255] }, "06 02 01 ff");
     check(ControlMessage::LayoutWanted { after: 300 }, "08 ac02");
@@ -57,7 +57,7 @@ fn the_bytes_of_messages_about_decrees_never_change() {
 
 #[test]
 fn a_node_without_a_cluster_names_none() {
-    let message = ControlMessage::Summary { digest: 0, asked_ms: 0, remembers: true };
+    let message = ControlMessage::Summary { digest: 0, asked_ms: 0, is_intact: true };
     let envelope = Envelope { cluster: None, decided: 0, decreed: 0, wall_ms: 0, message };
     assert_eq!(hex::encode(envelope.encode()), "0000000003000001");
 }

@@ -1,8 +1,8 @@
 mod actor;
+mod agreement;
 mod changes;
 mod cluster;
 mod golden;
-mod heard;
 mod histories;
 mod laws;
 mod lost_disks;

@@ -8,22 +8,22 @@ use crate::ids::ClusterId;
 /// cluster id[32], zeros for none ‖ decided u64 BE        always 40 bytes: fits in a full store
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) struct Place {
+pub(super) struct DecreePosition {
     /// The cluster that the node belongs to.
     pub(super) cluster: Option<ClusterId>,
     /// The node holds the rows of all decrees up to this number.
     pub(super) decided: u64,
 }
 
-impl Place {
+impl DecreePosition {
     pub(super) fn encode(self) -> Vec<u8> {
         let cluster = self.cluster.map_or([0; 32], |cluster| cluster.0);
         [&cluster[..], &self.decided.to_be_bytes()].concat()
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Option<Place> {
+    pub(super) fn decode(bytes: &[u8]) -> Option<DecreePosition> {
         let (cluster, decided) = bytes.split_first_chunk::<32>()?;
         let cluster = (*cluster != [0; 32]).then_some(ClusterId(*cluster));
-        Some(Place { cluster, decided: u64::from_be_bytes(decided.try_into().ok()?) })
+        Some(DecreePosition { cluster, decided: u64::from_be_bytes(decided.try_into().ok()?) })
     }
 }

@@ -58,7 +58,7 @@ fn a_peers_word_counts_from_the_moment_at_which_it_was_asked() {
     let ControlMessage::Summary { asked_ms, .. } = question else { panic!("{question:?}") };
     let uptime_ms = ASKED_MS + CUT_OFF_AFTER_MS;
     asking.step(Event::Tick { uptime_ms });
-    asking.hear(ControlMessage::Same { asked_ms, remembers: true });
+    asking.hear(ControlMessage::Same { asked_ms, is_intact: true });
     assert_eq!(asking.readiness, Readiness::AgreedAt(ASKED_MS));
     assert!(!asking.readiness.serves(uptime_ms));
 }
@@ -69,13 +69,13 @@ fn a_peers_word_counts_although_more_is_known_since() {
     let (mut asking, question) = Asking::new();
     let ControlMessage::Summary { asked_ms, digest, .. } = question else { panic!("{question:?}") };
     let news = ControlState { provisioned: ["news".to_owned()].into(), ..ControlState::default() };
-    asking.hear(ControlMessage::Rows { is_news: true, rows: news.to_rows() });
+    asking.hear(ControlMessage::Rows { is_broadcast: true, rows: news.to_rows() });
     asking.step(Event::Persisted);
     assert!(matches!(
-        asking.hear(ControlMessage::Summary { digest, asked_ms, remembers: true }),
+        asking.hear(ControlMessage::Summary { digest, asked_ms, is_intact: true }),
         Some(ControlMessage::Buckets { .. })
     ));
-    asking.hear(ControlMessage::Same { asked_ms, remembers: true });
+    asking.hear(ControlMessage::Same { asked_ms, is_intact: true });
     assert_eq!(asking.readiness, Readiness::AgreedAt(ASKED_MS));
 }
 
@@ -85,7 +85,7 @@ fn a_peers_word_counts_although_more_is_known_since() {
 fn a_peer_with_whom_nothing_differs_any_more_is_asked_again() {
     let (mut asking, question) = Asking::new();
     let ControlMessage::Summary { digest, asked_ms, .. } = question else { panic!("{question:?}") };
-    let same = asking.hear(ControlMessage::Summary { digest: !digest, asked_ms, remembers: true }).unwrap();
+    let same = asking.hear(ControlMessage::Summary { digest: !digest, asked_ms, is_intact: true }).unwrap();
     assert_eq!(asking.hear(same), Some(question));
 }
 
@@ -94,20 +94,20 @@ fn a_peer_with_whom_nothing_differs_any_more_is_asked_again() {
 fn a_peer_that_can_be_believed_from_now_on_is_asked_at_once() {
     let (mut asking, question) = Asking::new();
     let ControlMessage::Summary { digest, asked_ms, .. } = question.clone() else { panic!("{question:?}") };
-    assert_eq!(asking.hear(ControlMessage::Same { asked_ms, remembers: false }), None);
+    assert_eq!(asking.hear(ControlMessage::Same { asked_ms, is_intact: false }), None);
     assert_eq!(asking.readiness, Readiness::Joining);
-    let theirs = ControlMessage::Summary { digest, asked_ms: 1, remembers: false };
+    let theirs = ControlMessage::Summary { digest, asked_ms: 1, is_intact: false };
     assert_eq!(
         asking.hear(theirs),
-        Some(ControlMessage::Same { asked_ms: 1, remembers: true }),
+        Some(ControlMessage::Same { asked_ms: 1, is_intact: true }),
         "its word would not help"
     );
-    assert_eq!(asking.hear(ControlMessage::Summary { digest, asked_ms: 2, remembers: true }), Some(question));
-    asking.hear(ControlMessage::Same { asked_ms, remembers: true });
-    let theirs = ControlMessage::Summary { digest, asked_ms: 3, remembers: true };
+    assert_eq!(asking.hear(ControlMessage::Summary { digest, asked_ms: 2, is_intact: true }), Some(question));
+    asking.hear(ControlMessage::Same { asked_ms, is_intact: true });
+    let theirs = ControlMessage::Summary { digest, asked_ms: 3, is_intact: true };
     assert_eq!(
         asking.hear(theirs),
-        Some(ControlMessage::Same { asked_ms: 3, remembers: true }),
+        Some(ControlMessage::Same { asked_ms: 3, is_intact: true }),
         "it has been asked"
     );
 }
