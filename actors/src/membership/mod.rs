@@ -18,7 +18,6 @@ mod about;
 mod actor;
 mod core;
 mod draws;
-mod handle;
 mod identity;
 mod members;
 mod message;
@@ -29,8 +28,8 @@ mod timers;
 mod tests;
 
 pub use about::About;
+pub use actor::{Membership, MembershipInbox, MembershipService, inbox};
 pub use core::{Dropped, Effect, Event, MembershipCore, Now};
-pub use handle::{Membership, MembershipInbox, MembershipService, inbox};
 pub use identity::{AddrTooLong, AdvertisedAddr, MemberId};
 pub use members::{Member, MemberState, Members};
 pub use message::{Message, MessageError};

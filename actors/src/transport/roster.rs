@@ -9,11 +9,12 @@
 //! link gets no new messages, and stays open briefly for those in flight. A newer process of a peer replaces the links
 //! of its older one. If the older one is still running, the node was copied: see [`Run`].
 
-use super::hello::Goodbye;
+use super::hello::{Goodbye, Hello};
 use super::{Duplicate, Link, LinkState};
 use crate::ids::NodeId;
 use crate::limits::{DIAL_PAUSE_MS, DIAL_STAGGER_MS, PEER_ADDR_BYTES_MAX, PEER_ADDRS_MAX};
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 /// A connection to be made.
@@ -53,6 +54,18 @@ pub(crate) struct Run {
 }
 
 impl Run {
+    /// The process that sent `hello` from this address.
+    pub(crate) fn of(now: Instant, hello: &Hello, from: IpAddr) -> Run {
+        let place = match &hello.public_addr {
+            // Copies of a configuration name the same address.
+            Some(addr) if from.is_loopback() || addr.contains(&from.to_string()) => addr.clone(),
+            Some(addr) => format!("{addr} (connected from {from})"),
+            None => from.to_string(),
+        };
+        let uptime = Duration::from_micros(hello.uptime_us);
+        Run { id: hello.run, place, heard: now, uptime }
+    }
+
     /// Whether this process has run longer than `other`.
     pub(crate) fn is_older_than(&self, other: &Run) -> bool {
         let now = self.heard.max(other.heard);

@@ -121,7 +121,7 @@ impl Tcp {
     pub fn start(self: &Arc<Self>, services: Services) -> io::Result<()> {
         let port = self.port.lock().unwrap_or_else(PoisonError::into_inner).take();
         let Some((tls, listener)) = port else { return Ok(()) };
-        let handshake = Handshake { hub: Arc::clone(&self.hub), services, tls };
+        let handshake = Handshake::new(Arc::clone(&self.hub), services, tls);
         self.stopped.send_replace(false);
         let stopped = Arc::new(Stopped(Arc::clone(self)));
         let (hand_over, proven) = mpsc::channel(1);
@@ -140,10 +140,10 @@ impl Tcp {
     /// A message for the operator. An address that was new is dropped again.
     pub async fn connect(&self, peer: &PeerAddr) -> Result<NodeId, String> {
         let hub = &self.hub;
-        if let Some(own) = peer.node.filter(|node| *node == hub.own) {
+        if let Some(own) = peer.node.filter(|node| *node == hub.own()) {
             return Ok(own);
         }
-        let changes = hub.changes.subscribe();
+        let changes = hub.subscribe_changes();
         let (is_new, expected) = {
             let (mut roster, now) = (hub.roster(), clock::monotonic_now());
             if let Some(node) = peer.node {
@@ -155,7 +155,7 @@ impl Tcp {
             (is_new, expected)
         };
         hub.changed();
-        hub.wanted.notify_one();
+        hub.want_dial();
         let patience = Duration::from_millis(CONNECT_MS_MAX);
         let outcome = tokio::time::timeout(patience, self.outcome_at(&peer.addr, changes)).await;
         let outcome = outcome.unwrap_or_else(|_| {
@@ -188,7 +188,7 @@ impl Tcp {
 
     /// Returns once a peer reports that an older process with this node's key is running. This process must then exit.
     pub async fn outlived(&self) -> Duplicate {
-        let mut outlived = self.hub.outlived.subscribe();
+        let mut outlived = self.hub.subscribe_superseded();
         match outlived.wait_for(Option::is_some).await.map(|duplicate| duplicate.clone()) {
             Ok(Some(duplicate)) => duplicate,
             Ok(None) | Err(_) => std::future::pending().await,
@@ -209,7 +209,7 @@ impl Tcp {
     pub fn learn(&self, node: NodeId, addr: &str) {
         if self.hub.roster().learn(clock::monotonic_now(), addr, Some(node)) {
             self.hub.changed();
-            self.hub.wanted.notify_one();
+            self.hub.want_dial();
         }
     }
 
@@ -225,7 +225,7 @@ impl Tcp {
     pub fn take_in(&self, node: NodeId) {
         self.hub.roster().take_in(node);
         self.hub.changed();
-        self.hub.wanted.notify_one();
+        self.hub.want_dial();
     }
 
     /// Rejects nodes of other clusters from now on.
@@ -241,12 +241,12 @@ impl Tcp {
 
     /// The traffic on all links since the start.
     pub fn traffic(&self) -> Traffic {
-        self.hub.traffic.so_far()
+        self.hub.traffic().so_far()
     }
 
     /// Subscribes to changes of [`Tcp::known`]. Spurious notifications are possible.
     pub fn changes(&self) -> watch::Receiver<u64> {
-        self.hub.changes.subscribe()
+        self.hub.subscribe_changes()
     }
 
     /// Refuses new requests, answers those already accepted, and ends all links.

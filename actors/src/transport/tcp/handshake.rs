@@ -3,17 +3,15 @@
 use super::buffers::{Incoming, Unsent};
 use super::handle::Handle;
 use super::hub::Hub;
-use super::link::LinkTask;
+use super::link::{LinkSocket, LinkTask};
 use super::tls::Tls;
 use crate::ids::NodeId;
 use crate::limits::{HANDSHAKE_MS_MAX, RIVAL_ANSWER_MS_MAX};
-use crate::transport::connection::Connection;
 use crate::transport::frame::{self, Head, Read};
-use crate::transport::hello::{Gate, Goodbye, Hello, Side, WIRE_VERSIONS};
+use crate::transport::hello::{Goodbye, Hello, Side, WIRE_VERSIONS};
 use crate::transport::roster::{Dial, Run};
 use crate::transport::{Duplicate, Link, NodeCondition, Services};
 use crate::{blocking, clock};
-use futures_util::stream::FuturesUnordered;
 use std::future::poll_fn;
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
@@ -21,7 +19,6 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
-use tokio::time::Instant;
 use tokio_rustls::TlsStream;
 
 /// Why a handshake failed.
@@ -63,14 +60,14 @@ impl HandshakeError {
 /// The state that dialing and accepting share.
 #[derive(Clone)]
 pub(super) struct Handshake {
-    pub(super) hub: Arc<Hub>,
-    pub(super) services: Services,
-    pub(super) tls: Tls,
+    hub: Arc<Hub>,
+    services: Services,
+    tls: Tls,
 }
 
 /// An accepted connection whose dialer has proven that it knows the cluster's secret.
 pub(super) struct Proven {
-    pub(super) from: SocketAddr,
+    from: SocketAddr,
     opened: Opened,
     peer: NodeId,
     hello: Box<Hello>,
@@ -79,7 +76,22 @@ pub(super) struct Proven {
     version: u8,
 }
 
+impl Proven {
+    /// The address that the connection comes from.
+    pub(super) fn remote_addr(&self) -> SocketAddr {
+        self.from
+    }
+}
+
 impl Handshake {
+    pub(super) fn new(hub: Arc<Hub>, services: Services, tls: Tls) -> Handshake {
+        Handshake { hub, services, tls }
+    }
+
+    pub(super) fn hub(&self) -> &Arc<Hub> {
+        &self.hub
+    }
+
     /// Dials a peer. Returns `None` if a link already exists, or if the address is this process's own.
     pub(super) async fn dial(&self, dial: &Dial) -> Result<Option<LinkTask>, HandshakeError> {
         in_time(async {
@@ -91,7 +103,7 @@ impl Handshake {
                 return Err(HandshakeError::OtherNode(peer));
             }
             // A peer with this node's key is either this process or a copy of it.
-            if !self.hub.roster().found(dial, peer) && peer != self.hub.own {
+            if !self.hub.roster().found(dial, peer) && peer != self.hub.own() {
                 return Ok(None);
             }
             let mut opened = Opened { stream, incoming: Incoming::default() };
@@ -103,17 +115,17 @@ impl Handshake {
                 Err(Goodbye::Oneself) => return Ok(None),
                 Err(goodbye) => return Err(HandshakeError::TurnedAway(goodbye)),
             };
-            let version = self.gate(session).admit(peer, Side::Listener, &hello);
+            let version = self.hub.hello_check(session).admit(peer, Side::Listener, &hello);
             let version = version.map_err(HandshakeError::NotAdmitted)?;
-            if let Some(duplicate) = hello.duplicate.as_deref().filter(|said| said.node == self.hub.own) {
+            if let Some(duplicate) = hello.duplicate.as_deref().filter(|said| said.node == self.hub.own()) {
                 // A peer without a role must not be able to stop this node.
-                if peer == self.hub.own || self.services.trusts(peer) {
-                    self.hub.outlived.send_replace(Some(duplicate.clone()));
+                if peer == self.hub.own() || self.services.trusts(peer) {
+                    self.hub.supersede(duplicate.clone());
                 }
                 return Err(HandshakeError::Duplicate(duplicate.clone()));
             }
             self.settle(peer, &hello, there).await?;
-            let run = Run::of(&hello, there);
+            let run = Run::of(clock::monotonic_now(), &hello, there);
             let handle = self.hub.link_up(&self.services, peer, Side::Dialer, &hello, run);
             let handle = handle.map_err(HandshakeError::NotAdmitted)?;
             Ok(Some(self.link(opened, peer, dial.link, version, handle, Unsent::default())))
@@ -129,7 +141,7 @@ impl Handshake {
         let mut opened = Opened { stream, incoming: Incoming::default() };
         let Head::Hello(hello) = opened.receive().await? else { return Err(HandshakeError::NoNode) };
         let own = self.hub.hello(Side::Listener, &session, hello.link);
-        let version = match self.gate(session).admit(peer, Side::Dialer, &hello) {
+        let version = match self.hub.hello_check(session).admit(peer, Side::Dialer, &hello) {
             Ok(version) => version,
             Err(goodbye) => return Err(opened.turn_away(goodbye).await),
         };
@@ -142,7 +154,7 @@ impl Handshake {
         let there = from.ip();
         opened.move_to_this_thread()?;
         in_time(async {
-            if peer == self.hub.own || self.hub.rival(peer, hello.run).is_some() {
+            if peer == self.hub.own() || self.hub.rival(peer, hello.run).is_some() {
                 // The hello may have been queued since before its sender died.
                 opened.ask_for_sign().await?;
             }
@@ -155,7 +167,7 @@ impl Handshake {
                 Err(HandshakeError::NotAdmitted(goodbye)) => return Err(opened.turn_away(goodbye).await),
                 outcome => outcome?,
             }
-            let run = Run::of(&hello, there);
+            let run = Run::of(clock::monotonic_now(), &hello, there);
             match self.hub.link_up(&self.services, peer, Side::Listener, &hello, run) {
                 Ok(handle) => {
                     // The hello must precede every message queued for the link.
@@ -169,19 +181,14 @@ impl Handshake {
         .await
     }
 
-    fn gate(&self, session: [u8; 32]) -> Gate<'_> {
-        let hub = &self.hub;
-        Gate { own: hub.own, run: hub.run, secret: &hub.secret, cluster: hub.cluster(), session }
-    }
-
     /// Resolves a conflict between the sender of `hello`, which is known to be running, and another process with the
     /// key of `peer`. The older process stays. If that is the sender, the links to the other one end.
     ///
     /// # Errors
     /// [`HandshakeError::Duplicate`] if the sender must exit, [`HandshakeError::NotAdmitted`] if this process must.
     async fn settle(&self, peer: NodeId, hello: &Hello, there: IpAddr) -> Result<(), HandshakeError> {
-        let (hub, newcomer) = (&self.hub, Run::of(hello, there));
-        let rival = if peer == hub.own {
+        let (hub, newcomer) = (&self.hub, Run::of(clock::monotonic_now(), hello, there));
+        let rival = if peer == hub.own() {
             hub.own_run()
         } else {
             let Some((rival, handle)) = hub.rival(peer, hello.run) else { return Ok(()) };
@@ -196,8 +203,8 @@ impl Handshake {
         if rival.is_older_than(&newcomer) {
             return Err(HandshakeError::Duplicate(duplicate));
         }
-        if peer == hub.own {
-            hub.outlived.send_replace(Some(duplicate));
+        if peer == hub.own() {
+            hub.supersede(duplicate);
             return Err(HandshakeError::NotAdmitted(Goodbye::Stopping));
         }
         // The displaced process learns the reason when it dials again.
@@ -214,35 +221,8 @@ impl Handshake {
         handle: Arc<Handle>,
         unsent: Unsent,
     ) -> LinkTask {
-        LinkTask {
-            hub: Arc::clone(&self.hub),
-            services: self.services.clone(),
-            peer,
-            link,
-            handle,
-            stream: opened.stream,
-            connection: Some(Connection::new(clock::monotonic_now(), version)),
-            incoming: opened.incoming,
-            unsent,
-            serving: FuturesUnordered::new(),
-            tick: Box::pin(tokio::time::sleep_until(Instant::now())),
-            sign: (0, 0),
-            retires: None,
-        }
-    }
-}
-
-impl Run {
-    /// The process that sent `hello` from this address.
-    fn of(hello: &Hello, from: IpAddr) -> Run {
-        let place = match &hello.public_addr {
-            // Copies of a configuration name the same address.
-            Some(addr) if from.is_loopback() || addr.contains(&from.to_string()) => addr.clone(),
-            Some(addr) => format!("{addr} (connected from {from})"),
-            None => from.to_string(),
-        };
-        let uptime = Duration::from_micros(hello.uptime_us);
-        Run { id: hello.run, place, heard: clock::monotonic_now(), uptime }
+        let socket = LinkSocket { stream: opened.stream, incoming: opened.incoming, unsent };
+        LinkTask::new(Arc::clone(&self.hub), self.services.clone(), peer, link, version, handle, socket)
     }
 }
 

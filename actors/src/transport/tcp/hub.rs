@@ -6,7 +6,7 @@ use super::traffic::Counters;
 use crate::clock;
 use crate::ids::{ClusterId, NodeId};
 use crate::limits::{DUPLICATE_REPORTED_MS, DUPLICATES_REPORTED_MAX};
-use crate::transport::hello::{Goodbye, Hello, Side, WIRE_VERSIONS};
+use crate::transport::hello::{Gate, Goodbye, Hello, Side, WIRE_VERSIONS};
 use crate::transport::roster::{Place, Roster, Run, Up};
 use crate::transport::{
     DiskState, Duplicate, Environment, Link, LinkState, NodeCondition, NotSent, RpcSecret, Services,
@@ -23,19 +23,19 @@ type Route = [Option<Arc<Handle>>; 2];
 
 /// The shared state of a transport.
 pub(super) struct Hub {
-    pub(super) own: NodeId,
-    pub(super) secret: RpcSecret,
+    own: NodeId,
+    secret: RpcSecret,
     public_addr: Option<String>,
     boot: u64,
     /// The random id of this process.
-    pub(super) run: u64,
+    run: u64,
     started: Instant,
     environments: Arc<dyn Fn() -> Vec<Environment> + Send + Sync>,
     disk: Arc<dyn Fn() -> DiskState + Send + Sync>,
     /// The duplicate nodes that this node saw, with the time of the last sighting.
     duplicates: Mutex<BTreeMap<NodeId, (Duplicate, Instant)>>,
     /// Set when an older process with this node's key is running. This process must then exit.
-    pub(super) outlived: watch::Sender<Option<Duplicate>>,
+    outlived: watch::Sender<Option<Duplicate>>,
     cluster: Mutex<Option<ClusterId>>,
     roster: Mutex<Roster>,
     routes: ArcSwap<BTreeMap<NodeId, Route>>,
@@ -43,12 +43,11 @@ pub(super) struct Hub {
     /// Whether `states` lags behind the roster.
     is_stale: AtomicBool,
     last_serial: AtomicU64,
-    /// Wakes the transport's thread, because a dial may be due.
-    pub(super) wanted: Notify,
-    pub(super) traffic: Counters,
+    wanted: Notify,
+    traffic: Counters,
     /// Incremented when the roster changes.
-    pub(super) changes: watch::Sender<u64>,
-    pub(super) stopping: watch::Sender<bool>,
+    changes: watch::Sender<u64>,
+    stopping: watch::Sender<bool>,
     is_stopping: AtomicBool,
 }
 
@@ -89,6 +88,15 @@ impl Hub {
             stopping: watch::Sender::new(false),
             is_stopping: AtomicBool::new(false),
         }
+    }
+
+    /// This node's id.
+    pub(super) fn own(&self) -> NodeId {
+        self.own
+    }
+
+    pub(super) fn traffic(&self) -> &Counters {
+        &self.traffic
     }
 
     pub(super) fn roster(&self) -> MutexGuard<'_, Roster> {
@@ -167,13 +175,49 @@ impl Hub {
         self.all_handles().iter().for_each(|handle| handle.wake());
     }
 
-    pub(super) fn all_handles(&self) -> Vec<Arc<Handle>> {
+    pub(super) fn subscribe_stopping(&self) -> watch::Receiver<bool> {
+        self.stopping.subscribe()
+    }
+
+    /// Records that an older process with this node's key is running, so that this one must exit.
+    pub(super) fn supersede(&self, duplicate: Duplicate) {
+        self.outlived.send_replace(Some(duplicate));
+    }
+
+    pub(super) fn subscribe_superseded(&self) -> watch::Receiver<Option<Duplicate>> {
+        self.outlived.subscribe()
+    }
+
+    pub(super) fn has_links(&self) -> bool {
+        !self.all_handles().is_empty()
+    }
+
+    fn all_handles(&self) -> Vec<Arc<Handle>> {
         self.routes.load().values().flatten().flatten().cloned().collect()
     }
 
     /// Notifies the subscribers of the roster.
     pub(super) fn changed(&self) {
         self.changes.send_modify(|changes| *changes += 1);
+    }
+
+    pub(super) fn subscribe_changes(&self) -> watch::Receiver<u64> {
+        self.changes.subscribe()
+    }
+
+    /// Wakes the transport's thread, because a dial may be due.
+    pub(super) fn want_dial(&self) {
+        self.wanted.notify_one();
+    }
+
+    /// Waits for [`Hub::want_dial`].
+    pub(super) async fn dial_wanted(&self) {
+        self.wanted.notified().await;
+    }
+
+    /// The check of a peer's hello in a session.
+    pub(super) fn hello_check(&self, session: [u8; 32]) -> Gate<'_> {
+        Gate { own: self.own, run: self.run, secret: &self.secret, cluster: self.cluster(), session }
     }
 
     /// This node's hello in a session.
@@ -256,7 +300,7 @@ impl Hub {
         self.publish(&roster);
         drop(roster);
         self.changed();
-        self.wanted.notify_one();
+        self.want_dial();
         if link == Link::Request && !matches!(place, Place::Stays(_)) {
             if place != Place::Free {
                 services.link(peer, false);
@@ -282,7 +326,7 @@ impl Hub {
         self.publish(&roster);
         drop(roster);
         self.changed();
-        self.wanted.notify_one();
+        self.want_dial();
         if was_present && link == Link::Request {
             services.link(peer, false);
         }

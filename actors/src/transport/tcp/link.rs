@@ -40,24 +40,31 @@ pub(super) enum Ended {
     OtherCluster,
 }
 
-/// The task that runs one link.
-pub(super) struct LinkTask {
-    pub(super) hub: Arc<Hub>,
-    pub(super) services: Services,
-    pub(super) peer: NodeId,
-    pub(super) link: Link,
-    pub(super) handle: Arc<Handle>,
+/// A connection after its handshake, with the bytes that the handshake left in its buffers.
+pub(super) struct LinkSocket {
     pub(super) stream: TlsStream<TcpStream>,
-    /// `None` once it is closed.
-    pub(super) connection: Option<Connection<OnOutcome>>,
     pub(super) incoming: Incoming,
     pub(super) unsent: Unsent,
-    pub(super) serving: FuturesUnordered<Served>,
-    pub(super) tick: Pin<Box<Sleep>>,
+}
+
+/// The task that runs one link.
+pub(super) struct LinkTask {
+    hub: Arc<Hub>,
+    services: Services,
+    peer: NodeId,
+    link: Link,
+    handle: Arc<Handle>,
+    stream: TlsStream<TcpStream>,
+    /// `None` once it is closed.
+    connection: Option<Connection<OnOutcome>>,
+    incoming: Incoming,
+    unsent: Unsent,
+    serving: FuturesUnordered<Served>,
+    tick: Pin<Box<Sleep>>,
     /// The number of the newest liveness probe, and the number of the ping that carries it.
-    pub(super) sign: (u64, u64),
+    sign: (u64, u64),
     /// When the link ends, if it is retired in favour of another.
-    pub(super) retires: Option<Instant>,
+    retires: Option<Instant>,
 }
 
 impl Future for LinkTask {
@@ -74,6 +81,41 @@ impl Future for LinkTask {
 }
 
 impl LinkTask {
+    pub(super) fn new(
+        hub: Arc<Hub>,
+        services: Services,
+        peer: NodeId,
+        link: Link,
+        version: u8,
+        handle: Arc<Handle>,
+        socket: LinkSocket,
+    ) -> LinkTask {
+        let LinkSocket { stream, incoming, unsent } = socket;
+        LinkTask {
+            hub,
+            services,
+            peer,
+            link,
+            handle,
+            stream,
+            connection: Some(Connection::new(clock::monotonic_now(), version)),
+            incoming,
+            unsent,
+            serving: FuturesUnordered::new(),
+            tick: Box::pin(tokio::time::sleep_until(Instant::now())),
+            sign: (0, 0),
+            retires: None,
+        }
+    }
+
+    pub(super) fn peer(&self) -> NodeId {
+        self.peer
+    }
+
+    pub(super) fn link(&self) -> Link {
+        self.link
+    }
+
     fn turn(&mut self, cx: &mut Context<'_>) -> Result<(), Ended> {
         self.look_after_time(cx)?;
         self.ask_for_sign()?;
@@ -193,7 +235,7 @@ impl LinkTask {
                 self.run(effect)?;
             }
         }
-        self.hub.traffic.received(frames, unread_bytes - incoming.bytes().len());
+        self.hub.traffic().received(frames, unread_bytes - incoming.bytes().len());
         self.incoming = incoming;
         Ok(())
     }
@@ -268,7 +310,7 @@ impl LinkTask {
                 let made = self.handle.outbox().fill(now, version, connection.pending(), frames);
                 connection.made(&made);
                 if made.frames > 0 {
-                    self.hub.traffic.sent(made.frames, frames.len());
+                    self.hub.traffic().sent(made.frames, frames.len());
                 }
                 made.late.into_iter().for_each(|asker| asker(Err(LATE)));
                 if connection.pending().is_any_waiting() {

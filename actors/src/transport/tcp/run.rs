@@ -1,7 +1,6 @@
 //! The transport's thread: it takes over authenticated connections, dials peers and runs the links.
 
 use super::handshake::{Handshake, HandshakeError, Proven};
-use super::hub::Hub;
 use super::link::{Ended, LinkTask};
 use crate::clock;
 use crate::limits::{HANDSHAKES_MAX, LINK_TICK_MS};
@@ -19,15 +18,15 @@ const STOP_PATIENCE: Duration = Duration::from_secs(5);
 
 /// Runs until the node stops.
 pub(super) async fn run(handshake: Handshake, proven: Receiver<Proven>) {
-    let hub = Arc::clone(&handshake.hub);
+    let hub = Arc::clone(handshake.hub());
     let listening = tokio::spawn(answer_all(handshake.clone(), proven));
-    let mut stopping = hub.stopping.subscribe();
+    let mut stopping = hub.subscribe_stopping();
     let mut tick = tokio::time::interval(Duration::from_millis(LINK_TICK_MS));
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     while !hub.is_stopping() {
         tokio::select! {
             _ = tick.tick() => {}
-            () = hub.wanted.notified() => {}
+            () = hub.dial_wanted() => {}
             // An error means that the transport was dropped.
             changed = stopping.changed() => if changed.is_err() { break },
         }
@@ -52,7 +51,7 @@ pub(super) async fn run(handshake: Handshake, proven: Receiver<Proven>) {
 
 /// Dials one connection and runs its link.
 async fn make(handshake: Handshake, dial: Dial) {
-    let (hub, outcome) = (&handshake.hub, handshake.dial(&dial).await);
+    let (hub, outcome) = (handshake.hub(), handshake.dial(&dial).await);
     match outcome {
         Ok(link) => {
             hub.roster().dialed(&dial);
@@ -79,7 +78,7 @@ async fn make(handshake: Handshake, dial: Dial) {
 async fn answer_all(handshake: Handshake, mut proven: Receiver<Proven>) {
     let handshake = &handshake;
     let answer = |proven: Proven| async move {
-        let from = proven.from;
+        let from = proven.remote_addr();
         match handshake.answer(proven).await {
             Ok(link) => drop(tokio::spawn(run_link(link))),
             Err(error) => log_turned_away(&error, from),
@@ -114,7 +113,7 @@ pub(super) fn log_turned_away(error: &HandshakeError, from: std::net::SocketAddr
 }
 
 async fn run_link(task: LinkTask) {
-    let (peer, link) = (task.peer, task.link);
+    let (peer, link) = (task.peer(), task.link());
     let level = if link == Link::Request { log::Level::Info } else { log::Level::Debug };
     log::log!(level, "linked with node {peer} ({link:?})");
     match task.await {
@@ -131,10 +130,4 @@ async fn run_link(task: LinkTask) {
 )]
 pub(super) fn chance() -> u32 {
     rand::rng().next_u32()
-}
-
-impl Hub {
-    fn has_links(&self) -> bool {
-        !self.all_handles().is_empty()
-    }
 }
