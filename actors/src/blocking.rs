@@ -15,7 +15,7 @@ pub enum BlockingError {
     #[error("the system refuses a thread, nothing was done, try again: {0}")]
     NoThread(#[from] io::Error),
     /// The job panicked.
-    #[error("the work panicked: the log says where")]
+    #[error("a background job panicked: see the log")]
     Panicked,
 }
 
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn work_has_a_result_unless_it_panics() {
+    async fn a_job_returns_its_result_unless_it_panics() {
         assert_eq!(run(|| 7).await.ok(), Some(7));
         assert_eq!(run_or_inline(|| 7).await.ok(), Some(7));
         assert!(matches!(run(|| panic!("on purpose")).await, Err::<(), _>(BlockingError::Panicked)));

@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn the_place_of_a_partition_never_changes() {
+    fn the_hash_of_a_partition_never_changes() {
         let hash = PartitionHash::of(BucketId([7; 32]), &PartitionKey::new("mail/inbox").unwrap());
         assert_eq!(hex::encode(hash.0), "79f0b921e715cdb18c097e3e1a4b9e16");
     }

@@ -143,18 +143,18 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_waits_of_a_request_are_noted_by_whoever_makes_it_wait() {
+    async fn a_request_records_its_longest_queue_and_journal_times() {
         let timing = RequestTiming::default();
         let write = timing.scope(async { TimedWrite::begin() }).await.unwrap();
         let ms = Duration::from_millis;
         write.committed(write.sent + ms(3), write.sent + ms(10));
         write.committed(write.sent + ms(5), write.sent + ms(6));
         assert_eq!((timing.queue(), timing.journal()), (ms(5), ms(7)));
-        assert!(TimedWrite::begin().is_none(), "nobody follows this one");
+        assert!(TimedWrite::begin().is_none(), "this one is outside a timed request");
     }
 
     #[tokio::test]
-    async fn questions_that_are_open_at_once_are_waited_for_once() {
+    async fn concurrent_peer_requests_count_as_one_wait() {
         let timing = RequestTiming::default();
         let begin = |number| TimedPeerRequest::begin(NodeId([number; 32]));
         let (second, first) = timing.scope(async { (begin(2), begin(1)) }).await;

@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_version_counts_however_long_it_is() {
+    fn the_newest_version_is_read_whatever_its_length() {
         let folder = tempfile::tempdir().unwrap();
         for text in ["first", "a longer one", "", "short"] {
             replace(folder.path(), "file", text.as_bytes()).unwrap();
@@ -50,7 +50,7 @@ mod tests {
     }
 
     #[test]
-    fn the_room_of_the_version_before_is_kept_for_the_next_one() {
+    fn the_blocks_of_the_previous_version_are_kept_for_the_next_one() {
         let folder = tempfile::tempdir().unwrap();
         for text in ["1", "2"] {
             replace(folder.path(), "file", text.as_bytes()).unwrap();

@@ -172,7 +172,7 @@ impl NodeView for StoreView {
     }
 
     fn turned_away(&self) -> Vec<(String, Goodbye)> {
-        self.peering.tcp.turned_away()
+        self.peering.tcp.rejections()
     }
 
     fn data_loss_warning(&self) -> Option<String> {

@@ -22,7 +22,7 @@ pub(super) async fn keep_excluding(own: NodeId, control: Control, tcp: Arc<Tcp>)
         removed.remove(&own);
         // A node that an operator has reconnected since then stays connected.
         removed.difference(&excluded).for_each(|node| tcp.forget(*node));
-        excluded.difference(&removed).for_each(|node| tcp.take_in(*node));
+        excluded.difference(&removed).for_each(|node| tcp.readmit(*node));
         excluded = removed;
     }
 }

@@ -141,7 +141,7 @@ impl Rpc {
     pub(super) fn end_if_outlived(&self, dir: &Path, failures: UnboundedSender<NodeError>) -> JoinHandle<()> {
         let (tcp, path) = (Arc::clone(&self.tcp), dir.to_owned());
         actix_rt::spawn(async move {
-            let duplicate = tcp.outlived().await;
+            let duplicate = tcp.superseded().await;
             // If the receiver is gone, the node is already stopping.
             let _ = failures.send(NodeError::Duplicate { duplicate, path });
         })

@@ -63,7 +63,7 @@ fn command(request: u64, command: Command) -> Event {
 struct Plane {
     core: ControlCore,
     layout: Option<Layout>,
-    bytes_told: u64,
+    bytes_sent: u64,
 }
 
 /// The control planes of all nodes, with a link between any two.
@@ -85,7 +85,7 @@ impl Planes {
             core: ControlCore::load(node_id(node), LayoutParameters::replicated(REPLICATION_FACTOR), &rows)
                 .unwrap(),
             layout: None,
-            bytes_told: 0,
+            bytes_sent: 0,
         };
         let mut planes = Planes {
             nodes: (0..nodes).map(plane).collect(),
@@ -107,7 +107,7 @@ impl Planes {
     }
 
     fn bytes(&self) -> u64 {
-        self.nodes.iter().map(|node| node.bytes_told).sum()
+        self.nodes.iter().map(|node| node.bytes_sent).sum()
     }
 
     fn after(&mut self, delay_us: u64, node: usize, event: Event) {
@@ -143,7 +143,7 @@ impl Planes {
                 Effect::Persist { .. } => self.after(DISK_US, node, Event::Persisted),
                 Effect::Publish(snapshot) => self.nodes[node].layout = Some(snapshot.layout.clone()),
                 Effect::Send { to, envelope } => {
-                    self.nodes[node].bytes_told += envelope.encode().len() as u64;
+                    self.nodes[node].bytes_sent += envelope.encode().len() as u64;
                     let to = self.index[&to];
                     self.after(MESSAGE_US, to, Event::Received { from: node_id(node), envelope });
                 }

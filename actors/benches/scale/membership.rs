@@ -11,7 +11,7 @@ const FAILURES: usize = 5;
 const IDLE: Duration = Duration::from_secs(60);
 
 /// How long traffic is counted from a failure on: about as long as its news is passed on.
-const NEWS: Duration = Duration::from_secs(10);
+const DISSEMINATION: Duration = Duration::from_secs(10);
 
 pub(crate) fn measure(counts: &[usize]) {
     println!(
@@ -26,25 +26,26 @@ pub(crate) fn measure(counts: &[usize]) {
 fn measure_one(count: usize) {
     let memory = resident_bytes();
     let mut world = World::new(count, count as u64);
-    let met = world.time_until(120 * SECOND, World::is_calm).expect("all nodes meet");
+    let met = world.time_until(120 * SECOND, World::is_converged).expect("all nodes meet");
     // The news of the start has gone around.
     world.run(60 * SECOND);
     let per_node = resident_bytes().saturating_sub(memory) / count as u64;
-    let (started, bytes) = (now(), told(&world));
+    let (started, bytes) = (now(), bytes_sent(&world));
     world.run(IDLE);
-    let idle = (told(&world) - bytes) / count as u64 / IDLE.as_secs();
+    let idle = (bytes_sent(&world) - bytes) / count as u64 / IDLE.as_secs();
     let processor = started.elapsed().as_secs_f64() / IDLE.as_secs_f64() / count as f64;
 
     let mut seen = Vec::new();
     let mut busiest = 0;
     for failure in 0..FAILURES.min(count / 3) {
-        let (failed, bytes, start) = (failure * (count / FAILURES.min(count / 3)), told(&world), world.now);
+        let (failed, bytes, start) =
+            (failure * (count / FAILURES.min(count / 3)), bytes_sent(&world), world.now);
         world.kill(failed);
         let took = world.time_until(60 * SECOND, |world| world.all_see(failed, MemberState::Down));
         seen.push(took.expect("all nodes see it"));
-        world.run((start + NEWS).saturating_sub(world.now));
+        world.run((start + DISSEMINATION).saturating_sub(world.now));
         let time = (world.now - start).as_secs_f64();
-        busiest = busiest.max(((told(&world) - bytes) as f64 / count as f64 / time) as u64);
+        busiest = busiest.max(((bytes_sent(&world) - bytes) as f64 / count as f64 / time) as u64);
         world.run(20 * SECOND);
     }
     seen.sort();
@@ -63,8 +64,8 @@ fn measure_one(count: usize) {
     );
 }
 
-fn told(world: &World) -> u64 {
-    world.nodes.iter().map(|node| node.bytes_told).sum()
+fn bytes_sent(world: &World) -> u64 {
+    world.nodes.iter().map(|node| node.bytes_sent).sum()
 }
 
 /// Memory of this process.

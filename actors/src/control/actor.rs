@@ -353,11 +353,11 @@ impl ControlActor {
             }
         }
         for peer in status.foreign.difference(&before.foreign) {
-            log::warn!("control: node {peer} belongs to another cluster: nothing of it is taken in");
+            log::warn!("control: node {peer} belongs to another cluster: its messages are ignored");
         }
         let is_joining = |status: &ControlStatus| status.readiness == Readiness::Joining;
         if is_joining(&before) && !is_joining(&status) {
-            log::info!("control: this node knows the cluster and serves");
+            log::info!("control: this node has caught up with the cluster and serves requests");
         }
         self.shared.status.store(Arc::new(status));
     }

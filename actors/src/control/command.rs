@@ -347,7 +347,7 @@ pub enum ControlError {
     /// The change was proposed and too few nodes answered, so its outcome is unknown.
     #[error(
         "it is not known whether the change is made: these did not answer within {CONTROL_CONFIRM_S} s: {}. The nodes decide it \
-         as soon as a majority is connected. Look before you repeat it",
+         as soon as a majority is connected. Check the state before you repeat the command",
         list(.missing)
     )]
     Undecided {
@@ -357,7 +357,7 @@ pub enum ControlError {
     /// The change is made, but too few nodes confirmed that they hold it.
     #[error(
         "the change is made, but only {held} of the {needed} nodes that make a majority confirmed within {CONTROL_CONFIRM_S} s \
-         that they go by it. The others follow when they are connected"
+         that they applied it. The others follow when they are connected"
     )]
     Unconfirmed {
         /// Voters that hold it.

@@ -23,7 +23,7 @@ use super::role::NodeRole;
 use crate::ids::{NodeId, ShardIndex};
 use crate::limits::SHARD_COUNT;
 use flow::{ArcId, Network, Vertex};
-use quota::{Demand, Offer, Quotas};
+use quota::{Demand, ShardQuotas, StorageNode};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -124,9 +124,9 @@ impl Assignment {
             zones: zones_wanted as u64,
         };
         let zone_of = |name| names.iter().position(|known| *known == name).unwrap_or_default();
-        let offers: Vec<Offer> = storage
+        let offers: Vec<StorageNode> = storage
             .iter()
-            .map(|&(_, zone, capacity_bytes)| Offer { zone: zone_of(zone), capacity_bytes })
+            .map(|&(_, zone, capacity_bytes)| StorageNode { zone: zone_of(zone), capacity_bytes })
             .collect();
         let quotas = demand
             .quotas(&offers)
@@ -165,7 +165,7 @@ impl Assignment {
     }
 
     /// `table` with node ids in place of indices.
-    pub(super) fn unfold(&self) -> Arc<[NodeId]> {
+    pub(super) fn expand(&self) -> Arc<[NodeId]> {
         self.table.iter().map(|index| self.nodes[usize::from(*index)]).collect()
     }
 }
@@ -182,8 +182,8 @@ struct Placements {
 impl Placements {
     fn new(
         demand: Demand,
-        offers: &[Offer],
-        quotas: &Quotas,
+        offers: &[StorageNode],
+        quotas: &ShardQuotas,
         held_before: impl Fn(ShardIndex, usize) -> bool,
     ) -> Placements {
         let mut network = Network::default();

@@ -1,6 +1,6 @@
 //! Which versions are live, and which of them is read.
 
-use super::progress::Progress;
+use super::progress::ProgressByNode;
 use super::shard_set::ShardSet;
 use super::version::LayoutVersion;
 use crate::ids::{NodeId, ShardIndex};
@@ -11,15 +11,15 @@ use std::sync::Arc;
 
 /// A live version with its replicas: `SHARD_COUNT × replicas` nodes, one shard after the other.
 #[derive(Clone, Debug)]
-pub(super) struct Unfolded {
+pub(super) struct ExpandedVersion {
     pub(super) version: Arc<LayoutVersion>,
     table: Arc<[NodeId]>,
 }
 
-impl Unfolded {
-    pub(super) fn new(version: Arc<LayoutVersion>) -> Unfolded {
-        let table = version.assignment.unfold();
-        Unfolded { version, table }
+impl ExpandedVersion {
+    pub(super) fn new(version: Arc<LayoutVersion>) -> ExpandedVersion {
+        let table = version.assignment.expand();
+        ExpandedVersion { version, table }
     }
 
     pub(super) fn replicas(&self, shard: ShardIndex) -> &[NodeId] {
@@ -30,9 +30,9 @@ impl Unfolded {
 
 /// The live versions and the progress of the change between them.
 #[derive(Clone, Debug)]
-pub(super) struct Live {
+pub(super) struct LiveVersions {
     /// The oldest first; at least one.
-    pub(super) versions: Vec<Unfolded>,
+    pub(super) versions: Vec<ExpandedVersion>,
     /// The newest version that every node with a role has acked, or else the oldest live one.
     pub(super) acked: u64,
     /// For each of `versions`: the shards whose replicas in it hold every acknowledged write.
@@ -44,35 +44,39 @@ pub(super) struct Live {
 
 /// Whether replicas that already hold a shard in `older` must be compared before reads may use `newer`.
 pub(super) fn compares_all(older: &LayoutVersion, newer: &LayoutVersion) -> bool {
-    let is_told = !is_on(Mutation::FewerReplicasReadWithoutComparing);
-    is_told && newer.parameters.needs_more_of_each_replica(older.parameters)
+    let is_enabled = !is_on(Mutation::FewerReplicasReadWithoutComparing);
+    is_enabled && newer.parameters.needs_more_of_each_replica(older.parameters)
 }
 
-impl Live {
+impl LiveVersions {
     /// Selects the live ones of `versions` (ascending, at least one), given that all below `retired_below` have
     /// retired.
-    pub(super) fn of(versions: &[Unfolded], progress: &Progress, retired_below: u64) -> Live {
+    pub(super) fn of(
+        versions: &[ExpandedVersion],
+        progress: &ProgressByNode,
+        retired_below: u64,
+    ) -> LiveVersions {
         let newest = versions.len() - 1;
         let oldest = versions.iter().position(|live| live.version.number >= retired_below).unwrap_or(newest);
-        let mut live = Live::measure(versions[oldest..].to_vec(), progress);
+        let mut live = LiveVersions::measure(versions[oldest..].to_vec(), progress);
         loop {
             let retired = live.retired(progress);
             if retired == 0 {
                 return live;
             }
-            live = Live::measure(live.versions[retired..].to_vec(), progress);
+            live = LiveVersions::measure(live.versions[retired..].to_vec(), progress);
         }
     }
 
     /// Whether requests go to the same nodes.
-    pub(super) fn has_same_routes(&self, other: &Live) -> bool {
-        let is_same = |(a, b): (&Unfolded, &Unfolded)| Arc::ptr_eq(&a.table, &b.table);
+    pub(super) fn has_same_routes(&self, other: &LiveVersions) -> bool {
+        let is_same = |(a, b): (&ExpandedVersion, &ExpandedVersion)| Arc::ptr_eq(&a.table, &b.table);
         self.versions.len() == other.versions.len()
             && self.versions.iter().zip(&other.versions).all(is_same)
             && self.read_by == other.read_by
     }
 
-    fn measure(versions: Vec<Unfolded>, progress: &Progress) -> Live {
+    fn measure(versions: Vec<ExpandedVersion>, progress: &ProgressByNode) -> LiveVersions {
         let oldest = versions.first().map_or(0, |live| live.version.number);
         let voters = nodes_with_roles(&versions);
         let is_acked = |version: u64| {
@@ -82,7 +86,7 @@ impl Live {
         let acked = numbers.clone().find(|number| is_acked(*number)).unwrap_or(oldest);
         let complete = complete_shards(&versions, progress);
         let read_by = complete.iter().rposition(|shards| shards.len() == SHARD_COUNT).unwrap_or(0);
-        Live { versions, acked, complete, read_by }
+        LiveVersions { versions, acked, complete, read_by }
     }
 
     /// Whether all shards are complete in the version with this index.
@@ -91,7 +95,7 @@ impl Live {
     }
 
     /// The number of oldest versions that no node reads by any more.
-    fn retired(&self, progress: &Progress) -> usize {
+    fn retired(&self, progress: &ProgressByNode) -> usize {
         let readers = nodes_with_roles(&self.versions);
         let is_released = |index: &usize| {
             let version = self.versions[*index].version.number;
@@ -111,7 +115,7 @@ impl Live {
 }
 
 /// Every node that may plan a write by one of the versions.
-pub(super) fn nodes_with_roles(versions: &[Unfolded]) -> BTreeSet<NodeId> {
+pub(super) fn nodes_with_roles(versions: &[ExpandedVersion]) -> BTreeSet<NodeId> {
     versions.iter().flat_map(|live| live.version.roles.keys().copied()).collect()
 }
 
@@ -120,7 +124,7 @@ pub(super) fn nodes_with_roles(versions: &[Unfolded]) -> BTreeSet<NodeId> {
 ///
 /// Having the same replicas as an older version is not enough: a node that has not received the newest version may
 /// retire the older one and write only by the versions in between.
-fn complete_shards(versions: &[Unfolded], progress: &Progress) -> Vec<ShardSet> {
+fn complete_shards(versions: &[ExpandedVersion], progress: &ProgressByNode) -> Vec<ShardSet> {
     let mut complete: Vec<ShardSet> = vec![ShardIndex::all().collect()];
     for (index, pair) in versions.windows(2).enumerate() {
         let (before, live) = (&pair[0], &pair[1]);

@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_meet_writes_and_writes_meet_each_other_for_every_factor() {
+    fn quorums_intersect_for_every_factor() {
         let quorums = |replicas| {
             let mode = Consistency::Consistent;
             (mode.read_quorum(replicas), mode.write_quorum(replicas), mode.repair_quorum(replicas))

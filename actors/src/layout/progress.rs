@@ -102,7 +102,7 @@ impl LayoutsInUse {
 }
 
 /// The progress of every node, by node.
-pub(super) type Progress = BTreeMap<NodeId, NodeProgress>;
+pub(super) type ProgressByNode = BTreeMap<NodeId, NodeProgress>;
 
 #[cfg(test)]
 mod tests {

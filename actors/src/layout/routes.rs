@@ -1,8 +1,8 @@
 //! The layout in the form that routes requests.
 
-use super::live::{Live, Unfolded, compares_all, nodes_with_roles};
+use super::live::{ExpandedVersion, LiveVersions, compares_all, nodes_with_roles};
 use super::parameters::Consistency;
-use super::progress::{LayoutsInUse, NodeProgress, Progress, Skipped, Tracker};
+use super::progress::{LayoutsInUse, NodeProgress, ProgressByNode, Skipped, Tracker};
 use super::version::LayoutVersion;
 use crate::ids::{NodeId, ShardIndex};
 use crate::limits::SHARD_COUNT;
@@ -54,14 +54,14 @@ pub struct Layout {
 
 #[derive(Debug)]
 struct Routes {
-    live: Live,
-    progress: Progress,
-    sets: Arc<Sets>,
+    live: LiveVersions,
+    progress: ProgressByNode,
+    sets: Arc<ReplicaSets>,
 }
 
 /// The replica sets of every shard, derived from the live versions and the version that is read.
 #[derive(Debug)]
-struct Sets {
+struct ReplicaSets {
     writes: Vec<Box<[ReplicaSet]>>,
     /// The sets that are read.
     reads: Vec<ReplicaSet>,
@@ -107,7 +107,7 @@ impl Layout {
         progress: BTreeMap<NodeId, NodeProgress>,
         retired_below: u64,
     ) -> Layout {
-        Layout::made(None, versions, progress, retired_below)
+        Layout::build(None, versions, progress, retired_below)
     }
 
     /// Like [`Layout::of`], but shares unchanged parts with `self`. A layout change takes many small steps, and every
@@ -118,29 +118,30 @@ impl Layout {
         progress: BTreeMap<NodeId, NodeProgress>,
         retired_below: u64,
     ) -> Layout {
-        Layout::made(Some(&self.shared), versions, progress, retired_below)
+        Layout::build(Some(&self.shared), versions, progress, retired_below)
     }
 
-    fn made(
+    fn build(
         before: Option<&Routes>,
         versions: impl IntoIterator<Item = Arc<LayoutVersion>>,
         progress: BTreeMap<NodeId, NodeProgress>,
         retired_below: u64,
     ) -> Layout {
         let known = before.map_or(&[][..], |before| &before.live.versions);
-        let unfold = |version: Arc<LayoutVersion>| {
+        let expand = |version: Arc<LayoutVersion>| {
             let known = known.iter().find(|known| Arc::ptr_eq(&known.version, &version));
-            known.cloned().unwrap_or_else(|| Unfolded::new(version))
+            known.cloned().unwrap_or_else(|| ExpandedVersion::new(version))
         };
         let (mut retired, mut versions): (Vec<_>, Vec<_>) =
             versions.into_iter().partition(|version| version.number < retired_below);
         if versions.is_empty() {
             versions.push(retired.pop().unwrap_or_else(|| Arc::new(LayoutVersion::empty())));
         }
-        let versions: Vec<Unfolded> = versions.into_iter().map(unfold).collect();
-        let live = Live::of(&versions, &progress, retired_below);
+        let versions: Vec<ExpandedVersion> = versions.into_iter().map(expand).collect();
+        let live = LiveVersions::of(&versions, &progress, retired_below);
         let unchanged = before.filter(|before| before.live.has_same_routes(&live));
-        let sets = unchanged.map_or_else(|| Arc::new(Sets::of(&live)), |before| Arc::clone(&before.sets));
+        let sets =
+            unchanged.map_or_else(|| Arc::new(ReplicaSets::of(&live)), |before| Arc::clone(&before.sets));
         Layout { shared: Arc::new(Routes { live, progress, sets }) }
     }
 
@@ -168,7 +169,7 @@ impl Layout {
             return Vec::new();
         }
         let live = &self.shared.live;
-        let other = |(index, version): (usize, &Unfolded)| {
+        let other = |(index, version): (usize, &ExpandedVersion)| {
             let set = ReplicaSet::new(version.replicas(shard), version.version.parameters.consistency);
             let read_quorum = if live.is_complete(index) { set.read_quorum } else { 0 };
             let is_other = !set.nodes.is_empty() && set != *self.read_set(shard);
@@ -260,7 +261,7 @@ impl Layout {
     /// The version that replicas may now be compared for: the newest one that every node with a role has acked. `None`
     /// while only one version is live, or while writes by older versions may be in flight.
     pub fn sync_version(&self) -> Option<u64> {
-        let Live { acked, .. } = self.shared.live;
+        let LiveVersions { acked, .. } = self.shared.live;
         (acked > self.oldest_live()).then_some(acked)
     }
 
@@ -310,16 +311,16 @@ impl Layout {
         self.shared.live.versions.iter().any(|live| live.version.roles.contains_key(&node))
     }
 
-    /// The tracker that `node` may report while its requests use the older layouts in `held`. Empty before the second
+    /// The tracker that `node` may report while its requests use the older layouts in `in_use`. Empty before the second
     /// version, as no change waits for it.
-    pub fn own_tracker(&self, node: NodeId, held: LayoutsInUse) -> Tracker {
+    pub fn own_tracker(&self, node: NodeId, in_use: LayoutsInUse) -> Tracker {
         let newest = self.version().number;
         if newest <= 1 || !self.has_role(node) {
             return Tracker::default();
         }
         let acked =
-            if is_on(Mutation::LayoutAckBeforeOlderWritesEnded) { newest } else { newest.min(held.newest) };
-        let released = self.shared.live.reads_by().min(held.reads_by);
+            if is_on(Mutation::LayoutAckBeforeOlderWritesEnded) { newest } else { newest.min(in_use.newest) };
+        let released = self.shared.live.reads_by().min(in_use.reads_by);
         Tracker { acked, released, retired: self.oldest_live(), synced: BTreeMap::new() }
     }
 
@@ -329,24 +330,24 @@ impl Layout {
         LayoutUse { shared, newest: self.version().number, reads_by: self.shared.live.reads_by() }
     }
 
-    fn newest(&self) -> &Unfolded {
+    fn newest(&self) -> &ExpandedVersion {
         let versions = &self.shared.live.versions;
         &versions[versions.len() - 1]
     }
 }
 
-impl Sets {
-    fn of(live: &Live) -> Sets {
+impl ReplicaSets {
+    fn of(live: &LiveVersions) -> ReplicaSets {
         let writes = ShardIndex::all().map(|shard| sets_of(live, shard)).collect();
         let read_set = |shard: ShardIndex| {
             let version = &live.versions[live.read_by];
             ReplicaSet::new(version.replicas(shard), version.version.parameters.consistency)
         };
-        Sets { writes, reads: ShardIndex::all().map(read_set).collect() }
+        ReplicaSets { writes, reads: ShardIndex::all().map(read_set).collect() }
     }
 }
 
-fn sets_of(live: &Live, shard: ShardIndex) -> Box<[ReplicaSet]> {
+fn sets_of(live: &LiveVersions, shard: ShardIndex) -> Box<[ReplicaSet]> {
     let sets = live.versions.iter().map(|live| (live.replicas(shard), live.version.parameters.consistency));
     let sets = sets.filter(|(nodes, _)| !nodes.is_empty());
     let mut sets: Vec<_> = sets.map(|(nodes, consistency)| ReplicaSet::new(nodes, consistency)).collect();

@@ -169,7 +169,7 @@ impl Actor for MembershipActor {
     type Context = Context<Self>;
 
     fn started(&mut self, context: &mut Context<Self>) {
-        self.introduce(context);
+        self.sync_links(context);
     }
 }
 
@@ -178,7 +178,7 @@ impl StreamHandler<Event> for MembershipActor {
         let leaves = event == Event::Leave;
         self.run(event, context);
         if self.has_missed_links.swap(false, Ordering::AcqRel) {
-            self.introduce(context);
+            self.sync_links(context);
         }
         if leaves {
             context.stop();
@@ -188,7 +188,7 @@ impl StreamHandler<Event> for MembershipActor {
 
 impl MembershipActor {
     /// Reports the state of every link to the core. Peers that are already members simply answer again.
-    fn introduce(&mut self, context: &mut Context<Self>) {
+    fn sync_links(&mut self, context: &mut Context<Self>) {
         for (peer, link) in self.peers.links().iter() {
             self.run(if link.is_up { Event::LinkUp(*peer) } else { Event::LinkDown(*peer) }, context);
         }

@@ -1,10 +1,10 @@
 use super::about::About;
-use super::draws::Draws;
 use super::identity::{AdvertisedAddr, MemberId};
 use super::members::{Member, MemberState, Members};
 use super::message::Message;
-use super::pace;
+use super::rng::SeededRng;
 use super::timers::Timers;
+use super::timing;
 use crate::clock::WallMs;
 use crate::ids::NodeId;
 use crate::limits::MEMBERS_MAX;
@@ -18,11 +18,11 @@ const CLOCK_STEP_MS: u64 = 500;
 
 /// Changes within this interval are published together. When a thousand nodes start at once, a new table for each
 /// update would take most of a node's time.
-const SHOWN_EVERY: Duration = Duration::from_millis(20);
+const PUBLISH_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How often this node announces itself to linked peers that it does not consider up. The first announcement may be
 /// lost, and foca does not repeat it for a node that knows no live member.
-const INTRODUCED_EVERY: Duration = Duration::from_secs(10);
+const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The time of an event.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -101,7 +101,7 @@ pub enum Dropped {
     TooManyMembers,
 }
 
-type Protocol = Foca<MemberId, PostcardCodec, Draws, NoCustomBroadcast>;
+type Protocol = Foca<MemberId, PostcardCodec, SeededRng, NoCustomBroadcast>;
 
 /// One node's view of which nodes are up.
 pub struct MembershipCore {
@@ -117,18 +117,18 @@ pub struct MembershipCore {
     /// Whether a peer's clock offset or description changed since `members` was built.
     is_stale: bool,
     /// The earliest time at which `members` is rebuilt.
-    show_at: Duration,
+    publish_at: Duration,
     wake_at: Option<Duration>,
-    introduce_at: Duration,
+    announce_at: Duration,
     /// When this node last resumed after a pause.
-    woke: Duration,
+    resumed_at: Duration,
 }
 
 impl MembershipCore {
     /// Creates a node that knows no members yet. The same seed gives the same choices.
     pub fn new(own: MemberId, about: About, seed: u64) -> MembershipCore {
         MembershipCore {
-            foca: Foca::new(own, pace::config(), Draws::new(seed), PostcardCodec),
+            foca: Foca::new(own, timing::config(), SeededRng::new(seed), PostcardCodec),
             about,
             timers: Timers::default(),
             linked: BTreeSet::new(),
@@ -137,10 +137,10 @@ impl MembershipCore {
             members: Arc::default(),
             fingerprint: 0,
             is_stale: false,
-            show_at: Duration::ZERO,
+            publish_at: Duration::ZERO,
             wake_at: None,
-            introduce_at: INTRODUCED_EVERY,
-            woke: Duration::ZERO,
+            announce_at: ANNOUNCE_INTERVAL,
+            resumed_at: Duration::ZERO,
         }
     }
 
@@ -157,20 +157,21 @@ impl MembershipCore {
     /// Handles one event and returns the effects to run.
     pub fn step(&mut self, now: Now, event: Event) -> Vec<Effect> {
         let abandoned = if event == Event::Tick { self.abandoned_suspects(now) } else { Vec::new() };
-        let mut outbox = Outbox { now, timers: &mut self.timers, effects: Vec::new(), has_rejoined: false };
+        let mut runtime =
+            FocaRuntime { now, timers: &mut self.timers, effects: Vec::new(), has_rejoined: false };
         let outcome = match event {
             Event::LinkUp(peer) => {
                 self.linked.insert(peer);
-                outbox.effects.push(Effect::Tell { to: peer, message: Message::About(self.about.clone()) });
-                self.foca.announce(MemberId::any(peer), &mut outbox)
+                runtime.effects.push(Effect::Tell { to: peer, message: Message::About(self.about.clone()) });
+                self.foca.announce(MemberId::any(peer), &mut runtime)
             }
             Event::LinkDown(peer) => {
                 self.linked.remove(&peer);
                 Ok(())
             }
-            Event::Gossip { from, wall_ms, packet } => match unfit(&self.members, from, &packet) {
+            Event::Gossip { from, wall_ms, packet } => match drop_reason(&self.members, from, &packet) {
                 Some(why) => {
-                    outbox.effects.push(Effect::Dropped { from, why });
+                    runtime.effects.push(Effect::Dropped { from, why });
                     Ok(())
                 }
                 None => {
@@ -178,9 +179,9 @@ impl MembershipCore {
                     let ahead_ms = ahead_ms.unwrap_or(i64::MAX);
                     let before = self.clocks_ahead_ms.insert(from, ahead_ms);
                     self.is_stale |= before.map(clock_steps) != Some(clock_steps(ahead_ms));
-                    let outcome = self.foca.handle_data(&packet, &mut outbox);
+                    let outcome = self.foca.handle_data(&packet, &mut runtime);
                     if outcome.is_err() {
-                        outbox.effects.push(Effect::Dropped { from, why: Dropped::Malformed });
+                        runtime.effects.push(Effect::Dropped { from, why: Dropped::Malformed });
                     }
                     outcome
                 }
@@ -192,28 +193,28 @@ impl MembershipCore {
             }
             Event::Tick => {
                 self.wake_at = None;
-                for timer in outbox.timers.due(now.monotone) {
+                for timer in runtime.timers.due(now.monotone) {
                     // A timer that fails does not affect the others.
-                    let _ = self.foca.handle_timer(timer, &mut outbox);
+                    let _ = self.foca.handle_timer(timer, &mut runtime);
                 }
-                self.foca.apply_many(abandoned.into_iter(), true, &mut outbox)
+                self.foca.apply_many(abandoned.into_iter(), true, &mut runtime)
             }
             Event::Moved(addr) => {
                 let moved = MemberId { addr, ..self.foca.identity().renewed() };
-                self.foca.change_identity(moved, &mut outbox)
+                self.foca.change_identity(moved, &mut runtime)
             }
-            Event::Leave => self.foca.leave_cluster(&mut outbox),
+            Event::Leave => self.foca.leave_cluster(&mut runtime),
         };
         // Except for unreadable packets, foca recovers from its errors by itself: a late probe starts again.
         drop(outcome);
-        let is_time = now.monotone >= self.introduce_at;
+        let is_time = now.monotone >= self.announce_at;
         if is_time {
-            self.introduce_at = now.monotone + INTRODUCED_EVERY;
+            self.announce_at = now.monotone + ANNOUNCE_INTERVAL;
         }
-        if is_time || outbox.has_rejoined {
-            Self::introduce(&mut self.foca, &self.linked, &mut outbox);
+        if is_time || runtime.has_rejoined {
+            Self::announce_to_linked(&mut self.foca, &self.linked, &mut runtime);
         }
-        let effects = outbox.effects;
+        let effects = runtime.effects;
         self.finish(now, effects)
     }
 
@@ -221,13 +222,13 @@ impl MembershipCore {
     /// for its refutation. If that node stops or renews its identity, the others would suspect forever a member that
     /// never learned of the suspicion. A live member that is declared down rejoins.
     fn abandoned_suspects(&mut self, now: Now) -> Vec<foca::Member<MemberId>> {
-        if self.timers.slept(now.monotone).is_some() {
-            self.woke = now.monotone;
+        if self.timers.pause(now.monotone).is_some() {
+            self.resumed_at = now.monotone;
         }
         let is_abandoned = |node: NodeId| {
             let member = self.members.get(node).filter(|member| member.state == MemberState::Suspected);
             member.is_some_and(|member| {
-                now.monotone.saturating_sub(member.since.max(self.woke)) >= pace::SUSPICION_OF_OTHERS
+                now.monotone.saturating_sub(member.since.max(self.resumed_at)) >= timing::SUSPICION_OF_OTHERS
             })
         };
         let suspects = self.foca.iter_membership_state().filter(|known| known.state() == State::Suspect);
@@ -238,24 +239,24 @@ impl MembershipCore {
     }
 
     /// Announces this node to every linked peer that it does not consider up, as each may have declared the other down.
-    fn introduce(foca: &mut Protocol, linked: &BTreeSet<NodeId>, outbox: &mut Outbox<'_>) {
+    fn announce_to_linked(foca: &mut Protocol, linked: &BTreeSet<NodeId>, runtime: &mut FocaRuntime<'_>) {
         let active: BTreeSet<NodeId> = foca.iter_members().map(|member| member.id().node).collect();
         for peer in linked.difference(&active) {
             // An identity without an address fits into any packet.
-            let _ = foca.announce(MemberId::any(*peer), &mut *outbox);
+            let _ = foca.announce(MemberId::any(*peer), &mut *runtime);
         }
     }
 
     fn finish(&mut self, now: Now, mut effects: Vec<Effect>) -> Vec<Effect> {
         let mut wake_at = self.timers.next();
         if !self.linked.is_empty() {
-            wake_at = Some(wake_at.map_or(self.introduce_at, |at| at.min(self.introduce_at)));
+            wake_at = Some(wake_at.map_or(self.announce_at, |at| at.min(self.announce_at)));
         }
-        if now.monotone >= self.show_at {
-            self.show_at = now.monotone + SHOWN_EVERY;
+        if now.monotone >= self.publish_at {
+            self.publish_at = now.monotone + PUBLISH_INTERVAL;
             effects.extend(self.refreshed(now).map(Effect::Changed));
         } else {
-            wake_at = Some(wake_at.map_or(self.show_at, |at| at.min(self.show_at)));
+            wake_at = Some(wake_at.map_or(self.publish_at, |at| at.min(self.publish_at)));
         }
         if wake_at != self.wake_at {
             self.wake_at = wake_at;
@@ -317,7 +318,7 @@ impl std::fmt::Debug for MembershipCore {
 }
 
 /// The reason to drop a packet, if there is one.
-fn unfit(members: &Members, from: NodeId, packet: &[u8]) -> Option<Dropped> {
+fn drop_reason(members: &Members, from: NodeId, packet: &[u8]) -> Option<Dropped> {
     match postcard::take_from_bytes::<Header<MemberId>>(packet) {
         Err(_) => Some(Dropped::Malformed),
         Ok((header, _)) if header.src.node != from => Some(Dropped::AnotherSender),
@@ -342,7 +343,7 @@ fn state_of(state: State) -> MemberState {
 }
 
 /// Collects foca's messages and timers.
-struct Outbox<'c> {
+struct FocaRuntime<'c> {
     now: Now,
     timers: &'c mut Timers,
     effects: Vec<Effect>,
@@ -350,7 +351,7 @@ struct Outbox<'c> {
     has_rejoined: bool,
 }
 
-impl Runtime<MemberId> for Outbox<'_> {
+impl Runtime<MemberId> for FocaRuntime<'_> {
     fn notify(&mut self, notification: Notification<'_, MemberId>) {
         // The members are read from foca as a whole, because notifications omit suspicions.
         self.has_rejoined |= matches!(notification, Notification::Rejoin(_));

@@ -17,12 +17,12 @@
 mod about;
 mod actor;
 mod core;
-mod draws;
 mod identity;
 mod members;
 mod message;
-mod pace;
+mod rng;
 mod timers;
+mod timing;
 
 #[cfg(test)]
 mod tests;

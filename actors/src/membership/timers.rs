@@ -3,7 +3,7 @@ use foca::Timer;
 use std::time::Duration;
 
 /// A timer that is this late means that the process was paused: stopped, suspended, or starved of CPU.
-const ASLEEP: Duration = Duration::from_secs(2);
+const PAUSE_MIN: Duration = Duration::from_secs(2);
 
 /// The timers that foca has set, the earliest last.
 #[derive(Debug, Default)]
@@ -25,13 +25,13 @@ impl Timers {
     /// Takes the timers that are due. After a pause, suspicion timers are extended by its length, because this node
     /// could not receive refutations.
     pub(super) fn due(&mut self, now: Duration) -> Vec<Timer<MemberId>> {
-        if let Some(slept) = self.slept(now) {
+        if let Some(pause) = self.pause(now) {
             let (suspicions, others) = std::mem::take(&mut self.waiting)
                 .into_iter()
                 .partition(|(_, timer)| matches!(timer, Timer::ChangeSuspectToDown { .. }));
             self.waiting = others;
             for (due, timer) in suspicions {
-                self.insert(due.saturating_add(slept), timer);
+                self.insert(due.saturating_add(pause), timer);
             }
         }
         let first_due = self.waiting.partition_point(|(due, _)| *due > now);
@@ -39,8 +39,8 @@ impl Timers {
     }
 
     /// The length of the pause, if the next timer is so late that the process must have been paused.
-    pub(super) fn slept(&self, now: Duration) -> Option<Duration> {
-        self.next().map(|due| now.saturating_sub(due)).filter(|late| *late >= ASLEEP)
+    pub(super) fn pause(&self, now: Duration) -> Option<Duration> {
+        self.next().map(|due| now.saturating_sub(due)).filter(|late| *late >= PAUSE_MIN)
     }
 
     /// When the next timer is due.

@@ -6,7 +6,7 @@
 
 use super::frame::{self, Frame, FrameError, Head};
 use super::hello::Goodbye;
-use super::outbox::{Made, Outgoing};
+use super::outbox::{Encoded, OutgoingMessage};
 use super::pending::Pending;
 use super::round_trip::RoundTrip;
 use super::{Environment, NodeCondition, NotSent, Refusal, RequestError, Subsystem, UnknownOutcome};
@@ -24,14 +24,14 @@ const HEAD_BYTES_MAX: usize = 64;
 /// The action that a frame causes. `A` is the recipient of a request's outcome.
 #[derive(PartialEq, Eq, Debug)]
 pub(crate) enum Effect<A> {
-    /// Serve a request, then call [`Connection::served`] with its size. The peer waits at most `deadline`.
+    /// Serve a request, then call [`LinkProtocol::served`] with its size. The peer waits at most `deadline`.
     Serve { id: u64, subsystem: Subsystem, body: Bytes, deadline: Duration },
     /// Deliver a one-way message.
-    Told { subsystem: Subsystem, body: Bytes },
+    Tell { subsystem: Subsystem, body: Bytes },
     /// Deliver the outcome of a request.
-    Ended { asker: A, outcome: Result<Bytes, RequestError> },
+    Ended { recipient: A, outcome: Result<Bytes, RequestError> },
     /// Send this back.
-    Reply(Outgoing<A>),
+    Reply(OutgoingMessage<A>),
     /// Answer the ping with the same number, compare cluster ids, and record the peer's stores.
     Pinged {
         sent_us: u64,
@@ -58,13 +58,13 @@ pub(crate) enum LinkError {
     #[error("a message of more than {MESSAGE_BYTES_MAX} bytes")]
     MessageTooLong,
     /// A frame that is not allowed after the handshake.
-    #[error("a frame out of place")]
+    #[error("an unexpected frame")]
     OutOfPlace,
     /// The peer closed the link with a reason.
     #[error("{0}")]
     Goodbye(Goodbye),
     /// The peer was silent for too long, or answered no ping.
-    #[error("the peer was silent, or did not hear, for {LINK_SILENCE_MS_MAX} ms")]
+    #[error("the peer was silent, or answered no ping, for {LINK_SILENCE_MS_MAX} ms")]
     Silent,
 }
 
@@ -78,10 +78,10 @@ pub(crate) struct Due<A> {
 }
 
 /// The protocol state of one link.
-pub(crate) struct Connection<A> {
+pub(crate) struct LinkProtocol<A> {
     version: u8,
     opened: Instant,
-    heard: Instant,
+    last_received: Instant,
     pinged: Option<Instant>,
     /// When the oldest unanswered ping was sent.
     unanswered: Option<Instant>,
@@ -94,13 +94,13 @@ pub(crate) struct Connection<A> {
     served_bytes: [usize; 2],
 }
 
-impl<A> Connection<A> {
+impl<A> LinkProtocol<A> {
     /// A link on which both sides have agreed on the wire version `version`.
-    pub(crate) fn new(now: Instant, version: u8) -> Connection<A> {
-        Connection {
+    pub(crate) fn new(now: Instant, version: u8) -> LinkProtocol<A> {
+        LinkProtocol {
             version,
             opened: now,
-            heard: now,
+            last_received: now,
             pinged: None,
             unanswered: None,
             pending: Pending::new(),
@@ -133,7 +133,7 @@ impl<A> Connection<A> {
         frame: Frame<'_>,
         answer_bytes: usize,
     ) -> Result<Option<Effect<A>>, LinkError> {
-        self.heard = now;
+        self.last_received = now;
         if frame.version != self.version {
             return Err(LinkError::Version(frame.version));
         }
@@ -154,8 +154,8 @@ impl<A> Connection<A> {
 
     /// Handles a frame of a kind that this version does not know.
     pub(crate) fn receive_unknown(&mut self, now: Instant, kind: u8) -> Effect<A> {
-        self.heard = now;
-        Effect::Reply(Outgoing::Link(Head::NotUnderstood { kind }))
+        self.last_received = now;
+        Effect::Reply(OutgoingMessage::Link(Head::NotUnderstood { kind }))
     }
 
     fn message(
@@ -175,7 +175,7 @@ impl<A> Connection<A> {
             Head::Refused { id, refusal } => Ok(self.ended(now, id, Err(refusal.into()))),
             Head::Tell { subsystem } => {
                 Ok(Subsystem::from_number(subsystem)
-                    .map(|subsystem| Effect::Told { subsystem, body: body() }))
+                    .map(|subsystem| Effect::Tell { subsystem, body: body() }))
             }
             Head::Ping { sent_us, cluster, mut environments, mut condition } => {
                 environments.truncate(PEER_ENVIRONMENTS_MAX);
@@ -202,7 +202,7 @@ impl<A> Connection<A> {
         body: Bytes,
         answer_bytes: usize,
     ) -> Effect<A> {
-        let refuse = |refusal| Effect::Reply(Outgoing::Answer { id, answer: Err(refusal) });
+        let refuse = |refusal| Effect::Reply(OutgoingMessage::Answer { id, answer: Err(refusal) });
         // A refusal also counts, until it is encoded like any answer.
         self.served += 1;
         let held_bytes = &mut self.served_bytes[usize::from(body.len() > PIECE_BYTES_MAX)];
@@ -224,23 +224,24 @@ impl<A> Connection<A> {
     }
 
     /// Records that queued messages were encoded as frames.
-    pub(crate) fn made(&mut self, made: &Made<A>) {
-        self.served -= made.answers;
+    pub(crate) fn record_encoded(&mut self, encoded: &Encoded<A>) {
+        self.served -= encoded.answers;
     }
 
     fn ended(&mut self, now: Instant, id: u64, outcome: Result<Bytes, RequestError>) -> Option<Effect<A>> {
-        let (asker, time) = self.pending.answered(now, id)?;
+        let (recipient, time) = self.pending.answered(now, id)?;
         if outcome.is_ok() {
             self.round_trip.answer(time);
         }
-        Some(Effect::Ended { asker, outcome })
+        Some(Effect::Ended { recipient, outcome })
     }
 
     /// Returns the work that is due, or an error if the link timed out.
     pub(crate) fn tick(&mut self, now: Instant) -> Result<Due<A>, LinkError> {
         let since = |moment| now.saturating_duration_since(moment);
         // A peer that receives nothing keeps sending for a while, so unanswered pings count as silence.
-        let quiet_since = self.unanswered.map_or(self.heard, |unanswered| unanswered.min(self.heard));
+        let quiet_since =
+            self.unanswered.map_or(self.last_received, |unanswered| unanswered.min(self.last_received));
         if since(quiet_since) >= Duration::from_millis(LINK_SILENCE_MS_MAX) {
             return Err(LinkError::Silent);
         }
@@ -259,7 +260,7 @@ impl<A> Connection<A> {
 
     /// Closes the link. Returns the recipients of all pending requests, and the error for them.
     pub(crate) fn close(self) -> (impl Iterator<Item = A>, RequestError) {
-        (self.pending.into_askers(), UnknownOutcome::LinkLost.into())
+        (self.pending.into_recipients(), UnknownOutcome::LinkLost.into())
     }
 
     fn micros(&self, now: Instant) -> u64 {

@@ -1,6 +1,6 @@
-use super::connection::Connection;
+use super::connection::LinkProtocol;
 use super::frame::{self, Frame, Head, Read};
-use super::hello::{Gate, RpcSecret, Side};
+use super::hello::{ConnectionSide, HelloCheck, RpcSecret};
 use crate::clock;
 use crate::ids::NodeId;
 use std::time::Duration;
@@ -11,9 +11,9 @@ use std::time::Duration;
 /// If the decoder reports a frame that is longer than its input.
 pub fn feed_peer_bytes(mut bytes: &[u8]) {
     let now = clock::monotonic_now();
-    let mut connection = Connection::new(now, 1);
+    let mut connection = LinkProtocol::new(now, 1);
     // Pending requests for answers to refer to.
-    (0..3).for_each(|asker| _ = connection.pending().ask(now, now + Duration::from_secs(1), asker));
+    (0..3).for_each(|recipient| _ = connection.pending().ask(now, now + Duration::from_secs(1), recipient));
     while let Ok(read) = frame::read(bytes) {
         let taken_bytes = match read {
             Read::Incomplete => return,
@@ -37,6 +37,7 @@ pub fn feed_peer_bytes(mut bytes: &[u8]) {
 pub fn admits_first_bytes(bytes: &[u8]) -> bool {
     let Ok(Read::Frame(Frame { head: Head::Hello(hello), .. })) = frame::read(bytes) else { return false };
     let secret = RpcSecret::new([1; 32]).with_previous(Some([2; 32]));
-    let gate = Gate { own: NodeId([3; 32]), run: 1, secret: &secret, cluster: None, session: [4; 32] };
-    gate.admit(NodeId([5; 32]), Side::Dialer, &hello).is_ok()
+    let hello_check =
+        HelloCheck { own: NodeId([3; 32]), run: 1, secret: &secret, cluster: None, session: [4; 32] };
+    hello_check.admit(NodeId([5; 32]), ConnectionSide::Dialer, &hello).is_ok()
 }

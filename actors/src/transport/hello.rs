@@ -63,10 +63,10 @@ pub enum Goodbye {
     )]
     OtherCluster,
     /// The nodes have no wire version in common.
-    #[error("the nodes speak no common version: upgrade the older one")]
+    #[error("the nodes have no protocol version in common: upgrade the older one")]
     OtherVersion,
     /// The node was removed from the cluster.
-    #[error("the node was removed from the cluster: `node connect` takes it in again")]
+    #[error("the node was removed from the cluster: `node connect` readmits it")]
     Removed,
     /// The node has connected to itself.
     #[error("the address is the node's own")]
@@ -81,7 +81,7 @@ pub enum Goodbye {
 
 /// One end of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Side {
+pub(crate) enum ConnectionSide {
     /// The side that connected.
     Dialer,
     /// The side that accepted.
@@ -108,17 +108,17 @@ impl RpcSecret {
     }
 
     /// The proof of `side` for the TLS session that exports `session`.
-    pub(crate) fn prove(&self, side: Side, session: &[u8; 32]) -> [u8; 32] {
+    pub(crate) fn prove(&self, side: ConnectionSide, session: &[u8; 32]) -> [u8; 32] {
         mac(&self.current, side, session).finalize().into_bytes().into()
     }
 
     /// The same under the previous secret.
-    pub(crate) fn prove_previous(&self, side: Side, session: &[u8; 32]) -> Option<[u8; 32]> {
+    pub(crate) fn prove_previous(&self, side: ConnectionSide, session: &[u8; 32]) -> Option<[u8; 32]> {
         self.previous.map(|previous| RpcSecret::new(previous).prove(side, session))
     }
 
     /// Whether the hello of `side` proves one of the secrets. Takes the same time for every wrong proof.
-    pub(crate) fn is_proven(&self, side: Side, session: &[u8; 32], hello: &Hello) -> bool {
+    pub(crate) fn is_proven(&self, side: ConnectionSide, session: &[u8; 32], hello: &Hello) -> bool {
         [self.current].iter().chain(&self.previous).any(|secret| {
             let is_right = |proof: &[u8; 32]| mac(secret, side, session).verify_slice(proof).is_ok();
             is_right(&hello.proof) || hello.previous_proof.as_ref().is_some_and(is_right)
@@ -126,22 +126,22 @@ impl RpcSecret {
     }
 }
 
-fn mac(secret: &[u8; 32], side: Side, session: &[u8; 32]) -> Hmac<Sha256> {
+fn mac(secret: &[u8; 32], side: ConnectionSide, session: &[u8; 32]) -> Hmac<Sha256> {
     // An HMAC takes keys of every length.
     let mut mac = match Hmac::<Sha256>::new_from_slice(secret) {
         Ok(mac) => mac,
         Err(impossible) => unreachable!("{impossible}"),
     };
     mac.update(match side {
-        Side::Dialer => b"troupe rpc dialer",
-        Side::Listener => b"troupe rpc listener",
+        ConnectionSide::Dialer => b"troupe rpc dialer",
+        ConnectionSide::Listener => b"troupe rpc listener",
     });
     mac.update(session);
     mac
 }
 
 /// The local facts against which a peer's hello is checked.
-pub(crate) struct Gate<'a> {
+pub(crate) struct HelloCheck<'a> {
     /// This node.
     pub(crate) own: NodeId,
     /// The id of its process.
@@ -154,9 +154,9 @@ pub(crate) struct Gate<'a> {
     pub(crate) session: [u8; 32],
 }
 
-impl Gate<'_> {
+impl HelloCheck<'_> {
     /// Checks the hello that `peer` sent from `side`, and returns the wire version to use.
-    pub(crate) fn admit(&self, peer: NodeId, side: Side, hello: &Hello) -> Result<u8, Goodbye> {
+    pub(crate) fn admit(&self, peer: NodeId, side: ConnectionSide, hello: &Hello) -> Result<u8, Goodbye> {
         if !self.secret.is_proven(side, &self.session, hello) {
             return Err(Goodbye::WrongSecret);
         }

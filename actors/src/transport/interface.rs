@@ -30,7 +30,7 @@ pub enum NotSent {
     #[error("there is no link to the peer")]
     NoLink,
     /// The link's queue is at its message or byte limit.
-    #[error("too much waits for the link")]
+    #[error("the link's send queue is full")]
     QueueFull,
     /// The body is longer than [`crate::limits::MESSAGE_BYTES_MAX`].
     #[error("the message is too long")]
@@ -84,9 +84,9 @@ pub trait Transport: Send + Sync + 'static {
         body: Bytes,
         deadline: Duration,
     ) -> BoxFuture<'static, Result<Bytes, RequestError>> {
-        let (asker, outcome) = oneshot::channel();
+        let (recipient, outcome) = oneshot::channel();
         // The caller may have stopped waiting.
-        let on_outcome = Box::new(|outcome| _ = asker.send(outcome));
+        let on_outcome = Box::new(|outcome| _ = recipient.send(outcome));
         if let Err(why) = self.ask(to, link, subsystem, body, deadline, on_outcome) {
             return ready(Err(why.into())).boxed();
         }

@@ -21,7 +21,7 @@ use tokio::sync::Notify;
 /// The nodes and the paths between them. Clones share the same network.
 #[derive(Clone)]
 pub struct MemoryNetwork {
-    inner: Arc<Mutex<Inner>>,
+    inner: Arc<Mutex<NetworkState>>,
     runtime: Handle,
 }
 
@@ -32,12 +32,12 @@ pub struct MemoryNode {
 }
 
 #[derive(Default)]
-struct Inner {
-    nodes: BTreeMap<NodeId, Endpoint>,
+struct NetworkState {
+    nodes: BTreeMap<NodeId, MemoryEndpoint>,
     /// By sender and receiver. A path without an entry delivers at once.
-    ways: BTreeMap<(NodeId, NodeId), Way>,
+    paths: BTreeMap<(NodeId, NodeId), PathFaults>,
     /// Keyed with the smaller id first. A pair without an entry is up.
-    pairs: BTreeMap<(NodeId, NodeId), Pair>,
+    pairs: BTreeMap<(NodeId, NodeId), PairState>,
     traffic: MemoryTraffic,
 }
 
@@ -50,21 +50,21 @@ pub struct MemoryTraffic {
     pub bytes: u64,
 }
 
-struct Endpoint {
+struct MemoryEndpoint {
     services: Services,
     boot: u64,
     environments: Vec<Environment>,
 }
 
 #[derive(Clone, Copy, Default)]
-struct Way {
+struct PathFaults {
     loses_all: bool,
     loses_next: usize,
     delay: Duration,
 }
 
 #[derive(Default)]
-struct Pair {
+struct PairState {
     is_severed: bool,
     /// Notified whenever the link goes down, which fails its pending requests. A `watch` channel would wake them in random order.
     went_down: Arc<Notify>,
@@ -88,7 +88,7 @@ impl MemoryNetwork {
     pub fn start(&self, id: NodeId, boot: u64, services: Services) {
         self.stop(id);
         let mut inner = self.lock();
-        inner.nodes.insert(id, Endpoint { services, boot, environments: Vec::new() });
+        inner.nodes.insert(id, MemoryEndpoint { services, boot, environments: Vec::new() });
         let up = inner.linked_with(id);
         drop(inner);
         up.iter().for_each(|end| end.services.link(end.peer, true));
@@ -117,18 +117,18 @@ impl MemoryNetwork {
 
     /// Loses everything that `from` sends to `to` from now on; the link stays up.
     pub fn lose(&self, from: NodeId, to: NodeId) {
-        self.lock().way(from, to).loses_all = true;
+        self.lock().path(from, to).loses_all = true;
     }
 
     /// Loses the next `count` messages from `from` to `to`: requests, answers and tells.
     pub fn lose_next(&self, from: NodeId, to: NodeId, count: usize) {
-        self.lock().way(from, to).loses_next = count;
+        self.lock().path(from, to).loses_next = count;
     }
 
     /// Delays everything that `from` sends to `to` from now on. Later messages may overtake earlier ones when the delay is
     /// shortened.
     pub fn delay(&self, from: NodeId, to: NodeId, delay: Duration) {
-        self.lock().way(from, to).delay = delay;
+        self.lock().path(from, to).delay = delay;
     }
 
     /// Drops everything between two nodes in both directions. The link stays up, like a real one before its timeout.
@@ -153,8 +153,8 @@ impl MemoryNetwork {
     /// Removes all faults between two nodes, and restores their link if it was severed.
     pub fn heal(&self, a: NodeId, b: NodeId) {
         let mut inner = self.lock();
-        *inner.way(a, b) = Way::default();
-        *inner.way(b, a) = Way::default();
+        *inner.path(a, b) = PathFaults::default();
+        *inner.path(b, a) = PathFaults::default();
         let was_severed = std::mem::replace(&mut inner.pair(a, b).is_severed, false);
         let both = if was_severed { inner.ends(a, b) } else { Vec::new() };
         drop(inner);
@@ -166,25 +166,25 @@ impl MemoryNetwork {
         self.lock().traffic
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+    fn lock(&self) -> MutexGuard<'_, NetworkState> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Waits for the path's delay and counts the traffic. Returns `None` if the message is lost.
     async fn travel(&self, from: NodeId, to: NodeId, bytes: usize) -> Option<()> {
-        let way = {
+        let path = {
             let mut inner = self.lock();
             inner.traffic.messages += 1;
             inner.traffic.bytes += bytes as u64;
-            *inner.way(from, to)
+            *inner.path(from, to)
         };
-        if !way.delay.is_zero() {
-            tokio::time::sleep(way.delay).await;
+        if !path.delay.is_zero() {
+            tokio::time::sleep(path.delay).await;
         }
         let mut inner = self.lock();
-        let way = inner.way(from, to);
-        let is_lost = way.loses_all || way.loses_next > 0;
-        way.loses_next = way.loses_next.saturating_sub(1);
+        let path = inner.path(from, to);
+        let is_lost = path.loses_all || path.loses_next > 0;
+        path.loses_next = path.loses_next.saturating_sub(1);
         (!is_lost).then_some(())
     }
 
@@ -193,7 +193,13 @@ impl MemoryNetwork {
     }
 
     /// Delivers a request and returns its answer.
-    async fn deliver(&self, from: NodeId, to: NodeId, subsystem: Subsystem, body: Bytes) -> Option<Answer> {
+    async fn deliver(
+        &self,
+        from: NodeId,
+        to: NodeId,
+        subsystem: Subsystem,
+        body: Bytes,
+    ) -> Option<DeliveryResult> {
         self.travel(from, to, body.len()).await?;
         let services = self.services(to)?;
         let answer = match services.get(from, subsystem) {
@@ -211,21 +217,21 @@ impl Default for MemoryNetwork {
     }
 }
 
-type Answer = Result<Bytes, Refusal>;
+type DeliveryResult = Result<Bytes, Refusal>;
 
 /// One end of a link.
-struct End {
+struct LinkEndpoint {
     at: NodeId,
     services: Services,
     peer: NodeId,
 }
 
-impl Inner {
-    fn way(&mut self, from: NodeId, to: NodeId) -> &mut Way {
-        self.ways.entry((from, to)).or_default()
+impl NetworkState {
+    fn path(&mut self, from: NodeId, to: NodeId) -> &mut PathFaults {
+        self.paths.entry((from, to)).or_default()
     }
 
-    fn pair(&mut self, a: NodeId, b: NodeId) -> &mut Pair {
+    fn pair(&mut self, a: NodeId, b: NodeId) -> &mut PairState {
         self.pairs.entry((a.min(b), a.max(b))).or_default()
     }
 
@@ -235,14 +241,15 @@ impl Inner {
     }
 
     /// Both ends of a link between running nodes.
-    fn ends(&self, a: NodeId, b: NodeId) -> Vec<End> {
+    fn ends(&self, a: NodeId, b: NodeId) -> Vec<LinkEndpoint> {
         let (Some(at_a), Some(at_b)) = (self.nodes.get(&a), self.nodes.get(&b)) else { return Vec::new() };
-        let end = |at, node: &Endpoint, peer| End { at, services: node.services.clone(), peer };
+        let end =
+            |at, node: &MemoryEndpoint, peer| LinkEndpoint { at, services: node.services.clone(), peer };
         vec![end(a, at_a, b), end(b, at_b, a)]
     }
 
     /// Both ends of every link of `id` that is up.
-    fn linked_with(&self, id: NodeId) -> Vec<End> {
+    fn linked_with(&self, id: NodeId) -> Vec<LinkEndpoint> {
         let peers = self.nodes.keys().filter(|peer| self.is_up(id, **peer));
         peers.flat_map(|peer| self.ends(id, *peer)).collect()
     }

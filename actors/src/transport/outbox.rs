@@ -21,9 +21,9 @@ const MESSAGE_OVERHEAD_BYTES: usize = 128;
 
 /// A message to be sent. `A` is the recipient of a request's outcome.
 #[derive(PartialEq, Eq, Debug)]
-pub(crate) enum Outgoing<A> {
+pub(crate) enum OutgoingMessage<A> {
     /// A request, which is not sent after `until`.
-    Request { subsystem: u8, body: Bytes, until: Instant, asker: A },
+    Request { subsystem: u8, body: Bytes, until: Instant, recipient: A },
     /// An answer to a request.
     Answer { id: u64, answer: Result<Bytes, Refusal> },
     /// A message without an answer.
@@ -32,12 +32,14 @@ pub(crate) enum Outgoing<A> {
     Link(Head),
 }
 
-impl<A> Outgoing<A> {
+impl<A> OutgoingMessage<A> {
     fn body_bytes(&self) -> usize {
         match self {
-            Outgoing::Request { body, .. } | Outgoing::Answer { answer: Ok(body), .. } => body.len(),
-            Outgoing::Tell { body, .. } => body.len(),
-            Outgoing::Answer { answer: Err(_), .. } | Outgoing::Link(_) => 0,
+            OutgoingMessage::Request { body, .. } | OutgoingMessage::Answer { answer: Ok(body), .. } => {
+                body.len()
+            }
+            OutgoingMessage::Tell { body, .. } => body.len(),
+            OutgoingMessage::Answer { answer: Err(_), .. } | OutgoingMessage::Link(_) => 0,
         }
     }
 
@@ -51,7 +53,7 @@ impl<A> Outgoing<A> {
 }
 
 /// A long message that is partly encoded.
-struct Cut {
+struct PartialMessage {
     head: Vec<u8>,
     body: Bytes,
     done_bytes: usize,
@@ -61,11 +63,11 @@ struct Cut {
 
 /// The queue of one link.
 pub(crate) struct Outbox<A> {
-    short: VecDeque<Outgoing<A>>,
-    long: VecDeque<Outgoing<A>>,
-    cut: Option<Cut>,
-    short_load: Load,
-    long_load: Load,
+    short: VecDeque<OutgoingMessage<A>>,
+    long: VecDeque<OutgoingMessage<A>>,
+    partial: Option<PartialMessage>,
+    short_load: QueueLoad,
+    long_load: QueueLoad,
     answer_bytes: usize,
     refuses: Option<NotSent>,
 }
@@ -73,13 +75,13 @@ pub(crate) struct Outbox<A> {
 /// The queued volume of short or of long messages. The limits are separate, so that a long message does not block short
 /// ones.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-struct Load {
+struct QueueLoad {
     bytes: usize,
     messages: usize,
 }
 
-impl Load {
-    fn has_room_for(self, bytes: usize) -> bool {
+impl QueueLoad {
+    fn has_capacity_for(self, bytes: usize) -> bool {
         let fits = self.messages == 0 || self.bytes + bytes <= LINK_QUEUE_BYTES_MAX;
         fits && self.messages < LINK_QUEUE_MESSAGES_MAX
     }
@@ -89,14 +91,14 @@ impl Load {
         self.messages += 1;
     }
 
-    fn let_go(&mut self, bytes: usize) {
+    fn release(&mut self, bytes: usize) {
         self.bytes -= bytes;
         self.messages -= 1;
     }
 }
 
 /// The result of encoding queued messages.
-pub(crate) struct Made<A> {
+pub(crate) struct Encoded<A> {
     /// Requests that were not sent in time.
     pub(crate) late: Vec<A>,
     /// The number of answers that are fully encoded.
@@ -111,16 +113,16 @@ impl<A> Outbox<A> {
         Outbox {
             short: VecDeque::new(),
             long: VecDeque::new(),
-            cut: None,
-            short_load: Load::default(),
-            long_load: Load::default(),
+            partial: None,
+            short_load: QueueLoad::default(),
+            long_load: QueueLoad::default(),
             answer_bytes: 0,
             refuses: None,
         }
     }
 
     /// Queues a message, unless a limit refuses it.
-    pub(crate) fn push(&mut self, message: Outgoing<A>) -> Result<(), NotSent> {
+    pub(crate) fn push(&mut self, message: OutgoingMessage<A>) -> Result<(), NotSent> {
         if let Some(why) = self.refuses {
             return Err(why);
         }
@@ -128,7 +130,7 @@ impl<A> Outbox<A> {
             return Err(NotSent::TooLong);
         }
         let load = if message.is_long() { self.long_load } else { self.short_load };
-        if !load.has_room_for(message.cost_bytes()) {
+        if !load.has_capacity_for(message.cost_bytes()) {
             return Err(NotSent::QueueFull);
         }
         self.push_always(message);
@@ -137,11 +139,11 @@ impl<A> Outbox<A> {
 
     /// Queues a message that is bounded elsewhere: answers by the requests being served, pings by time. Does nothing
     /// once the link is closed.
-    pub(crate) fn push_always(&mut self, message: Outgoing<A>) {
+    pub(crate) fn push_always(&mut self, message: OutgoingMessage<A>) {
         if self.refuses.is_some() {
             return;
         }
-        if let Outgoing::Answer { .. } = message {
+        if let OutgoingMessage::Answer { .. } = message {
             self.answer_bytes += message.cost_bytes();
         }
         let (queue, load) = match message.is_long() {
@@ -164,23 +166,23 @@ impl<A> Outbox<A> {
         version: u8,
         pending: &mut Pending<A>,
         to: &mut Vec<u8>,
-    ) -> Made<A> {
-        let mut made = Made { late: Vec::new(), answers: 0, frames: 0 };
+    ) -> Encoded<A> {
+        let mut encoded = Encoded { late: Vec::new(), answers: 0, frames: 0 };
         while to.len() < LINK_WRITE_BYTES {
-            let turn_end = to.len() + PIECE_BYTES_MAX;
-            while to.len() < turn_end {
+            let round_end = to.len() + PIECE_BYTES_MAX;
+            while to.len() < round_end {
                 let Some(message) = self.short.pop_front() else { break };
-                self.short_load.let_go(message.cost_bytes());
-                if let Some((head, body)) = self.send(now, pending, message, &mut made) {
+                self.short_load.release(message.cost_bytes());
+                if let Some((head, body)) = self.send(now, pending, message, &mut encoded) {
                     frame::write(to, version, &head, &body);
-                    made.frames += 1;
+                    encoded.frames += 1;
                 }
             }
-            if !self.write_piece(now, version, pending, to, &mut made) && self.short.is_empty() {
+            if !self.write_piece(now, version, pending, to, &mut encoded) && self.short.is_empty() {
                 break;
             }
         }
-        made
+        encoded
     }
 
     /// The head and body of a message that is sent now. `None` for a request that is too late.
@@ -188,31 +190,31 @@ impl<A> Outbox<A> {
         &mut self,
         now: Instant,
         pending: &mut Pending<A>,
-        message: Outgoing<A>,
-        made: &mut Made<A>,
+        message: OutgoingMessage<A>,
+        encoded: &mut Encoded<A>,
     ) -> Option<(Head, Bytes)> {
         let cost_bytes = message.cost_bytes();
         match message {
-            Outgoing::Request { asker, until, .. } if until <= now || !pending.has_room() => {
-                made.late.push(asker);
+            OutgoingMessage::Request { recipient, until, .. } if until <= now || !pending.has_capacity() => {
+                encoded.late.push(recipient);
                 None
             }
-            Outgoing::Request { subsystem, body, until, asker } => {
+            OutgoingMessage::Request { subsystem, body, until, recipient } => {
                 let left_ms = until.duration_since(now).as_millis();
                 let deadline_ms = u32::try_from(left_ms).unwrap_or(u32::MAX);
-                let id = pending.ask(now, until, asker);
+                let id = pending.ask(now, until, recipient);
                 Some((Head::Request { id, deadline_ms, subsystem }, body))
             }
-            Outgoing::Answer { id, answer } => {
+            OutgoingMessage::Answer { id, answer } => {
                 self.answer_bytes -= cost_bytes;
-                made.answers += 1;
+                encoded.answers += 1;
                 Some(match answer {
                     Ok(body) => (Head::Answer { id }, body),
                     Err(refusal) => (Head::Refused { id, refusal }, Bytes::new()),
                 })
             }
-            Outgoing::Tell { subsystem, body } => Some((Head::Tell { subsystem }, body)),
-            Outgoing::Link(head) => Some((head, Bytes::new())),
+            OutgoingMessage::Tell { subsystem, body } => Some((Head::Tell { subsystem }, body)),
+            OutgoingMessage::Link(head) => Some((head, Bytes::new())),
         }
     }
 
@@ -223,35 +225,35 @@ impl<A> Outbox<A> {
         version: u8,
         pending: &mut Pending<A>,
         to: &mut Vec<u8>,
-        made: &mut Made<A>,
+        encoded: &mut Encoded<A>,
     ) -> bool {
-        let mut cut = match self.cut.take() {
-            Some(cut) => cut,
+        let mut partial = match self.partial.take() {
+            Some(partial) => partial,
             None => {
                 let Some(message) = self.long.pop_front() else { return false };
                 let cost_bytes = message.cost_bytes();
-                let answers_before = made.answers;
-                let Some((head, body)) = self.send(now, pending, message, made) else {
-                    self.long_load.let_go(cost_bytes);
+                let answers_before = encoded.answers;
+                let Some((head, body)) = self.send(now, pending, message, encoded) else {
+                    self.long_load.release(cost_bytes);
                     return true;
                 };
                 // An answer counts as encoded with its last piece.
-                let answers = std::mem::replace(&mut made.answers, answers_before) - answers_before;
-                Cut { head: frame::head_bytes(&head), body, done_bytes: 0, cost_bytes, answers }
+                let answers = std::mem::replace(&mut encoded.answers, answers_before) - answers_before;
+                PartialMessage { head: frame::head_bytes(&head), body, done_bytes: 0, cost_bytes, answers }
             }
         };
-        let end = cut.body.len().min(cut.done_bytes + PIECE_BYTES_MAX);
-        let is_last = end == cut.body.len();
-        let mut piece = std::mem::take(&mut cut.head);
-        piece.extend_from_slice(&cut.body[cut.done_bytes..end]);
+        let end = partial.body.len().min(partial.done_bytes + PIECE_BYTES_MAX);
+        let is_last = end == partial.body.len();
+        let mut piece = std::mem::take(&mut partial.head);
+        piece.extend_from_slice(&partial.body[partial.done_bytes..end]);
         frame::write(to, version, &Head::Piece { is_last }, &piece);
-        made.frames += 1;
-        cut.done_bytes = end;
+        encoded.frames += 1;
+        partial.done_bytes = end;
         if is_last {
-            self.long_load.let_go(cut.cost_bytes);
-            made.answers += cut.answers;
+            self.long_load.release(partial.cost_bytes);
+            encoded.answers += partial.answers;
         } else {
-            self.cut = Some(cut);
+            self.partial = Some(partial);
         }
         true
     }
@@ -263,9 +265,9 @@ impl<A> Outbox<A> {
         for (queue, load) in [short, (&mut self.long, &mut self.long_load)] {
             for _ in 0..queue.len() {
                 match queue.pop_front() {
-                    Some(Outgoing::Request { asker, until, body, .. }) if until <= now => {
-                        load.let_go(body.len() + MESSAGE_OVERHEAD_BYTES);
-                        expired.push(asker);
+                    Some(OutgoingMessage::Request { recipient, until, body, .. }) if until <= now => {
+                        load.release(body.len() + MESSAGE_OVERHEAD_BYTES);
+                        expired.push(recipient);
                     }
                     Some(message) => queue.push_back(message),
                     None => break,
@@ -279,11 +281,11 @@ impl<A> Outbox<A> {
     pub(crate) fn close(&mut self, why: NotSent) -> Vec<A> {
         self.refuses.get_or_insert(why);
         let queued = self.short.drain(..).chain(self.long.drain(..));
-        let askers = queued.filter_map(|message| match message {
-            Outgoing::Request { asker, .. } => Some(asker),
-            Outgoing::Answer { .. } | Outgoing::Tell { .. } | Outgoing::Link(_) => None,
+        let recipients = queued.filter_map(|message| match message {
+            OutgoingMessage::Request { recipient, .. } => Some(recipient),
+            OutgoingMessage::Answer { .. } | OutgoingMessage::Tell { .. } | OutgoingMessage::Link(_) => None,
         });
-        askers.collect()
+        recipients.collect()
     }
 }
 

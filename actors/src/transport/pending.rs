@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 /// Pending requests by id. `A` is the recipient of a request's outcome.
 pub(crate) struct Pending<A> {
     last_id: u64,
-    waiting: BTreeMap<u64, Waiting<A>>,
+    waiting: BTreeMap<u64, PendingRequest<A>>,
 }
 
-struct Waiting<A> {
-    asker: A,
+struct PendingRequest<A> {
+    recipient: A,
     sent: Instant,
     until: Instant,
 }
@@ -23,7 +23,7 @@ impl<A> Pending<A> {
     }
 
     /// Whether one more request is within the limit.
-    pub(crate) fn has_room(&self) -> bool {
+    pub(crate) fn has_capacity(&self) -> bool {
         self.waiting.len() < LINK_REQUESTS_IN_FLIGHT_MAX
     }
 
@@ -33,27 +33,27 @@ impl<A> Pending<A> {
     }
 
     /// Registers a request that is sent now, and returns its id.
-    pub(crate) fn ask(&mut self, now: Instant, until: Instant, asker: A) -> u64 {
+    pub(crate) fn ask(&mut self, now: Instant, until: Instant, recipient: A) -> u64 {
         self.last_id += 1;
-        self.waiting.insert(self.last_id, Waiting { asker, sent: now, until });
+        self.waiting.insert(self.last_id, PendingRequest { recipient, sent: now, until });
         self.last_id
     }
 
     /// Removes request `id`, and returns its recipient and its duration. `None` if it is no longer pending.
     pub(crate) fn answered(&mut self, now: Instant, id: u64) -> Option<(A, Duration)> {
         let waiting = self.waiting.remove(&id)?;
-        Some((waiting.asker, now.saturating_duration_since(waiting.sent)))
+        Some((waiting.recipient, now.saturating_duration_since(waiting.sent)))
     }
 
     /// Removes the requests that timed out.
     pub(crate) fn expired(&mut self, now: Instant) -> impl Iterator<Item = A> + use<'_, A> {
         let expired = self.waiting.extract_if(.., move |_, waiting| waiting.until <= now);
-        expired.map(|(_, waiting)| waiting.asker)
+        expired.map(|(_, waiting)| waiting.recipient)
     }
 
     /// The recipients of all pending requests, for when the link is lost.
-    pub(crate) fn into_askers(self) -> impl Iterator<Item = A> {
-        self.waiting.into_values().map(|waiting| waiting.asker)
+    pub(crate) fn into_recipients(self) -> impl Iterator<Item = A> {
+        self.waiting.into_values().map(|waiting| waiting.recipient)
     }
 }
 
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_is_told_once_and_not_after_its_time() {
+    fn an_answer_is_delivered_once_and_not_after_its_deadline() {
         let start = crate::clock::monotonic_now();
         let second = Duration::from_secs(1);
         let mut pending = Pending::new();
@@ -74,6 +74,6 @@ mod tests {
         assert_eq!(pending.answered(start + 2 * second, b), Some(("b", 2 * second)));
         assert_eq!(pending.answered(start + 2 * second, b), None);
         pending.ask(start, start, "c");
-        assert_eq!(pending.into_askers().collect::<Vec<_>>(), ["c"]);
+        assert_eq!(pending.into_recipients().collect::<Vec<_>>(), ["c"]);
     }
 }

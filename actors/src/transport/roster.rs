@@ -7,7 +7,7 @@
 //!
 //! If both sides dial at once, each independently keeps the link that the node with the smaller id dialed. The other
 //! link gets no new messages, and stays open briefly for those in flight. A newer process of a peer replaces the links
-//! of its older one. If the older one is still running, the node was copied: see [`Run`].
+//! of its older one. If the older one is still running, the node was copied: see [`PeerProcess`].
 
 use super::hello::{Goodbye, Hello};
 use super::{Duplicate, Link, LinkState};
@@ -30,7 +30,7 @@ pub(crate) struct Dial {
 
 /// A link that has completed its handshake.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Up {
+pub(crate) struct EstablishedLink {
     /// Unique among the links of this process.
     pub(crate) serial: u64,
     /// The node that dialed.
@@ -42,76 +42,76 @@ pub(crate) struct Up {
 /// A process with a peer's key, as described by its hello. Two that run at once are a node and its copy, and the one
 /// that has run longer stays. Every peer that sees both reaches the same decision independently.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Run {
+pub(crate) struct PeerProcess {
     /// The process's random id.
     pub(crate) id: u64,
     /// Its location, for display.
-    pub(crate) place: String,
+    pub(crate) location: String,
     /// When its hello arrived.
-    pub(crate) heard: Instant,
+    pub(crate) seen_at: Instant,
     /// Its uptime at that moment.
     pub(crate) uptime: Duration,
 }
 
-impl Run {
+impl PeerProcess {
     /// The process that sent `hello` from this address.
-    pub(crate) fn of(now: Instant, hello: &Hello, from: IpAddr) -> Run {
-        let place = match &hello.public_addr {
+    pub(crate) fn of(now: Instant, hello: &Hello, from: IpAddr) -> PeerProcess {
+        let location = match &hello.public_addr {
             // Copies of a configuration name the same address.
             Some(addr) if from.is_loopback() || addr.contains(&from.to_string()) => addr.clone(),
             Some(addr) => format!("{addr} (connected from {from})"),
             None => from.to_string(),
         };
         let uptime = Duration::from_micros(hello.uptime_us);
-        Run { id: hello.run, place, heard: now, uptime }
+        PeerProcess { id: hello.run, location, seen_at: now, uptime }
     }
 
     /// Whether this process has run longer than `other`.
-    pub(crate) fn is_older_than(&self, other: &Run) -> bool {
-        let now = self.heard.max(other.heard);
-        let age = |run: &Run| run.uptime.saturating_add(now.saturating_duration_since(run.heard));
+    pub(crate) fn is_older_than(&self, other: &PeerProcess) -> bool {
+        let now = self.seen_at.max(other.seen_at);
+        let age = |run: &PeerProcess| run.uptime.saturating_add(now.saturating_duration_since(run.seen_at));
         (age(self), self.id) > (age(other), other.id)
     }
 
     /// The report about this process and `other` as duplicates of `node`.
-    pub(crate) fn beside(&self, node: NodeId, other: &Run) -> Duplicate {
+    pub(crate) fn duplicate_with(&self, node: NodeId, other: &PeerProcess) -> Duplicate {
         let (older, newer) = if self.is_older_than(other) { (self, other) } else { (other, self) };
-        Duplicate { node, older: older.place.clone(), newer: newer.place.clone() }
+        Duplicate { node, older: older.location.clone(), newer: newer.location.clone() }
     }
 }
 
 /// How a new link relates to the existing link of the same kind.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Place {
+pub(crate) enum LinkConflict {
     /// There is no other link.
-    Free,
+    First,
     /// It replaces the link with this serial, which is dead.
-    TakenFrom(u64),
+    Replaces(u64),
     /// It was dialed at the same time as the link with this serial, and is kept.
-    Stays(u64),
+    Wins(u64),
     /// It was dialed at the same time as another link, which is kept instead.
-    Retires,
+    Loses,
 }
 
 /// An address to dial.
-struct Target {
+struct DialTarget {
     /// The node that must answer there, as configured or given by an operator.
     pinned: Option<NodeId>,
     /// The node that was last seen there.
     learned: Option<NodeId>,
     attempts: [Attempt; 2],
-    problem: Option<Problem>,
+    problem: Option<DialError>,
 }
 
 /// Why there is no link to an address.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Problem {
+pub(crate) struct DialError {
     /// A description for display.
     pub(crate) text: String,
     /// The reason, if a node there rejected this one.
     pub(crate) goodbye: Option<Goodbye>,
     /// Whether a node answered there.
-    pub(crate) is_of_node: bool,
+    pub(crate) is_from_node: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -121,25 +121,25 @@ struct Attempt {
     due: Instant,
 }
 
-impl Target {
+impl DialTarget {
     fn node(&self) -> Option<NodeId> {
         self.pinned.or(self.learned)
     }
 }
 
 #[derive(Default)]
-struct Peer {
-    links: [Option<Up>; 2],
+struct KnownPeer {
+    links: [Option<EstablishedLink>; 2],
     /// The process that the links lead to.
-    run: Option<Run>,
+    run: Option<PeerProcess>,
     state: LinkState,
 }
 
 /// Peers and addresses.
 pub(crate) struct Roster {
     own: NodeId,
-    targets: BTreeMap<String, Target>,
-    peers: BTreeMap<NodeId, Peer>,
+    targets: BTreeMap<String, DialTarget>,
+    peers: BTreeMap<NodeId, KnownPeer>,
     removed: BTreeSet<NodeId>,
 }
 
@@ -156,12 +156,12 @@ impl Roster {
             return false;
         }
         let is_removed = node.is_some_and(|node| self.removed.contains(&node));
-        let is_of_use = node != Some(self.own) && !is_removed && addr.len() <= PEER_ADDR_BYTES_MAX;
-        if !is_of_use || self.targets.len() >= PEER_ADDRS_MAX {
+        let is_usable = node != Some(self.own) && !is_removed && addr.len() <= PEER_ADDR_BYTES_MAX;
+        if !is_usable || self.targets.len() >= PEER_ADDRS_MAX {
             return false;
         }
         let attempt = Attempt { is_under_way: false, failures: 0, due: now };
-        let target = Target { pinned: None, learned: node, attempts: [attempt; 2], problem: None };
+        let target = DialTarget { pinned: None, learned: node, attempts: [attempt; 2], problem: None };
         self.targets.insert(addr.to_owned(), target);
         if let Some(node) = node {
             self.peers.entry(node).or_default().state.addr.get_or_insert_with(|| addr.to_owned());
@@ -178,12 +178,12 @@ impl Roster {
     /// Stops dialing `addr`, and drops any node that was known only through it.
     pub(crate) fn forget_addr(&mut self, addr: &str) {
         self.targets.remove(addr);
-        let named: BTreeSet<NodeId> = self.targets.values().filter_map(Target::node).collect();
+        let named: BTreeSet<NodeId> = self.targets.values().filter_map(DialTarget::node).collect();
         self.peers.retain(|node, peer| peer.run.is_some() || named.contains(node));
     }
 
     /// Dials `addr` as soon as possible, and clears its last error.
-    pub(crate) fn try_again(&mut self, now: Instant, addr: &str) {
+    pub(crate) fn retry_now(&mut self, now: Instant, addr: &str) {
         if let Some(target) = self.targets.get_mut(addr) {
             target.problem = None;
             target.attempts.iter_mut().for_each(|attempt| attempt.due = now);
@@ -193,13 +193,13 @@ impl Roster {
     /// The result of dialing `addr`: the linked node or an error. `None` until a node answers there.
     pub(crate) fn outcome(&self, addr: &str) -> Option<Result<NodeId, String>> {
         let Some(target) = self.targets.get(addr) else {
-            return Some(
-                Err("the address is not taken in: it is too long, or there are too many".to_owned()),
-            );
+            return Some(Err(
+                "the address is refused: it is too long, or this node knows too many addresses".to_owned(),
+            ));
         };
         if let Some(problem) = &target.problem {
             // A closed port, a silent one and another service must look alike, also in time: callers could scan ports.
-            return problem.is_of_node.then(|| Err(problem.text.clone()));
+            return problem.is_from_node.then(|| Err(problem.text.clone()));
         }
         let node = target.node()?;
         if node == self.own {
@@ -208,7 +208,7 @@ impl Roster {
         }
         if self.removed.contains(&node) {
             let text = format!(
-                "node {node} was removed from the layout: `troupe node connect {node}@{addr}` takes it in again"
+                "node {node} was removed from the layout: `troupe node connect {node}@{addr}` readmits it"
             );
             return Some(Err(text));
         }
@@ -217,7 +217,7 @@ impl Roster {
     }
 
     /// Accepts a removed node again.
-    pub(crate) fn take_in(&mut self, node: NodeId) {
+    pub(crate) fn readmit(&mut self, node: NodeId) {
         self.removed.remove(&node);
     }
 
@@ -268,7 +268,8 @@ impl Roster {
         if let Some(target) = self.targets.get_mut(&dial.addr) {
             target.learned = Some(peer);
         }
-        let is_linked = |peer: &Peer| peer.links[dial.link as usize].is_some_and(|up| up.dialer <= self.own);
+        let is_linked =
+            |peer: &KnownPeer| peer.links[dial.link as usize].is_some_and(|up| up.dialer <= self.own);
         peer != self.own && !self.removed.contains(&peer) && !self.peers.get(&peer).is_some_and(is_linked)
     }
 
@@ -281,27 +282,27 @@ impl Roster {
         }
     }
 
-    /// Records a failed dial and schedules a retry, with `chance` as jitter. Returns whether the problem is new.
-    pub(crate) fn failed(&mut self, now: Instant, dial: &Dial, problem: Problem, chance: u32) -> bool {
+    /// Records a failed dial and schedules a retry, with `jitter` as jitter. Returns whether the problem is new.
+    pub(crate) fn failed(&mut self, now: Instant, dial: &Dial, problem: DialError, jitter: u32) -> bool {
         let Some(target) = self.targets.get_mut(&dial.addr) else { return false };
         let attempt = &mut target.attempts[dial.link as usize];
         attempt.is_under_way = false;
-        attempt.due = now + pause(attempt.failures, chance);
+        attempt.due = now + pause(attempt.failures, jitter);
         attempt.failures = attempt.failures.saturating_add(1);
-        let is_news = target.problem.as_ref() != Some(&problem);
+        let is_new = target.problem.as_ref() != Some(&problem);
         target.problem = Some(problem);
-        is_news
+        is_new
     }
 
     /// The addresses at which a node rejected this one, with the reason.
-    pub(crate) fn turned_away(&self) -> Vec<(String, Goodbye)> {
+    pub(crate) fn rejections(&self) -> Vec<(String, Goodbye)> {
         let is_linked = |node: NodeId| self.peers.get(&node).is_some_and(|peer| peer.links[0].is_some());
         let apart = self.targets.iter().filter(|(_, target)| !target.node().is_some_and(is_linked));
         apart.filter_map(|(addr, target)| Some((addr.clone(), target.problem.as_ref()?.goodbye?))).collect()
     }
 
     /// A linked process of `peer` other than `run`, and the serial of its link.
-    pub(crate) fn rival(&self, peer: NodeId, run: u64) -> Option<(Run, u64)> {
+    pub(crate) fn rival(&self, peer: NodeId, run: u64) -> Option<(PeerProcess, u64)> {
         let peer = self.peers.get(&peer)?;
         let other = peer.links.iter().flatten().find(|up| up.run != run)?;
         Some((peer.run.clone()?, other.serial))
@@ -318,20 +319,26 @@ impl Roster {
     ///
     /// # Errors
     /// The reason for rejecting the link.
-    pub(crate) fn link_up(&mut self, peer: NodeId, link: Link, up: Up) -> Result<Place, Goodbye> {
+    pub(crate) fn link_up(
+        &mut self,
+        peer: NodeId,
+        link: Link,
+        up: EstablishedLink,
+    ) -> Result<LinkConflict, Goodbye> {
         if self.removed.contains(&peer) {
             return Err(Goodbye::Removed);
         }
         let present = &mut self.peers.entry(peer).or_default().links[link as usize];
-        let place = present.map_or(Place::Free, |present| place(self.own, peer, present, up));
-        if place != Place::Retires {
+        let conflict =
+            present.map_or(LinkConflict::First, |present| resolve_conflict(self.own, peer, present, up));
+        if conflict != LinkConflict::Loses {
             *present = Some(up);
         }
-        Ok(place)
+        Ok(conflict)
     }
 
     /// Records the process that an accepted link to `peer` leads to.
-    pub(crate) fn introduced(&mut self, peer: NodeId, run: Run) {
+    pub(crate) fn set_process(&mut self, peer: NodeId, run: PeerProcess) {
         self.peers.entry(peer).or_default().run = Some(run);
     }
 
@@ -343,8 +350,8 @@ impl Roster {
             return false;
         }
         *present = None;
-        let courtesy_ms = if peer < self.own { DIAL_STAGGER_MS } else { 0 };
-        let due = now + Duration::from_millis(courtesy_ms);
+        let stagger_ms = if peer < self.own { DIAL_STAGGER_MS } else { 0 };
+        let due = now + Duration::from_millis(stagger_ms);
         for target in self.targets.values_mut().filter(|target| target.node() == Some(peer)) {
             let attempt = &mut target.attempts[link as usize];
             attempt.due = attempt.due.max(due);
@@ -383,7 +390,7 @@ impl Roster {
 
 /// Whether node `own` should dial `link`, given the existing `links`. The node that dialed the request link also dials
 /// the bulk link, as it is known to get through.
-fn is_missing(own: NodeId, links: &[Option<Up>; 2], link: Link) -> bool {
+fn is_missing(own: NodeId, links: &[Option<EstablishedLink>; 2], link: Link) -> bool {
     let is_ready = match link {
         Link::Request => true,
         Link::Bulk => links[Link::Request as usize].is_some_and(|up| up.dialer == own),
@@ -392,22 +399,27 @@ fn is_missing(own: NodeId, links: &[Option<Up>; 2], link: Link) -> bool {
 }
 
 /// Decides between the links `present` and `new` of nodes `own` and `peer`.
-fn place(own: NodeId, peer: NodeId, present: Up, new: Up) -> Place {
+fn resolve_conflict(
+    own: NodeId,
+    peer: NodeId,
+    present: EstablishedLink,
+    new: EstablishedLink,
+) -> LinkConflict {
     // A node dials again only if its earlier link is dead.
     if new.run != present.run || new.dialer == present.dialer {
-        Place::TakenFrom(present.serial)
+        LinkConflict::Replaces(present.serial)
     } else if new.dialer == own.min(peer) {
-        Place::Stays(present.serial)
+        LinkConflict::Wins(present.serial)
     } else {
-        Place::Retires
+        LinkConflict::Loses
     }
 }
 
-/// The retry delay. It doubles with each failure, and `chance` adds up to half as jitter.
-fn pause(failures: u32, chance: u32) -> Duration {
+/// The retry delay. It doubles with each failure, and `jitter` adds up to half as jitter.
+fn pause(failures: u32, jitter: u32) -> Duration {
     let doubled_ms = DIAL_PAUSE_MS.start().saturating_mul(1 << failures.min(16));
     let pause_ms = doubled_ms.min(*DIAL_PAUSE_MS.end());
-    Duration::from_millis(pause_ms + pause_ms * u64::from(chance % 512) / 1024)
+    Duration::from_millis(pause_ms + pause_ms * u64::from(jitter % 512) / 1024)
 }
 
 #[cfg(test)]

@@ -46,7 +46,7 @@ impl Subsystem {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
 pub enum Refusal {
     /// The peer is overloaded.
-    #[error("it has too much to do")]
+    #[error("it is overloaded")]
     Busy,
     /// It does not serve this subsystem or this kind of request: it is older, or still starting.
     #[error("it does not serve this kind of request")]

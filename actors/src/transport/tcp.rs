@@ -3,7 +3,7 @@
 //! ```text
 //! any thread ── request ─▶ outbox of the link ─▶ ┌──────────────────────────┐
 //!                                                │ link task: read, serve,  │ ═ TLS ═ peer
-//! subsystem  ◀── serve, told, link ────────────  │ write; one per link      │
+//! subsystem  ◀── serve, on_tell, link ─────────  │ write; one per link      │
 //!                                                └──────────────────────────┘
 //! dial ── TLS, hellos ─────────────────────────────────────────▶ link task
 //! accept ── TLS, proof (on the thread `handshakes`) ── hello ──▶ link task
@@ -16,7 +16,7 @@ mod handshake;
 mod hub;
 mod link;
 mod run;
-mod served;
+mod serving;
 #[cfg(test)]
 mod tests;
 mod tls;
@@ -24,7 +24,7 @@ mod traffic;
 
 pub use traffic::Traffic;
 
-use super::outbox::Outgoing;
+use super::outbox::OutgoingMessage;
 use super::{
     DiskState, Duplicate, Environment, Goodbye, Link, LinkState, NotSent, OnOutcome, PeerAddr, RpcSecret,
     Services, Subsystem, Transport,
@@ -147,19 +147,19 @@ impl Tcp {
         let (is_new, expected) = {
             let (mut roster, now) = (hub.roster(), clock::monotonic_now());
             if let Some(node) = peer.node {
-                roster.take_in(node);
+                roster.readmit(node);
             }
             let is_new = roster.learn(now, &peer.addr, peer.node);
             let expected = peer.node.and_then(|node| roster.pin(&peer.addr, Some(node)));
-            roster.try_again(now, &peer.addr);
+            roster.retry_now(now, &peer.addr);
             (is_new, expected)
         };
         hub.changed();
         hub.want_dial();
-        let patience = Duration::from_millis(CONNECT_MS_MAX);
-        let outcome = tokio::time::timeout(patience, self.outcome_at(&peer.addr, changes)).await;
+        let timeout = Duration::from_millis(CONNECT_MS_MAX);
+        let outcome = tokio::time::timeout(timeout, self.outcome_at(&peer.addr, changes)).await;
         let outcome = outcome.unwrap_or_else(|_| {
-            Err(format!("no node answers there within {patience:?}: this node's log has the reason"))
+            Err(format!("no node answers there within {timeout:?}: this node's log has the reason"))
         });
         if outcome.is_err() {
             let mut roster = hub.roster();
@@ -187,9 +187,9 @@ impl Tcp {
     }
 
     /// Returns once a peer reports that an older process with this node's key is running. This process must then exit.
-    pub async fn outlived(&self) -> Duplicate {
-        let mut outlived = self.hub.subscribe_superseded();
-        match outlived.wait_for(Option::is_some).await.map(|duplicate| duplicate.clone()) {
+    pub async fn superseded(&self) -> Duplicate {
+        let mut superseded = self.hub.subscribe_superseded();
+        match superseded.wait_for(Option::is_some).await.map(|duplicate| duplicate.clone()) {
             Ok(Some(duplicate)) => duplicate,
             Ok(None) | Err(_) => std::future::pending().await,
         }
@@ -201,8 +201,8 @@ impl Tcp {
     }
 
     /// The addresses at which a node rejected this one, with the reason.
-    pub fn turned_away(&self) -> Vec<(String, Goodbye)> {
-        self.hub.roster().turned_away()
+    pub fn rejections(&self) -> Vec<(String, Goodbye)> {
+        self.hub.roster().rejections()
     }
 
     /// Keeps dialing `node` at `addr`, an address learned from another node.
@@ -222,8 +222,8 @@ impl Tcp {
     }
 
     /// Accepts `node` again after [`Tcp::forget`].
-    pub fn take_in(&self, node: NodeId) {
-        self.hub.roster().take_in(node);
+    pub fn readmit(&self, node: NodeId) {
+        self.hub.roster().readmit(node);
         self.hub.changed();
         self.hub.want_dial();
     }
@@ -241,7 +241,7 @@ impl Tcp {
 
     /// The traffic on all links since the start.
     pub fn traffic(&self) -> Traffic {
-        self.hub.traffic().so_far()
+        self.hub.traffic().snapshot()
     }
 
     /// Subscribes to changes of [`Tcp::known`]. Spurious notifications are possible.
@@ -300,15 +300,15 @@ impl Transport for Tcp {
         subsystem: Subsystem,
         body: Bytes,
         deadline: Duration,
-        asker: OnOutcome,
+        recipient: OnOutcome,
     ) -> Result<(), NotSent> {
         let until = clock::monotonic_now() + deadline.min(Duration::from_millis(REQUEST_DEADLINE_MS_MAX));
-        let request = Outgoing::Request { subsystem: subsystem as u8, body, until, asker };
+        let request = OutgoingMessage::Request { subsystem: subsystem as u8, body, until, recipient };
         self.hub.route(to, link)?.send(request)
     }
 
     fn tell(&self, to: NodeId, subsystem: Subsystem, body: Bytes) -> Result<(), NotSent> {
-        let message = Outgoing::Tell { subsystem: subsystem as u8, body };
+        let message = OutgoingMessage::Tell { subsystem: subsystem as u8, body };
         self.hub.route(to, Link::Request)?.send(message)
     }
 

@@ -10,33 +10,33 @@ use troupe_actors::transport::{PeerService, Refusal};
 
 /// One call to a node's subsystem.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Heard {
-    Asked(NodeId, Bytes),
-    Told(NodeId, Bytes),
+pub(crate) enum Call {
+    Request(NodeId, Bytes),
+    Tell(NodeId, Bytes),
     Link(NodeId, bool),
 }
 
 /// Echoes the request's body. It refuses `refuse`, answers `wait` after `go_on` is notified, and never answers `never`.
 pub(crate) struct Echo {
-    heard: mpsc::UnboundedSender<Heard>,
+    calls: mpsc::UnboundedSender<Call>,
     pub(crate) go_on: Arc<Notify>,
 }
 
 impl Echo {
-    pub(crate) fn new() -> (Arc<Echo>, mpsc::UnboundedReceiver<Heard>) {
-        let (heard, receiver) = mpsc::unbounded_channel();
-        (Arc::new(Echo { heard, go_on: Arc::default() }), receiver)
+    pub(crate) fn new() -> (Arc<Echo>, mpsc::UnboundedReceiver<Call>) {
+        let (calls, receiver) = mpsc::unbounded_channel();
+        (Arc::new(Echo { calls, go_on: Arc::default() }), receiver)
     }
 
-    fn hear(&self, heard: Heard) {
+    fn record(&self, call: Call) {
         // The test may have dropped the receiver.
-        let _ = self.heard.send(heard);
+        let _ = self.calls.send(call);
     }
 }
 
 impl PeerService for Echo {
     fn serve(&self, from: NodeId, body: Bytes) -> BoxFuture<'static, Result<Bytes, Refusal>> {
-        self.hear(Heard::Asked(from, body.clone()));
+        self.record(Call::Request(from, body.clone()));
         let go_on = Arc::clone(&self.go_on);
         async move {
             match body.as_ref() {
@@ -53,10 +53,10 @@ impl PeerService for Echo {
     }
 
     fn on_tell(&self, from: NodeId, body: Bytes) {
-        self.hear(Heard::Told(from, body));
+        self.record(Call::Tell(from, body));
     }
 
     fn link(&self, peer: NodeId, is_up: bool) {
-        self.hear(Heard::Link(peer, is_up));
+        self.record(Call::Link(peer, is_up));
     }
 }

@@ -1,7 +1,7 @@
 //! Links over TCP: admission, duplicate connections, and the handling of addresses.
 
-use crate::echo::Heard;
-use crate::world::{Nature, PATIENCE, TcpNode, id_of};
+use crate::echo::Call;
+use crate::world::{NodeConfig, TIMEOUT, TcpNode, id_of};
 use bytes::Bytes;
 use std::net::TcpListener;
 use std::time::Duration;
@@ -9,21 +9,21 @@ use troupe_actors::clock::monotonic_now;
 use troupe_actors::ids::ClusterId;
 use troupe_actors::transport::{Link, NotSent, PeerAddr, Subsystem, Transport};
 
-fn anybody_at(addr: &str) -> PeerAddr {
+fn any_node_at(addr: &str) -> PeerAddr {
     PeerAddr { node: None, addr: addr.to_owned() }
 }
 
 /// Starts two nodes, connects the second to the first, and returns the outcome.
-async fn connect(first: Nature, second: Nature) -> (TcpNode, TcpNode, Result<(), String>) {
+async fn connect(first: NodeConfig, second: NodeConfig) -> (TcpNode, TcpNode, Result<(), String>) {
     let (first, second) = (TcpNode::start(first), TcpNode::start(second));
-    let outcome = tokio::time::timeout(PATIENCE, second.tcp.connect(&anybody_at(&first.addr))).await;
+    let outcome = tokio::time::timeout(TIMEOUT, second.tcp.connect(&any_node_at(&first.addr))).await;
     let outcome = outcome.expect("it comes to an end").map(|node| assert_eq!(node, first.node.id));
     (first, second, outcome)
 }
 
-async fn check_turned_away(first: Nature, second: Nature, reason: &str) {
+async fn check_rejected(first: NodeConfig, second: NodeConfig, reason: &str) {
     let (first, second, outcome) = connect(first, second).await;
-    let error = outcome.expect_err("it is turned away");
+    let error = outcome.expect_err("the connection is rejected");
     assert!(error.contains(reason), "{error}");
     for (node, peer) in [(&first, &second), (&second, &first)] {
         assert_eq!(node.node.ask(peer.node.id, "x").await, Err(NotSent::NoLink.into()));
@@ -31,39 +31,39 @@ async fn check_turned_away(first: Nature, second: Nature, reason: &str) {
 }
 
 #[tokio::test]
-async fn nodes_with_different_secrets_do_not_speak() {
-    check_turned_away(Nature::of(1), Nature { secret: 8, ..Nature::of(2) }, "rpc_secret").await;
+async fn nodes_with_different_secrets_do_not_link() {
+    check_rejected(NodeConfig::of(1), NodeConfig { secret: 8, ..NodeConfig::of(2) }, "rpc_secret").await;
 }
 
 #[tokio::test]
-async fn nodes_of_different_clusters_do_not_speak_and_one_without_joins_either() {
-    let of = |number, cluster| Nature { cluster, ..Nature::of(number) };
-    check_turned_away(of(1, Some(1)), of(2, Some(2)), "different clusters").await;
+async fn nodes_of_different_clusters_do_not_link_and_one_without_joins_either() {
+    let of = |number, cluster| NodeConfig { cluster, ..NodeConfig::of(number) };
+    check_rejected(of(1, Some(1)), of(2, Some(2)), "different clusters").await;
     assert_eq!(connect(of(3, Some(1)), of(4, None)).await.2, Ok(()));
     assert_eq!(connect(of(5, Some(1)), of(6, Some(1))).await.2, Ok(()));
 }
 
 #[tokio::test]
 async fn nodes_that_turn_out_to_be_of_different_clusters_part() {
-    let (mut first, second, outcome) = connect(Nature::of(1), Nature::of(2)).await;
+    let (mut first, second, outcome) = connect(NodeConfig::of(1), NodeConfig::of(2)).await;
     assert_eq!(outcome, Ok(()));
     first.tcp.set_cluster(ClusterId([1; 32]));
     second.tcp.set_cluster(ClusterId([2; 32]));
-    first.node.sees(second.node.id, false).await;
+    first.node.wait_for_link(second.node.id, false).await;
 }
 
 #[tokio::test]
-async fn a_node_that_is_not_the_expected_one_is_not_spoken_to() {
-    let (first, second) = (TcpNode::start(Nature::of(1)), TcpNode::start(Nature::of(2)));
+async fn an_unexpected_node_at_a_pinned_address_is_rejected() {
+    let (first, second) = (TcpNode::start(NodeConfig::of(1)), TcpNode::start(NodeConfig::of(2)));
     let wrong = PeerAddr { node: Some(id_of(3)), addr: first.addr.clone() };
-    let error = second.tcp.connect(&wrong).await.expect_err("somebody else is there");
+    let error = second.tcp.connect(&wrong).await.expect_err("another node is there");
     assert!(error.contains(&first.node.id.to_string()), "{error}");
 }
 
 #[tokio::test]
 async fn a_node_is_connected_with_itself() {
-    let node = TcpNode::start(Nature::of(1));
-    assert_eq!(node.tcp.connect(&anybody_at(&node.addr)).await, Ok(node.node.id));
+    let node = TcpNode::start(NodeConfig::of(1));
+    assert_eq!(node.tcp.connect(&any_node_at(&node.addr)).await, Ok(node.node.id));
     assert_eq!(node.tcp.connect(&node.at()).await, Ok(node.node.id));
     assert!(node.tcp.links().is_empty());
     assert!(node.tcp.duplicates().is_empty());
@@ -71,98 +71,105 @@ async fn a_node_is_connected_with_itself() {
 
 /// The listener accepts connections and sends nothing.
 #[tokio::test]
-async fn connecting_to_somebody_who_never_answers_comes_to_an_end_and_leaves_nothing() {
-    let node = TcpNode::start(Nature::of(1));
+async fn connecting_to_a_silent_listener_times_out_and_leaves_no_state() {
+    let node = TcpNode::start(NodeConfig::of(1));
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = silent.local_addr().unwrap().to_string();
     let peer = PeerAddr { node: Some(id_of(2)), addr };
-    let outcome = tokio::time::timeout(PATIENCE, node.tcp.connect(&peer)).await;
-    outcome.expect("it comes to an end").expect_err("nobody speaks there");
+    let outcome = tokio::time::timeout(TIMEOUT, node.tcp.connect(&peer)).await;
+    outcome.expect("it comes to an end").expect_err("no node answers there");
     assert!(node.tcp.links().is_empty(), "{:?}", node.tcp.links());
     assert_eq!(node.tcp.known().addrs, []);
 }
 
 #[tokio::test]
-async fn a_wrong_id_keeps_nobody_from_the_address_that_was_known_before() {
-    let (first, second, _) = connect(Nature::of(1), Nature::of(2)).await;
+async fn a_wrong_id_does_not_block_a_known_address() {
+    let (first, second, _) = connect(NodeConfig::of(1), NodeConfig::of(2)).await;
     let wrong = PeerAddr { node: Some(id_of(3)), addr: first.addr.clone() };
     // The address already has a link to another node, so it is not dialed again.
     let outcome =
-        tokio::time::timeout(PATIENCE, second.tcp.connect(&wrong)).await.expect("it comes to an end");
-    outcome.expect_err("somebody else is there");
+        tokio::time::timeout(TIMEOUT, second.tcp.connect(&wrong)).await.expect("it comes to an end");
+    outcome.expect_err("another node is there");
     assert_eq!(second.tcp.links().keys().copied().collect::<Vec<_>>(), [first.node.id]);
-    assert_eq!(second.tcp.connect(&anybody_at(&first.addr)).await, Ok(first.node.id));
+    assert_eq!(second.tcp.connect(&any_node_at(&first.addr)).await, Ok(first.node.id));
 }
 
 /// The folder of a node was copied, and both are started.
 #[tokio::test]
-async fn a_copy_of_a_node_that_runs_is_told_to_end_and_the_node_goes_on() {
-    let (mut witness, original, _) = connect(Nature::of(1), Nature::of(2)).await;
-    witness.node.sees(original.node.id, true).await;
+async fn a_copy_of_a_running_node_is_superseded_and_the_original_stays() {
+    let (mut witness, original, _) = connect(NodeConfig::of(1), NodeConfig::of(2)).await;
+    witness.node.wait_for_link(original.node.id, true).await;
     let peers = vec![witness.at()];
-    let copy = TcpNode::start(Nature { peers, ..Nature::of(2) });
-    let told = tokio::time::timeout(PATIENCE, copy.tcp.outlived()).await.expect("it is told in time");
-    assert_eq!((told.node, &told.older, &told.newer), (original.node.id, &original.addr, &copy.addr));
-    assert_eq!(witness.tcp.duplicates(), [told]);
+    let copy = TcpNode::start(NodeConfig { peers, ..NodeConfig::of(2) });
+    let duplicate =
+        tokio::time::timeout(TIMEOUT, copy.tcp.superseded()).await.expect("the copy is superseded in time");
+    assert_eq!(
+        (duplicate.node, &duplicate.older, &duplicate.newer),
+        (original.node.id, &original.addr, &copy.addr)
+    );
+    assert_eq!(witness.tcp.duplicates(), [duplicate]);
     assert_eq!(witness.node.ask(original.node.id, "x").await, Ok("x".into()));
     assert_eq!(original.node.ask(witness.node.id, "x").await, Ok("x".into()));
-    while let Ok(heard) = witness.node.heard.try_recv() {
-        assert!(!matches!(heard, Heard::Link(..)), "the link to the original stays as it was: {heard:?}");
+    while let Ok(call) = witness.node.calls.try_recv() {
+        assert!(!matches!(call, Call::Link(..)), "the link to the original stays as it was: {call:?}");
     }
 }
 
 #[tokio::test]
-async fn an_untrusted_peer_cannot_tell_a_node_to_end() {
-    let (mut witness, original, _) = connect(Nature::of(1), Nature::of(2)).await;
-    witness.node.sees(original.node.id, true).await;
-    let copy = TcpNode::start(Nature { trusts_peers: false, ..Nature::of(2) });
+async fn an_untrusted_peer_cannot_make_a_node_exit() {
+    let (mut witness, original, _) = connect(NodeConfig::of(1), NodeConfig::of(2)).await;
+    witness.node.wait_for_link(original.node.id, true).await;
+    let copy = TcpNode::start(NodeConfig { trusts_peers: false, ..NodeConfig::of(2) });
     let refusal = copy.tcp.connect(&witness.at()).await.expect_err("the witness turns it away");
     assert!(refusal.contains("runs twice"), "{refusal}");
-    assert_eq!(futures_util::FutureExt::now_or_never(copy.tcp.outlived()), None);
+    assert_eq!(futures_util::FutureExt::now_or_never(copy.tcp.superseded()), None);
 }
 
 /// Started while the original was away, a copy looks like a node that has moved.
 #[tokio::test]
 async fn an_original_that_comes_back_while_it_still_runs_takes_its_place_again() {
-    let (mut witness, original) = (TcpNode::start(Nature::of(1)), TcpNode::start(Nature::of(2)));
+    let (mut witness, original) = (TcpNode::start(NodeConfig::of(1)), TcpNode::start(NodeConfig::of(2)));
     tokio::time::sleep(Duration::from_millis(50)).await;
-    let copy = TcpNode::start(Nature { peers: vec![witness.at()], ..Nature::of(2) });
-    witness.node.sees(copy.node.id, true).await;
+    let copy = TcpNode::start(NodeConfig { peers: vec![witness.at()], ..NodeConfig::of(2) });
+    witness.node.wait_for_link(copy.node.id, true).await;
     assert_eq!(original.tcp.connect(&witness.at()).await, Ok(witness.node.id));
-    let told = tokio::time::timeout(PATIENCE, copy.tcp.outlived()).await.expect("it is told in time");
-    assert_eq!((&told.older, &told.newer), (&original.addr, &copy.addr));
+    let duplicate =
+        tokio::time::timeout(TIMEOUT, copy.tcp.superseded()).await.expect("the copy is superseded in time");
+    assert_eq!((&duplicate.older, &duplicate.newer), (&original.addr, &copy.addr));
     original.reaches(witness.node.id).await;
 }
 
 /// Two processes that know no other node but each other.
 #[tokio::test]
 async fn a_copy_that_connects_to_its_original_ends() {
-    let original = TcpNode::start(Nature::of(2));
+    let original = TcpNode::start(NodeConfig::of(2));
     // Longer than a message takes: two that start in the same moment may each take the other one for older.
     tokio::time::sleep(Duration::from_millis(50)).await;
-    let copy = TcpNode::start(Nature::of(2));
+    let copy = TcpNode::start(NodeConfig::of(2));
     // Whichever of the two connects.
     for (from, to) in [(&copy, &original), (&original, &copy)] {
-        let outcome = from.tcp.connect(&anybody_at(&to.addr)).await;
+        let outcome = from.tcp.connect(&any_node_at(&to.addr)).await;
         assert!(outcome.is_err() || from.node.id == outcome.unwrap());
-        let told = tokio::time::timeout(PATIENCE, copy.tcp.outlived()).await.expect("it is told in time");
-        assert_eq!((&told.older, &told.newer), (&original.addr, &copy.addr));
+        let duplicate = tokio::time::timeout(TIMEOUT, copy.tcp.superseded())
+            .await
+            .expect("the copy is superseded in time");
+        assert_eq!((&duplicate.older, &duplicate.newer), (&original.addr, &copy.addr));
     }
 }
 
 #[tokio::test]
 async fn a_removed_node_is_cut_off_until_it_is_connected_to_again() {
-    let (mut first, mut second, _) = connect(Nature::of(1), Nature::of(2)).await;
-    first.node.sees(second.node.id, true).await;
+    let (mut first, mut second, _) = connect(NodeConfig::of(1), NodeConfig::of(2)).await;
+    first.node.wait_for_link(second.node.id, true).await;
     first.tcp.forget(second.node.id);
-    first.node.sees(second.node.id, false).await;
-    second.node.sees(first.node.id, false).await;
+    first.node.wait_for_link(second.node.id, false).await;
+    second.node.wait_for_link(first.node.id, false).await;
     assert_eq!(first.node.ask(second.node.id, "x").await, Err(NotSent::NoLink.into()));
     let error = second.tcp.connect(&first.at()).await.expect_err("it was removed");
     assert!(error.contains("removed"), "{error}");
     assert!(first.tcp.known().removed.contains(&second.node.id));
     assert_eq!(first.tcp.connect(&second.at()).await, Ok(second.node.id));
-    second.node.sees(first.node.id, true).await;
+    second.node.wait_for_link(first.node.id, true).await;
 }
 
 #[tokio::test]
@@ -172,9 +179,9 @@ async fn nodes_that_connect_to_each_other_at_once_keep_one_link_of_each_kind() {
     let [mut a, mut b] = {
         let mut numbers = 1..;
         listeners.map(|listener| {
-            let peers = addrs.iter().map(|addr| anybody_at(addr)).collect();
-            let nature = Nature { peers, ..Nature::of(numbers.next().unwrap()) };
-            TcpNode::start_at(nature, listener)
+            let peers = addrs.iter().map(|addr| any_node_at(addr)).collect();
+            let config = NodeConfig { peers, ..NodeConfig::of(numbers.next().unwrap()) };
+            TcpNode::start_at(config, listener)
         })
     };
     a.reaches(b.node.id).await;
@@ -184,10 +191,10 @@ async fn nodes_that_connect_to_each_other_at_once_keep_one_link_of_each_kind() {
     let (id_a, id_b) = (a.node.id, b.node.id);
     for (node, peer) in [(&mut a, id_b), (&mut b, id_a)] {
         let mut ups = 0;
-        while let Ok(heard) = node.node.heard.try_recv() {
-            match heard {
-                Heard::Link(of, is_up) if of == peer => ups += if is_up { 1 } else { -1 },
-                Heard::Link(..) | Heard::Asked(..) | Heard::Told(..) => {}
+        while let Ok(call) = node.node.calls.try_recv() {
+            match call {
+                Call::Link(of, is_up) if of == peer => ups += if is_up { 1 } else { -1 },
+                Call::Link(..) | Call::Request(..) | Call::Tell(..) => {}
             }
         }
         assert_eq!(ups, 1);
@@ -220,8 +227,8 @@ async fn no_request_is_lost_because_two_nodes_connected_to_each_other_at_once() 
         let addrs = listeners.each_ref().map(|listener| listener.local_addr().unwrap().to_string());
         let mut numbers = 1..;
         let nodes = listeners.map(|listener| {
-            let peers = addrs.iter().map(|addr| anybody_at(addr)).collect();
-            TcpNode::start_at(Nature { peers, ..Nature::of(numbers.next().unwrap()) }, listener)
+            let peers = addrs.iter().map(|addr| any_node_at(addr)).collect();
+            TcpNode::start_at(NodeConfig { peers, ..NodeConfig::of(numbers.next().unwrap()) }, listener)
         });
         let [a, b] = &nodes;
         let (of_a, of_b) = tokio::join!(ask_all_the_time(a, b), ask_all_the_time(b, a));
@@ -230,34 +237,34 @@ async fn no_request_is_lost_because_two_nodes_connected_to_each_other_at_once() 
 }
 
 #[tokio::test]
-async fn a_node_without_an_address_of_its_own_is_spoken_to_over_its_connection() {
-    let second = Nature { tells_its_addr: false, ..Nature::of(2) };
-    let (first, second, outcome) = connect(Nature::of(1), second).await;
+async fn a_node_without_an_address_is_reached_over_the_connection_it_dialed() {
+    let second = NodeConfig { advertises_addr: false, ..NodeConfig::of(2) };
+    let (first, second, outcome) = connect(NodeConfig::of(1), second).await;
     assert_eq!(outcome, Ok(()));
     first.reaches(second.node.id).await;
     assert_eq!(first.tcp.links()[&second.node.id].addr, None);
 }
 
 #[tokio::test]
-async fn a_node_that_comes_back_at_another_address_is_found_by_what_it_tells() {
-    let (mut first, second, _) = connect(Nature::of(1), Nature::of(2)).await;
-    first.node.sees(second.node.id, true).await;
+async fn a_node_that_moved_is_found_at_its_advertised_address() {
+    let (mut first, second, _) = connect(NodeConfig::of(1), NodeConfig::of(2)).await;
+    first.node.wait_for_link(second.node.id, true).await;
     second.tcp.stop().await;
-    first.node.sees(second.node.id, false).await;
+    first.node.wait_for_link(second.node.id, false).await;
     let peers = vec![first.at()];
-    let second = TcpNode::start(Nature { boot: 2, peers, ..Nature::of(2) });
-    first.node.sees(second.node.id, true).await;
+    let second = TcpNode::start(NodeConfig { boot: 2, peers, ..NodeConfig::of(2) });
+    first.node.wait_for_link(second.node.id, true).await;
     assert_eq!(first.tcp.links()[&second.node.id].addr, Some(second.addr.clone()));
     assert!(first.tcp.known().addrs.contains(&(second.node.id, second.addr)));
 }
 
 #[tokio::test]
 async fn short_requests_do_not_wait_for_long_ones_on_the_same_link() {
-    let (first, second, _) = connect(Nature::of(1), Nature::of(2)).await;
+    let (first, second, _) = connect(NodeConfig::of(1), NodeConfig::of(2)).await;
     let long = Bytes::from(vec![1; 100 << 20]);
     let ask_long = || {
         let body = long.clone();
-        second.tcp.request(first.node.id, Link::Request, Subsystem::Merge, body, PATIENCE)
+        second.tcp.request(first.node.id, Link::Request, Subsystem::Merge, body, TIMEOUT)
     };
     let started = monotonic_now();
     let waiting = ask_long();
@@ -285,7 +292,7 @@ async fn short_requests_do_not_wait_for_long_ones_on_the_same_link() {
 
 #[tokio::test]
 async fn a_node_that_stops_answers_what_it_took_and_refuses_what_comes_later() {
-    let (first, second, _) = connect(Nature::of(1), Nature::of(2)).await;
+    let (first, second, _) = connect(NodeConfig::of(1), NodeConfig::of(2)).await;
     let waiting = second.node.ask(first.node.id, "wait");
     // The answer to a later request shows that the first one has come.
     assert_eq!(second.node.ask(first.node.id, "x").await, Ok("x".into()));
@@ -301,7 +308,7 @@ async fn a_node_that_stops_answers_what_it_took_and_refuses_what_comes_later() {
 
 #[tokio::test]
 async fn what_is_asked_at_once_goes_out_together() {
-    let (first, second, _) = connect(Nature::of(1), Nature::of(2)).await;
+    let (first, second, _) = connect(NodeConfig::of(1), NodeConfig::of(2)).await;
     second.reaches(first.node.id).await;
     let before = second.tcp.traffic();
     let asked: Vec<_> = (0..1000).map(|_| second.node.ask(first.node.id, "x")).collect();
@@ -317,7 +324,7 @@ async fn what_is_asked_at_once_goes_out_together() {
 
 #[tokio::test]
 async fn as_many_requests_as_may_be_under_way_are_served_at_once() {
-    let (first, second, _) = connect(Nature::of(1), Nature::of(2)).await;
+    let (first, second, _) = connect(NodeConfig::of(1), NodeConfig::of(2)).await;
     second.reaches(first.node.id).await;
     let ask = |body: &'static str| {
         let body = Bytes::from_static(body.as_bytes());

@@ -1,6 +1,6 @@
 //! The nodes of a test, over either transport.
 
-use crate::echo::{Echo, Heard};
+use crate::echo::{Call, Echo};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::TcpListener;
@@ -16,14 +16,14 @@ use troupe_actors::transport::{
 };
 
 /// A timeout that no expected event reaches.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A node and the calls that its subsystem receives.
 pub(crate) struct Node {
     pub(crate) id: NodeId,
     pub(crate) peers: Peers,
     pub(crate) echo: Arc<Echo>,
-    pub(crate) heard: UnboundedReceiver<Heard>,
+    pub(crate) calls: UnboundedReceiver<Call>,
 }
 
 pub(crate) type Outcome = Result<Bytes, RequestError>;
@@ -31,27 +31,27 @@ pub(crate) type Outcome = Result<Bytes, RequestError>;
 impl Node {
     pub(crate) fn ask(&self, to: NodeId, body: &'static str) -> impl Future<Output = Outcome> + use<> {
         let body = Bytes::from_static(body.as_bytes());
-        self.peers.request(to, Link::Request, Subsystem::Merge, body, PATIENCE)
+        self.peers.request(to, Link::Request, Subsystem::Merge, body, TIMEOUT)
     }
 
     /// The next request or one-way message.
-    pub(crate) async fn hears(&mut self) -> Heard {
+    pub(crate) async fn next_message(&mut self) -> Call {
         loop {
             match self.next().await {
-                Heard::Link(..) => {}
-                heard => return heard,
+                Call::Link(..) => {}
+                call => return call,
             }
         }
     }
 
     /// Waits until the link to `peer` has come up or gone down.
-    pub(crate) async fn sees(&mut self, peer: NodeId, is_up: bool) {
-        while self.next().await != Heard::Link(peer, is_up) {}
+    pub(crate) async fn wait_for_link(&mut self, peer: NodeId, is_up: bool) {
+        while self.next().await != Call::Link(peer, is_up) {}
     }
 
-    async fn next(&mut self) -> Heard {
-        let heard = tokio::time::timeout(PATIENCE, self.heard.recv()).await;
-        heard.expect("it is heard of in time").expect("the node lives")
+    async fn next(&mut self) -> Call {
+        let call = tokio::time::timeout(TIMEOUT, self.calls.recv()).await;
+        call.expect("the call arrives in time").expect("the node lives")
     }
 }
 
@@ -74,11 +74,11 @@ impl InMemory {
 impl World for InMemory {
     async fn start(&mut self, number: u8, boot: u64) -> Node {
         let id = NodeId([number; 32]);
-        let (echo, heard) = Echo::new();
+        let (echo, calls) = Echo::new();
         let peers = self.0.node(id);
         self.0.start(id, boot, Services::default().with(Subsystem::Merge, echo.clone()));
         self.0.set_environments(id, stores_of(number));
-        Node { id, peers, echo, heard }
+        Node { id, peers, echo, calls }
     }
 
     async fn stop(&mut self, node: &Node) {
@@ -92,28 +92,28 @@ pub(crate) fn stores_of(number: u8) -> Vec<Environment> {
 }
 
 /// The configuration of a test node.
-pub(crate) struct Nature {
+pub(crate) struct NodeConfig {
     pub(crate) number: u8,
     pub(crate) boot: u64,
     pub(crate) run: u64,
     pub(crate) secret: u8,
     pub(crate) cluster: Option<u8>,
-    pub(crate) tells_its_addr: bool,
+    pub(crate) advertises_addr: bool,
     pub(crate) trusts_peers: bool,
     pub(crate) peers: Vec<PeerAddr>,
 }
 
-impl Nature {
-    pub(crate) fn of(number: u8) -> Nature {
+impl NodeConfig {
+    pub(crate) fn of(number: u8) -> NodeConfig {
         static RUNS: AtomicU64 = AtomicU64::new(1);
-        let (tells_its_addr, run) = (true, RUNS.fetch_add(1, Ordering::Relaxed));
-        Nature {
+        let (advertises_addr, run) = (true, RUNS.fetch_add(1, Ordering::Relaxed));
+        NodeConfig {
             number,
             boot: 1,
             run,
             secret: 9,
             cluster: None,
-            tells_its_addr,
+            advertises_addr,
             trusts_peers: true,
             peers: Vec::new(),
         }
@@ -133,33 +133,33 @@ pub(crate) fn id_of(number: u8) -> NodeId {
 }
 
 impl TcpNode {
-    pub(crate) fn start(nature: Nature) -> TcpNode {
+    pub(crate) fn start(config: NodeConfig) -> TcpNode {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-        TcpNode::start_at(nature, listener)
+        TcpNode::start_at(config, listener)
     }
 
-    pub(crate) fn start_at(nature: Nature, listener: TcpListener) -> TcpNode {
+    pub(crate) fn start_at(config: NodeConfig, listener: TcpListener) -> TcpNode {
         let addr = listener.local_addr().expect("it is bound").to_string();
-        let number = nature.number;
+        let number = config.number;
         let options = TcpOptions {
             node: id_of(number),
             key: [number; 32],
-            secret: RpcSecret::new([nature.secret; 32]),
-            cluster: nature.cluster.map(|cluster| ClusterId([cluster; 32])),
-            boot: nature.boot,
-            run: nature.run,
-            public_addr: nature.tells_its_addr.then(|| addr.clone()),
+            secret: RpcSecret::new([config.secret; 32]),
+            cluster: config.cluster.map(|cluster| ClusterId([cluster; 32])),
+            boot: config.boot,
+            run: config.run,
+            public_addr: config.advertises_addr.then(|| addr.clone()),
             environments: Arc::new(move || stores_of(number)),
             disk: Arc::new(DiskState::default),
-            peers: nature.peers,
+            peers: config.peers,
             remembered: Vec::new(),
             removed: BTreeSet::new(),
         };
         let tcp = Tcp::new(options, listener).expect("the key is one");
-        let (echo, heard) = Echo::new();
-        let services = Services::default().trusting(move |_| nature.trusts_peers);
+        let (echo, calls) = Echo::new();
+        let services = Services::default().trusting(move |_| config.trusts_peers);
         tcp.start(services.with(Subsystem::Merge, echo.clone())).expect("a thread is free");
-        let node = Node { id: id_of(number), peers: tcp.clone(), echo, heard };
+        let node = Node { id: id_of(number), peers: tcp.clone(), echo, calls };
         TcpNode { node, tcp, addr }
     }
 
@@ -171,9 +171,9 @@ impl TcpNode {
     pub(crate) async fn reaches(&self, peer: NodeId) {
         for link in Link::ALL {
             let mut changes = self.tcp.changes();
-            let ask = || self.tcp.request(peer, link, Subsystem::Merge, Bytes::new(), PATIENCE);
+            let ask = || self.tcp.request(peer, link, Subsystem::Merge, Bytes::new(), TIMEOUT);
             while matches!(ask().await, Err(RequestError::NotSent(_))) {
-                let changed = tokio::time::timeout(PATIENCE, changes.changed()).await;
+                let changed = tokio::time::timeout(TIMEOUT, changes.changed()).await;
                 changed.expect("it is linked in time").expect("the node lives");
             }
         }
@@ -189,12 +189,12 @@ pub(crate) struct OverTcp {
 impl World for OverTcp {
     async fn start(&mut self, number: u8, boot: u64) -> Node {
         let peers: Vec<PeerAddr> = self.running.values().map(|(_, at)| at.clone()).collect();
-        let started = TcpNode::start(Nature { boot, peers: peers.clone(), ..Nature::of(number) });
+        let started = TcpNode::start(NodeConfig { boot, peers: peers.clone(), ..NodeConfig::of(number) });
         for peer in peers {
             started.reaches(peer.node.expect("it was given")).await;
         }
         let mut node = started.node;
-        while node.heard.try_recv().is_ok_and(|heard| !matches!(heard, Heard::Link(..))) {}
+        while node.calls.try_recv().is_ok_and(|call| !matches!(call, Call::Link(..))) {}
         self.running.insert(node.id, (started.tcp, PeerAddr { node: Some(node.id), addr: started.addr }));
         node
     }

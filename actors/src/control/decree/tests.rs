@@ -169,7 +169,7 @@ fn two_first_decrees_that_share_a_founder_are_never_both_chosen() {
 }
 
 #[test]
-fn every_known_mistake_of_a_decree_is_found() {
+fn every_decree_mutation_is_detected() {
     for mutation in [
         Mutation::DecreeWithoutMajority,
         Mutation::AcceptedDecreeNotReported,
@@ -183,7 +183,7 @@ fn every_known_mistake_of_a_decree_is_found() {
 }
 
 #[test]
-fn the_loser_brings_the_winners_decree_to_its_end_and_not_its_own() {
+fn a_later_proposer_completes_the_accepted_decree_instead_of_its_own() {
     let (first, second) = (decree(2, "first", &[]), decree(2, "second", &[]));
     let mut acceptors: BTreeMap<NodeId, Acceptor> =
         (1..=3).map(|number| (node(number), Acceptor::default())).collect();

@@ -70,7 +70,7 @@ async fn a_full_disk_refuses_changes_and_keeps_the_epoch() {
 }
 
 #[actix::test]
-async fn a_node_whose_disk_is_full_at_its_first_start_says_so() {
+async fn a_full_disk_at_the_first_start_is_reported() {
     let disk = disk();
     disk.tree().fail(Some(CommitError::DiskFull));
     let error = start(&disk).await.0.unwrap_err();

@@ -11,18 +11,18 @@ const PEER: NodeId = NodeId([9; 32]);
 const ASKED_MS: u64 = 10_000_000;
 
 /// A node without its cluster's rows, which must agree with a peer that has them all.
-struct Asking {
+struct JoiningNode {
     core: ControlCore,
     readiness: Readiness,
     cluster: Option<ClusterId>,
 }
 
-impl Asking {
+impl JoiningNode {
     /// The node has just asked.
-    fn new() -> (Asking, ControlMessage) {
+    fn new() -> (JoiningNode, ControlMessage) {
         let others = Plane::with_gateway(PEER, NODE);
         let core = ControlCore::load(NODE, LayoutParameters::replicated(1), &listed(&others.rows)).unwrap();
-        let mut asking = Asking { core, readiness: Readiness::Alone, cluster: others.snapshot.cluster };
+        let mut asking = JoiningNode { core, readiness: Readiness::Alone, cluster: others.snapshot.cluster };
         asking.step(START);
         asking.step(Event::Persisted);
         asking.step(Event::Tick { uptime_ms: ASKED_MS });
@@ -53,8 +53,8 @@ impl Asking {
 
 /// A reply that a paused node finds in its socket may predate the deletion of a key.
 #[test]
-fn a_peers_word_counts_from_the_moment_at_which_it_was_asked() {
-    let (mut asking, question) = Asking::new();
+fn an_agreement_counts_from_the_time_of_the_request() {
+    let (mut asking, question) = JoiningNode::new();
     let ControlMessage::Summary { asked_ms, .. } = question else { panic!("{question:?}") };
     let uptime_ms = ASKED_MS + CUT_OFF_AFTER_MS;
     asking.step(Event::Tick { uptime_ms });
@@ -65,8 +65,8 @@ fn a_peers_word_counts_from_the_moment_at_which_it_was_asked() {
 
 /// Otherwise a node would not serve while buckets and keys are being created.
 #[test]
-fn a_peers_word_counts_although_more_is_known_since() {
-    let (mut asking, question) = Asking::new();
+fn an_agreement_counts_although_rows_were_added_since() {
+    let (mut asking, question) = JoiningNode::new();
     let ControlMessage::Summary { asked_ms, digest, .. } = question else { panic!("{question:?}") };
     let news = ControlState { provisioned: ["news".to_owned()].into(), ..ControlState::default() };
     asking.hear(ControlMessage::Rows { is_broadcast: true, rows: news.to_rows() });
@@ -82,8 +82,8 @@ fn a_peers_word_counts_although_more_is_known_since() {
 /// The peer had rows that were in flight when the node asked. No further rows follow that would trigger another
 /// summary.
 #[test]
-fn a_peer_with_whom_nothing_differs_any_more_is_asked_again() {
-    let (mut asking, question) = Asking::new();
+fn a_peer_whose_rows_no_longer_differ_is_asked_again() {
+    let (mut asking, question) = JoiningNode::new();
     let ControlMessage::Summary { digest, asked_ms, .. } = question else { panic!("{question:?}") };
     let same = asking.hear(ControlMessage::Summary { digest: !digest, asked_ms, is_intact: true }).unwrap();
     assert_eq!(asking.hear(same), Some(question));
@@ -91,8 +91,8 @@ fn a_peer_with_whom_nothing_differs_any_more_is_asked_again() {
 
 /// The peer may have been unsure about data loss before, which left no peer whose agreement counted.
 #[test]
-fn a_peer_that_can_be_believed_from_now_on_is_asked_at_once() {
-    let (mut asking, question) = Asking::new();
+fn a_peer_that_becomes_intact_is_asked_at_once() {
+    let (mut asking, question) = JoiningNode::new();
     let ControlMessage::Summary { digest, asked_ms, .. } = question.clone() else { panic!("{question:?}") };
     assert_eq!(asking.hear(ControlMessage::Same { asked_ms, is_intact: false }), None);
     assert_eq!(asking.readiness, Readiness::Joining);
@@ -100,7 +100,7 @@ fn a_peer_that_can_be_believed_from_now_on_is_asked_at_once() {
     assert_eq!(
         asking.hear(theirs),
         Some(ControlMessage::Same { asked_ms: 1, is_intact: true }),
-        "its word would not help"
+        "its agreement would not count"
     );
     assert_eq!(asking.hear(ControlMessage::Summary { digest, asked_ms: 2, is_intact: true }), Some(question));
     asking.hear(ControlMessage::Same { asked_ms, is_intact: true });

@@ -36,14 +36,14 @@ pub(super) struct Member {
     asked: BTreeMap<RequestId, Promise>,
     readiness: Readiness,
     /// Whether the node lost its disk and has not recovered yet.
-    has_forgotten: bool,
+    has_lost_data: bool,
 }
 
 impl Member {
     /// Whether another node may lose its disk. Two nodes that lack their promises at once would wait for an operator.
-    fn remembers_everything(&self) -> bool {
+    fn is_fully_recovered(&self) -> bool {
         let rows = listed(&self.disk);
-        !self.has_forgotten && read_acceptor(&rows).unwrap().knows_promises(u64::MAX)
+        !self.has_lost_data && read_acceptor(&rows).unwrap().knows_promises(u64::MAX)
     }
 }
 
@@ -100,7 +100,7 @@ impl Cluster {
         cluster
     }
 
-    fn start(&mut self, node: NodeId, disk: StoredRows, clock_ms: i64, has_forgotten: bool) {
+    fn start(&mut self, node: NodeId, disk: StoredRows, clock_ms: i64, has_lost_data: bool) {
         let mut core = ControlCore::load(node, LayoutParameters::replicated(1), &listed(&disk)).unwrap();
         if let Some(key) = self.node_keys.get(&node) {
             core = core.signing_with(key);
@@ -115,13 +115,13 @@ impl Cluster {
             uptime_ms: 0,
             asked,
             readiness,
-            has_forgotten,
+            has_lost_data,
         };
         self.members.insert(node, member);
         let token_key = [number(node); 32];
         let incarnation = Incarnation(u64::from(number(node)));
         self.step(node, Event::Start { token_key, incarnation, has_peers: true });
-        self.step(node, Event::DataIntact(!has_forgotten));
+        self.step(node, Event::DataIntact(!has_lost_data));
         self.link(node, true);
         self.provision(node);
     }
@@ -268,12 +268,12 @@ impl Cluster {
     }
 
     fn check(&mut self) {
-        let found = self.mistake();
+        let found = self.violation();
         self.broken = self.broken.take().or(found);
     }
 
     /// No number has two versions, no name two owners, and what was promised is durable at a majority.
-    fn mistake(&self) -> Option<String> {
+    fn violation(&self) -> Option<String> {
         let mut versions = BTreeMap::new();
         let states: BTreeMap<NodeId, &ControlState> =
             self.members.keys().map(|node| (*node, self.state(*node))).collect();
@@ -291,7 +291,7 @@ impl Cluster {
         }
         let voters = states.values().max_by_key(|state| state.electorate).map(|state| state.voters());
         let voters = voters.unwrap_or_default();
-        let forgets = |node: &NodeId| self.members[node].has_forgotten;
+        let forgets = |node: &NodeId| self.members[node].has_lost_data;
         self.promises.iter().find_map(|promise| {
             let holds = |voter: &&NodeId| is_kept(states[*voter], promise) || forgets(voter);
             let holders = voters.iter().filter(holds).count();
@@ -304,7 +304,7 @@ impl Cluster {
         let node = self.any_member();
         match self.random.random_range(0..1_000) {
             0..2 => return self.meet_a_stranger(),
-            2..5 if self.members.values().all(Member::remembers_everything) => {
+            2..5 if self.members.values().all(Member::is_fully_recovered) => {
                 return self.lose_disk(node);
             }
             5..15 => return self.attack(node),
@@ -340,7 +340,7 @@ impl Cluster {
         if self.random.random_bool(0.5) {
             member.disk.extend(member.writing.take().into_iter().flatten());
         }
-        self.start(node, member.disk, member.clock_ms, member.has_forgotten);
+        self.start(node, member.disk, member.clock_ms, member.has_lost_data);
     }
 
     /// The node starts again on an empty disk.
@@ -365,8 +365,8 @@ impl Cluster {
         let uptime_ms = member.uptime_ms;
         // Its items were compared with all others, too.
         let knows_again =
-            member.has_forgotten && is_linked_with_all && member.readiness != Readiness::Joining;
-        member.has_forgotten &= !knows_again;
+            member.has_lost_data && is_linked_with_all && member.readiness != Readiness::Joining;
+        member.has_lost_data &= !knows_again;
         if knows_again {
             self.step(node, Event::DataIntact(true));
         }
@@ -535,13 +535,13 @@ pub(super) fn is_kept(state: &ControlState, promise: &Promise) -> bool {
     }
 }
 
-struct Told {
+struct RunSummary {
     broken: Option<String>,
     promises: usize,
     version: u64,
 }
 
-fn run(seed: u64, steps: usize, is_calmed: bool) -> Told {
+fn run(seed: u64, steps: usize, is_calmed: bool) -> RunSummary {
     let nodes = 3 + u8::try_from(seed % 3).unwrap() * 2;
     let mut cluster = Cluster::new(seed, nodes);
     // Most faults need an existing cluster. A quarter of the runs cover its founding.
@@ -560,7 +560,7 @@ fn run(seed: u64, steps: usize, is_calmed: bool) -> Told {
     let version =
         cluster.members.keys().filter_map(|node| cluster.state(*node).layouts.keys().next_back().copied());
     let version = version.max().unwrap_or(0);
-    Told { broken: cluster.broken, promises: cluster.promises.len(), version }
+    RunSummary { broken: cluster.broken, promises: cluster.promises.len(), version }
 }
 
 #[test]
@@ -576,7 +576,7 @@ fn nodes_agree_in_the_end_and_keep_what_they_promised() {
 }
 
 #[test]
-fn every_known_mistake_of_a_replicated_control_plane_is_found() {
+fn every_control_plane_mutation_is_detected() {
     for mutation in [
         Mutation::PublishBeforePersist,
         Mutation::RefusedChangeMade,

@@ -59,7 +59,7 @@ fn a_bucket_that_is_about_to_be_deleted() {
 }
 
 #[test]
-fn what_a_bucket_may_hold() {
+fn the_quotas_of_a_bucket() {
     let quotas = crate::control::Quotas { bytes_max: Some(1_000), items_max: None };
     check(with(|d| _ = d.quotas.insert(BUCKET, Latest::new(AT, quotas))), "10 B", "01 S 01 e807 00");
 }

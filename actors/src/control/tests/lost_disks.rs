@@ -45,15 +45,15 @@ fn serving_and_wrong(seed: u64, nodes: u8) -> (usize, usize) {
 }
 
 #[test]
-fn who_serves_knows_what_was_confirmed_although_a_holder_is_away_and_one_lost_its_disk() {
+fn a_serving_node_has_every_confirmed_change_despite_a_partition_and_a_lost_disk() {
     for seed in 0..3 {
-        assert_eq!(serving_and_wrong(seed, 3), (0, 0), "seed {seed}: the only one with a memory is late");
+        assert_eq!(serving_and_wrong(seed, 3), (0, 0), "seed {seed}: the only intact node is behind");
         assert_eq!(serving_and_wrong(seed, 5), (4, 0), "seed {seed}: two others know it");
     }
 }
 
 #[test]
-fn a_node_without_its_memory_that_counts_for_others_is_found() {
+fn counting_agreement_with_a_node_that_lost_data_is_detected() {
     turn_on(Some(Mutation::RecoveringNodeConfirms));
     let found = (0..5).any(|seed| serving_and_wrong(seed, 3).1 > 0);
     turn_on(None);

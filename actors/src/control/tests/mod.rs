@@ -117,7 +117,7 @@ impl Plane {
             }
         };
         let mut plane = Plane { core, rows, now, uptime_ms: 0, snapshot };
-        plane.go_on(effects);
+        plane.drain(effects);
         plane
     }
 
@@ -137,7 +137,7 @@ impl Plane {
                 }
                 Effect::Publish(snapshot) => self.snapshot = snapshot,
                 Effect::Answer { result, .. } => {
-                    self.go_on(effects);
+                    self.drain(effects);
                     return result;
                 }
                 Effect::Send { .. } | Effect::Report(_) => {}
@@ -146,7 +146,7 @@ impl Plane {
     }
 
     /// Runs the effects that remain after the caller was answered.
-    fn go_on(&mut self, mut effects: Vec<Effect>) {
+    fn drain(&mut self, mut effects: Vec<Effect>) {
         while !effects.is_empty() {
             match effects.remove(0) {
                 Effect::Persist { rows, .. } => {

@@ -13,11 +13,11 @@ fn started() -> ControlCore {
 }
 
 fn ask(core: &mut ControlCore, request: u64, command: Command) -> Vec<String> {
-    shown(core.step(NOW, Event::Command { request: RequestId(request), command }))
+    effect_names(core.step(NOW, Event::Command { request: RequestId(request), command }))
 }
 
 /// One word per effect, so that a test reads as a list. Status reports are omitted.
-fn shown(effects: Vec<Effect>) -> Vec<String> {
+fn effect_names(effects: Vec<Effect>) -> Vec<String> {
     let one = |effect| match effect {
         Effect::Send { .. } => "send".to_owned(),
         Effect::Report(_) => unreachable!("left out below"),
@@ -41,15 +41,15 @@ fn in_second_layout() -> Plane {
 #[test]
 fn the_first_start_persists_the_clusters_secret_before_anything_is_published() {
     let mut core = ControlCore::load(NODE, LayoutParameters::replicated(1), &[]).unwrap();
-    assert_eq!(shown(core.step(NOW, START)), ["persist 1"]);
-    assert_eq!(shown(core.step(NOW, Event::Persisted)), ["publish 0"]);
+    assert_eq!(effect_names(core.step(NOW, START)), ["persist 1"]);
+    assert_eq!(effect_names(core.step(NOW, Event::Persisted)), ["publish 0"]);
 }
 
 #[test]
 fn a_change_is_seen_and_answered_only_once_it_is_durable() {
     let mut core = started();
     assert_eq!(ask(&mut core, 1, create_bucket(BUCKET, "photos")), ["persist 3"]);
-    assert_eq!(shown(core.step(NOW, Event::Persisted)), ["publish 1", "1: ok"]);
+    assert_eq!(effect_names(core.step(NOW, Event::Persisted)), ["publish 1", "1: ok"]);
 }
 
 #[test]
@@ -57,22 +57,23 @@ fn a_change_that_did_not_reach_the_disk_never_happened() {
     let mut core = started();
     ask(&mut core, 1, create_bucket(BUCKET, "photos"));
     assert_eq!(
-        shown(core.step(NOW, Event::PersistFailed(PersistError::Full(CommitError::DiskFull)))),
+        effect_names(core.step(NOW, Event::PersistFailed(PersistError::Full(CommitError::DiskFull)))),
         ["1: the change was not made: the disk is full: free space on it, or delete items"]
     );
     assert_eq!(ask(&mut core, 2, create_bucket(BUCKET, "photos")), ["persist 3"]);
-    assert_eq!(shown(core.step(NOW, Event::Persisted)), ["publish 1", "2: ok"]);
+    assert_eq!(effect_names(core.step(NOW, Event::Persisted)), ["publish 1", "2: ok"]);
 }
 
 #[test]
-fn a_secret_that_found_no_room_is_stored_once_there_is_some() {
+fn a_secret_refused_by_a_full_disk_is_stored_once_there_is_space() {
     let mut core = ControlCore::load(NODE, LayoutParameters::replicated(1), &[]).unwrap();
     let start = Event::Start { token_key: [7; 32], incarnation: Incarnation(1), has_peers: false };
-    assert_eq!(shown(core.step(NOW, start)), ["persist 1"]);
+    assert_eq!(effect_names(core.step(NOW, start)), ["persist 1"]);
     assert!(
-        shown(core.step(NOW, Event::PersistFailed(PersistError::Full(CommitError::DiskFull)))).is_empty()
+        effect_names(core.step(NOW, Event::PersistFailed(PersistError::Full(CommitError::DiskFull))))
+            .is_empty()
     );
-    assert_eq!(shown(core.step(NOW, Event::Tick { uptime_ms: 1_000 })), ["persist 1"]);
+    assert_eq!(effect_names(core.step(NOW, Event::Tick { uptime_ms: 1_000 })), ["persist 1"]);
 }
 
 /// Writes may still use the previously published layout.
@@ -81,7 +82,7 @@ fn a_node_acknowledges_a_layout_once_it_knows_that_no_request_holds_the_one_befo
     let mut plane = in_second_layout();
     let mut acked_after = |held| {
         let effects = plane.core.step(NOW, Event::LayoutsInUse(held));
-        plane.go_on(effects);
+        plane.drain(effects);
         plane.snapshot.layout.progress(NODE).map_or(0, |progress| progress.tracker.acked)
     };
     assert_eq!(acked_after(LayoutsInUse::NONE.with(1, 1)), 1);
@@ -90,13 +91,13 @@ fn a_node_acknowledges_a_layout_once_it_knows_that_no_request_holds_the_one_befo
 
 /// No peer message would trigger the update, so the layout change would wait for this node forever.
 #[test]
-fn a_node_that_died_before_it_said_how_far_it_is_says_so_after_the_next_start() {
+fn a_node_that_died_before_reporting_its_progress_reports_it_after_a_restart() {
     let mut plane = in_second_layout();
     const TRACKER: u8 = 0x0c;
     plane.rows.retain(|key, _| key[0] != TRACKER);
     let mut plane = plane.restarted();
     let effects = plane.core.step(NOW, Event::Tick { uptime_ms: 250 });
-    plane.go_on(effects);
+    plane.drain(effects);
     assert_eq!(plane.snapshot.layout.progress(NODE).map(|progress| progress.tracker.acked), Some(2));
 }
 
@@ -107,10 +108,10 @@ fn changes_wait_for_each_other_and_see_what_the_one_before_did() {
     assert_eq!(ask(&mut core, 2, create_bucket(BucketId([1; 32]), "photos")), [""; 0]);
     assert_eq!(ask(&mut core, 3, create_key(KEY, "app")), [""; 0]);
     assert_eq!(
-        shown(core.step(NOW, Event::Persisted)),
+        effect_names(core.step(NOW, Event::Persisted)),
         ["publish 1", "1: ok", "2: the name `photos` is already taken by another bucket", "persist 2"]
     );
-    assert_eq!(shown(core.step(NOW, Event::Persisted)), ["publish 1", "3: ok"]);
+    assert_eq!(effect_names(core.step(NOW, Event::Persisted)), ["publish 1", "3: ok"]);
 }
 
 #[test]
@@ -163,19 +164,19 @@ fn rows_of_a_peer_begin_one_exchange_a_tick_however_many_messages_they_fill() {
     let take_rows = |core: &mut ControlCore| {
         let message = ControlMessage::Rows { is_broadcast: false, rows: Vec::new() };
         let envelope = Envelope { cluster, decided: 0, decreed: 0, wall_ms: NOW.0, message };
-        shown(core.step(NOW, Event::Received { from: peer, envelope }))
+        effect_names(core.step(NOW, Event::Received { from: peer, envelope }))
     };
     assert_eq!(take_rows(&mut core), ["send"]);
     for _ in 0..100 {
         assert_eq!(take_rows(&mut core), [""; 0]);
     }
     assert_eq!(
-        shown(core.step(NOW, Event::Tick { uptime_ms: 250 })),
+        effect_names(core.step(NOW, Event::Tick { uptime_ms: 250 })),
         ["send"],
         "what came after the summary is compared"
     );
     assert_eq!(take_rows(&mut core), [""; 0]);
-    assert_eq!(shown(core.step(NOW, Event::Tick { uptime_ms: 500 })), ["send"]);
-    assert_eq!(shown(core.step(NOW, Event::Tick { uptime_ms: 750 })), [""; 0]);
+    assert_eq!(effect_names(core.step(NOW, Event::Tick { uptime_ms: 500 })), ["send"]);
+    assert_eq!(effect_names(core.step(NOW, Event::Tick { uptime_ms: 750 })), [""; 0]);
     assert_eq!(take_rows(&mut core), ["send"]);
 }

@@ -195,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_cheap_way_is_filled_before_the_dear_one() {
+    fn the_cheap_path_is_filled_before_the_expensive_one() {
         let mut network = Network::default();
         let [source, cheap, dear, sink] = std::array::from_fn(|_| network.vertex());
         network.arc(source, cheap, 3, 0);
@@ -209,7 +209,7 @@ mod tests {
 
     /// The first path takes the middle arc. The maximum flow requires undoing that choice.
     #[test]
-    fn a_choice_that_stands_in_the_way_is_taken_back() {
+    fn flow_that_blocks_the_maximum_is_rerouted() {
         let mut network = Network::default();
         let [source, left, right, sink] = std::array::from_fn(|_| network.vertex());
         network.arc(source, left, 1, 0);

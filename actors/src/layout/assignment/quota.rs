@@ -20,7 +20,7 @@ pub(super) struct Demand {
 
 /// A storage node.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Offer {
+pub(super) struct StorageNode {
     /// Index of its zone.
     pub(super) zone: usize,
     /// Its capacity.
@@ -29,7 +29,7 @@ pub(super) struct Offer {
 
 /// How many shards each node may hold, in the order of the offers.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Quotas {
+pub(super) struct ShardQuotas {
     /// More than this would make the cluster's usable capacity smaller.
     pub(super) most: Vec<u64>,
     /// More than this would make a node fuller than other nodes that could take some of its shards.
@@ -44,7 +44,7 @@ const FAIRNESS_ROUNDS_MAX: usize = 8;
 
 impl Demand {
     /// The quotas of the largest shard size. `None` if there are too few nodes or zones for any.
-    pub(super) fn quotas(&self, offers: &[Offer]) -> Option<Quotas> {
+    pub(super) fn quotas(&self, offers: &[StorageNode]) -> Option<ShardQuotas> {
         let zone_count = offers.iter().map(|offer| offer.zone + 1).max().unwrap_or(0);
         let largest = offers.iter().map(|offer| self.scaled(offer)).max().unwrap_or(0);
         let mut sizes = vec![1_u128; zone_count];
@@ -53,7 +53,7 @@ impl Demand {
         }
         let all: Vec<usize> = (0..zone_count).collect();
         self.raise(offers, &mut sizes, &all, largest);
-        let (most, shard_size) = (self.room(offers, &sizes), sizes[0]);
+        let (most, shard_size) = (self.shard_limits(offers, &sizes), sizes[0]);
         let mut rising = all;
         for _ in 0..FAIRNESS_ROUNDS_MAX {
             rising.retain(|&zone| {
@@ -70,11 +70,11 @@ impl Demand {
                 break;
             }
         }
-        Some(Quotas { most, fair: self.room(offers, &sizes), shard_size })
+        Some(ShardQuotas { most, fair: self.shard_limits(offers, &sizes), shard_size })
     }
 
     /// Raises the shard size of some zones' nodes, together, as far as the demand still fits.
-    fn raise(&self, offers: &[Offer], sizes: &mut [u128], zones: &[usize], largest: u128) {
+    fn raise(&self, offers: &[StorageNode], sizes: &mut [u128], zones: &[usize], largest: u128) {
         let with = |sizes: &[u128], size: u128| {
             let mut raised = sizes.to_vec();
             zones.iter().for_each(|&zone| raised[zone] = size);
@@ -93,23 +93,23 @@ impl Demand {
     }
 
     /// Capacity in units of 1 / shards of a byte, so that even the smallest node holds all shards of some size.
-    fn scaled(&self, offer: &Offer) -> u128 {
+    fn scaled(&self, offer: &StorageNode) -> u128 {
         u128::from(offer.capacity_bytes) * u128::from(self.shards)
     }
 
-    fn room(&self, offers: &[Offer], sizes: &[u128]) -> Vec<u64> {
-        let room = |offer: &Offer| self.scaled(offer) / sizes[offer.zone];
-        offers.iter().map(|offer| u64::try_from(room(offer)).unwrap_or(u64::MAX).min(self.shards)).collect()
+    fn shard_limits(&self, offers: &[StorageNode], sizes: &[u128]) -> Vec<u64> {
+        let limit = |offer: &StorageNode| self.scaled(offer) / sizes[offer.zone];
+        offers.iter().map(|offer| u64::try_from(limit(offer)).unwrap_or(u64::MAX).min(self.shards)).collect()
     }
 
     /// Whether every shard can be placed if the shards on the nodes of zone `z` have size `sizes[z]`.
-    fn fits(&self, offers: &[Offer], sizes: &[u128]) -> bool {
+    fn fits(&self, offers: &[StorageNode], sizes: &[u128]) -> bool {
         let mut zones = vec![0_u64; sizes.len()];
-        for (offer, room) in offers.iter().zip(self.room(offers, sizes)) {
-            zones[offer.zone] += room;
+        for (offer, limit) in offers.iter().zip(self.shard_limits(offers, sizes)) {
+            zones[offer.zone] += limit;
         }
         let passes =
-            |per_shard: u64| -> u64 { zones.iter().map(|&room| room.min(self.shards * per_shard)).sum() };
+            |per_shard: u64| -> u64 { zones.iter().map(|&limit| limit.min(self.shards * per_shard)).sum() };
         let spare = self.replicas - self.zones;
         passes(1 + spare) >= self.shards * self.replicas
             && passes(spare) >= self.shards * spare
@@ -123,7 +123,7 @@ mod tests {
 
     fn check(replicas: u64, zones: u64, offers: &[(usize, u64)], most: &[u64], fair: &[u64]) {
         let offers: Vec<_> =
-            offers.iter().map(|&(zone, capacity_bytes)| Offer { zone, capacity_bytes }).collect();
+            offers.iter().map(|&(zone, capacity_bytes)| StorageNode { zone, capacity_bytes }).collect();
         let quotas = Demand { shards: 1024, replicas, zones }.quotas(&offers).expect("it fits");
         assert_eq!((quotas.most.as_slice(), quotas.fair.as_slice()), (most, fair));
     }
@@ -149,13 +149,13 @@ mod tests {
 
     /// Zone 0 limits the capacity. The two nodes of zone 1 have spare capacity and share their shards evenly.
     #[test]
-    fn nodes_that_do_not_decide_are_equally_full() {
+    fn nodes_with_spare_capacity_are_equally_full() {
         check(2, 2, &[(0, 1000), (1, 5000), (1, 5000)], &[1024, 1024, 1024], &[1024, 512, 512]);
     }
 
     #[test]
     fn too_few_nodes_or_zones_do_not_fit() {
-        let offer = |zone| Offer { zone, capacity_bytes: 1000 };
+        let offer = |zone| StorageNode { zone, capacity_bytes: 1000 };
         let demand = |replicas, zones| Demand { shards: 1024, replicas, zones };
         assert_eq!(demand(3, 1).quotas(&[offer(0), offer(0)]), None);
         assert_eq!(demand(2, 2).quotas(&[offer(0), offer(0)]), None);

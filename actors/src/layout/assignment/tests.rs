@@ -158,19 +158,19 @@ fn check_assignment(
         })
         .min()
         .unwrap();
-    let rooms = |size: u128| {
-        let room = |role: &NodeRole| u128::from(role.capacity_bytes.unwrap()) * 1024 / size;
-        roles.values().map(|role| room(role).min(1024) as u32).collect::<Vec<_>>()
+    let limits = |size: u128| {
+        let limit = |role: &NodeRole| u128::from(role.capacity_bytes.unwrap()) * 1024 / size;
+        roles.values().map(|role| limit(role).min(1024) as u32).collect::<Vec<_>>()
     };
-    prop_assert!(flows(roles, wanted, case.factor, &rooms(usable)), "the assignment itself is a flow");
+    prop_assert!(flows(roles, wanted, case.factor, &limits(usable)), "the assignment itself is a flow");
     // One per mille more would not flow: the usable capacity is within that of the bound.
-    prop_assert!(!flows(roles, wanted, case.factor, &rooms(usable + usable / 1000 + 1)));
+    prop_assert!(!flows(roles, wanted, case.factor, &limits(usable + usable / 1000 + 1)));
     Ok(())
 }
 
 /// Whether the combined flow of all shards fits into these per-node limits: the max-flow bound, computed with an
 /// independent network.
-fn flows(roles: &BTreeMap<NodeId, NodeRole>, wanted: usize, factor: usize, rooms: &[u32]) -> bool {
+fn flows(roles: &BTreeMap<NodeId, NodeRole>, wanted: usize, factor: usize, limits: &[u32]) -> bool {
     let shards = SHARD_COUNT as u32;
     let mut network = Network::default();
     let [source, plus, minus, sink] = std::array::from_fn(|_| network.vertex());
@@ -185,8 +185,8 @@ fn flows(roles: &BTreeMap<NodeId, NodeRole>, wanted: usize, factor: usize, rooms
             zones.insert(&role.zone, zone);
         }
     }
-    for (role, room) in roles.values().zip(rooms) {
-        network.arc(zones[role.zone.as_str()], sink, *room, 0);
+    for (role, limit) in roles.values().zip(limits) {
+        network.arc(zones[role.zone.as_str()], sink, *limit, 0);
     }
     network.fill(source, sink) == SHARD_COUNT as u64 * factor as u64
 }
@@ -220,7 +220,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(3))]
 
     #[test]
-    fn so_does_a_cluster_of_up_to_a_hundred_nodes(case in case(100)) {
+    fn assignments_of_up_to_a_hundred_nodes_are_optimal(case in case(100)) {
         check_case(&case)?;
     }
 }

@@ -53,16 +53,16 @@ impl Cluster {
         self.members.get_mut(&node).unwrap()
     }
 
-    fn say(&mut self, node: NodeId, tracker: &Tracker) {
+    fn report(&mut self, node: NodeId, tracker: &Tracker) {
         let own = self.member(node).trackers.entry(node).or_default();
         let before = own.clone();
         own.join(tracker);
         if *own != before {
-            self.look(node);
+            self.refresh(node);
         }
     }
 
-    fn look(&mut self, node: NodeId) {
+    fn refresh(&mut self, node: NodeId) {
         let versions = self.versions.clone();
         let member = self.member(node);
         let progress = member.trackers.iter().map(|(node, tracker)| {
@@ -73,7 +73,7 @@ impl Cluster {
     }
 
     /// Control plane rows travel independently, so a tracker may arrive before the version that it refers to.
-    fn hear(&mut self, from: NodeId, to: NodeId, with_versions: bool) {
+    fn gossip(&mut self, from: NodeId, to: NodeId, with_versions: bool) {
         let (known, trackers) = (self.members[&from].known, self.members[&from].trackers.clone());
         let member = self.member(to);
         let before = (member.known, member.trackers.clone());
@@ -82,7 +82,7 @@ impl Cluster {
             member.trackers.entry(*node).or_default().join(tracker);
         }
         if before != (member.known, member.trackers.clone()) {
-            self.look(to);
+            self.refresh(to);
         }
     }
 
@@ -112,7 +112,7 @@ impl Cluster {
             }
         }
         let synced = BTreeMap::from([(version, shards.into_iter().collect())]);
-        self.say(node, &Tracker { synced, ..Tracker::default() });
+        self.report(node, &Tracker { synced, ..Tracker::default() });
     }
 
     fn step(&mut self, random: &mut StdRng) {
@@ -122,9 +122,9 @@ impl Cluster {
                 let all = self.versions.len();
                 let member = self.member(node);
                 member.known = (member.known + 1).min(all);
-                self.look(node);
+                self.refresh(node);
             }
-            4..44 => self.hear(node, other, random.random_bool(0.5)),
+            4..44 => self.gossip(node, other, random.random_bool(0.5)),
             44..50 if self.members[&node].layout.has_role(node) => {
                 self.next_value += 1;
                 let (value, member) = (self.next_value, self.member(node));
@@ -136,8 +136,8 @@ impl Cluster {
                 let held = member.writing.iter().fold(LayoutsInUse::NONE, |held, (layout, _)| {
                     held.with(layout.version().number, layout.watch().reads_by)
                 });
-                let said = member.layout.own_tracker(node, held);
-                self.say(node, &said);
+                let reported = member.layout.own_tracker(node, held);
+                self.report(node, &reported);
             }
             80..95 => self.compare(node),
             _ => {
@@ -210,7 +210,7 @@ fn what_was_acknowledged_stays_readable_while_layouts_follow_each_other() {
 }
 
 #[test]
-fn every_known_mistake_of_a_hand_over_is_found() {
+fn every_hand_over_mutation_is_detected() {
     let (two_changes, fewer_copies) = (two_changes(), fewer_copies());
     // The search for each mutation begins at a seed that is known to detect it.
     for (mutation, versions, first) in [

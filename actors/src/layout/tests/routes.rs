@@ -15,7 +15,7 @@ fn nodes(numbers: &[u8]) -> Vec<NodeId> {
 }
 
 /// The progress if all these nodes report the same tracker.
-fn all_say(numbers: &[u8], tracker: &Tracker) -> BTreeMap<NodeId, NodeProgress> {
+fn all_report(numbers: &[u8], tracker: &Tracker) -> BTreeMap<NodeId, NodeProgress> {
     let progress = NodeProgress { tracker: tracker.clone(), ..NodeProgress::default() };
     numbers.iter().map(|number| (node(*number), progress.clone())).collect()
 }
@@ -56,11 +56,11 @@ fn a_write_needs_a_quorum_in_each_live_version_and_reads_ask_the_oldest() {
 }
 
 #[test]
-fn nobody_compares_before_every_node_with_a_role_has_acked() {
+fn no_replica_compares_before_every_node_with_a_role_has_acked() {
     let versions = versions(&[&[1, 2, 3], &[4, 5, 6]]);
-    let layout = Layout::of(versions.clone(), all_say(&[1, 2, 3, 4, 5], &acked(2)), 0);
+    let layout = Layout::of(versions.clone(), all_report(&[1, 2, 3, 4, 5], &acked(2)), 0);
     assert_eq!(layout.sync_version(), None);
-    let layout = Layout::of(versions, all_say(&[1, 2, 3, 4, 5, 6], &acked(2)), 0);
+    let layout = Layout::of(versions, all_report(&[1, 2, 3, 4, 5, 6], &acked(2)), 0);
     assert_eq!(layout.sync_version(), Some(2));
     assert_eq!((layout.to_sync(node(4)).len(), layout.to_sync(node(1)).len()), (1024, 0));
     assert_eq!(layout.sources(shard(), 2), BTreeSet::from_iter(nodes(&[1, 2, 3])));
@@ -69,25 +69,25 @@ fn nobody_compares_before_every_node_with_a_role_has_acked() {
 #[test]
 fn reads_move_up_when_the_last_replica_has_synced() {
     let versions = versions(&[&[1, 2, 3], &[4, 5, 6]]);
-    let mut progress = all_say(&[1, 2, 3, 6], &acked(2));
-    progress.extend(all_say(&[4, 5], &synced(2, 2)));
+    let mut progress = all_report(&[1, 2, 3, 6], &acked(2));
+    progress.extend(all_report(&[4, 5], &synced(2, 2)));
     let layout = Layout::of(versions.clone(), progress.clone(), 0);
     assert_eq!(layout.read_set(shard()).nodes.to_vec(), nodes(&[1, 2, 3]));
-    progress.extend(all_say(&[6], &synced(2, 2)));
+    progress.extend(all_report(&[6], &synced(2, 2)));
     let layout = Layout::of(versions, progress, 0);
     assert_eq!(layout.read_set(shard()).nodes.to_vec(), nodes(&[4, 5, 6]));
-    assert_eq!(sets(&layout).len(), 2, "somebody may still read by version 1");
+    assert_eq!(sets(&layout).len(), 2, "a node may still read by version 1");
 }
 
 /// A node that knows only versions 1 and 2 may retire the first, and then writes only by the second.
 #[test]
 fn replicas_that_a_version_brings_back_are_read_only_once_they_compared() {
     let there = versions(&[&[1, 2, 3], &[3, 4, 5], &[1, 2, 3]]);
-    let moved = all_say(&[1, 2, 3, 4, 5], &Tracker { released: 2, ..synced(2, 2) });
+    let moved = all_report(&[1, 2, 3, 4, 5], &Tracker { released: 2, ..synced(2, 2) });
     assert_eq!(sets(&Layout::of(there[..2].to_vec(), moved, 0)), [nodes(&[3, 4, 5])]);
     let layout = Layout::of(there.clone(), BTreeMap::new(), 0);
     assert_eq!(layout.watch().reads_by, 1, "a reader by version 3 would miss what is written by version 2");
-    let layout = Layout::of(there, all_say(&[1, 2, 3, 4, 5], &synced(3, 3)), 0);
+    let layout = Layout::of(there, all_report(&[1, 2, 3, 4, 5], &synced(3, 3)), 0);
     assert_eq!(layout.watch().reads_by, 3);
 }
 
@@ -95,11 +95,11 @@ fn replicas_that_a_version_brings_back_are_read_only_once_they_compared() {
 fn a_version_retires_when_every_node_reads_by_the_next_one_and_not_before() {
     let versions = versions(&[&[1, 2, 3], &[4, 5, 6]]);
     let released = Tracker { released: 2, ..synced(2, 2) };
-    let mut progress = all_say(&[1, 2, 4, 5, 6], &released);
-    progress.extend(all_say(&[3], &acked(2)));
+    let mut progress = all_report(&[1, 2, 4, 5, 6], &released);
+    progress.extend(all_report(&[3], &acked(2)));
     let layout = Layout::of(versions.clone(), progress.clone(), 0);
     assert_eq!((layout.oldest_live(), layout.may_drop(node(1), shard())), (1, false));
-    progress.extend(all_say(&[3], &Tracker { released: 2, ..acked(2) }));
+    progress.extend(all_report(&[3], &Tracker { released: 2, ..acked(2) }));
     let layout = Layout::of(versions.clone(), progress, 0);
     assert_eq!((layout.oldest_live(), sets(&layout)), (2, vec![nodes(&[4, 5, 6])]));
     assert!(layout.may_drop(node(1), shard()) && !layout.may_drop(node(4), shard()));
@@ -116,7 +116,7 @@ fn a_version_with_the_same_replicas_takes_over_as_soon_as_it_is_acked() {
     let layout = Layout::of(versions.clone(), BTreeMap::new(), 0);
     assert_eq!((layout.oldest_live(), sets(&layout)), (1, vec![nodes(&[1, 2, 3])]));
     let released = Tracker { released: 2, ..acked(2) };
-    let layout = Layout::of(versions, all_say(&[1, 2, 3], &released), 0);
+    let layout = Layout::of(versions, all_report(&[1, 2, 3], &released), 0);
     assert_eq!((layout.oldest_live(), layout.sync_version()), (2, None));
 }
 
@@ -124,10 +124,10 @@ fn a_version_with_the_same_replicas_takes_over_as_soon_as_it_is_acked() {
 #[test]
 fn replicas_that_stay_compare_before_fewer_of_them_are_read() {
     let fewer = versions_of(&[(3, &[1, 2, 3]), (2, &[1, 2])]);
-    let layout = Layout::of(fewer.clone(), all_say(&[1, 2, 3], &acked(2)), 0);
+    let layout = Layout::of(fewer.clone(), all_report(&[1, 2, 3], &acked(2)), 0);
     assert_eq!((layout.comparing_all(), layout.watch().reads_by), (BTreeSet::from([2]), 1));
     assert_eq!(layout.to_sync(node(1)).len(), 1024);
-    assert_eq!(Layout::of(fewer, all_say(&[1, 2, 3], &synced(2, 2)), 0).watch().reads_by, 2);
+    assert_eq!(Layout::of(fewer, all_report(&[1, 2, 3], &synced(2, 2)), 0).watch().reads_by, 2);
     let more = Layout::of(versions_of(&[(2, &[1, 2]), (3, &[1, 2, 3])]), BTreeMap::new(), 0);
     assert_eq!(more.comparing_all(), BTreeSet::new());
 }
@@ -146,15 +146,15 @@ fn a_stricter_mode_is_read_by_once_the_replicas_compared() {
     let set = layout.read_set(shard());
     assert_eq!((set.read_quorum, set.write_quorum), (1, 1), "reads go on at once");
     let needed: Vec<usize> = layout.write_sets(shard()).iter().map(|set| set.write_quorum).collect();
-    assert_eq!(needed, [2, 1], "somebody may still read by the stricter one");
-    let layout = Layout::of([dangerous, Arc::clone(&back)], all_say(&[1, 2, 3], &acked(3)), 0);
+    assert_eq!(needed, [2, 1], "a node may still read by the stricter one");
+    let layout = Layout::of([dangerous, Arc::clone(&back)], all_report(&[1, 2, 3], &acked(3)), 0);
     assert_eq!((layout.watch().reads_by, layout.to_sync(node(1)).len()), (2, 1024));
 }
 
 #[test]
-fn what_an_operator_says_of_a_dead_node_stands_for_its_own_word() {
+fn a_skipped_dead_node_counts_as_having_acked() {
     let versions = versions(&[&[1, 2, 3], &[1, 2, 4]]);
-    let mut progress = all_say(&[1, 2, 4], &Tracker { released: 2, ..synced(2, 2) });
+    let mut progress = all_report(&[1, 2, 4], &Tracker { released: 2, ..synced(2, 2) });
     let layout = Layout::of(versions.clone(), progress.clone(), 0);
     assert_eq!(layout.oldest_live(), 1, "node 3 may still write by version 1 alone");
     let skipped = Skipped { acked: 2, synced: 0 };
@@ -165,14 +165,14 @@ fn what_an_operator_says_of_a_dead_node_stands_for_its_own_word() {
 #[test]
 fn a_node_acks_only_what_none_of_its_requests_is_behind() {
     let layout = Layout::of(versions(&[&[1, 2, 3], &[1, 2, 4]]), BTreeMap::new(), 0);
-    let said = |held| layout.own_tracker(node(1), held);
-    assert_eq!(said(LayoutsInUse::NONE), Tracker { released: 1, retired: 1, ..acked(2) });
-    assert_eq!(said(LayoutsInUse::NONE.with(1, 1)).acked, 1);
-    assert_eq!(layout.own_tracker(node(9), LayoutsInUse::NONE), Tracker::default(), "nobody waits for it");
+    let reported = |held| layout.own_tracker(node(1), held);
+    assert_eq!(reported(LayoutsInUse::NONE), Tracker { released: 1, retired: 1, ..acked(2) });
+    assert_eq!(reported(LayoutsInUse::NONE.with(1, 1)).acked, 1);
+    assert_eq!(layout.own_tracker(node(9), LayoutsInUse::NONE), Tracker::default(), "it has no role");
 }
 
 #[test]
-fn a_layout_is_in_use_as_long_as_somebody_holds_it() {
+fn a_layout_is_in_use_as_long_as_a_request_holds_it() {
     let layout = Layout::of(versions(&[&[1, 2, 3]]), BTreeMap::new(), 0);
     let (watch, held) = (layout.watch(), layout.clone());
     drop(layout);
@@ -188,11 +188,11 @@ fn a_layout_that_follows_another_one_is_as_if_made_anew() {
     let steps = [
         (1, BTreeMap::new(), 0),
         (2, BTreeMap::new(), 0),
-        (3, all_say(&all, &acked(2)), 0),
-        (3, all_say(&all, &synced(2, 3)), 0),
-        (3, all_say(&all, &synced(3, 3)), 0),
-        (3, all_say(&all, &synced(3, 3)), 2),
-        (3, all_say(&all, &Tracker { released: 3, ..synced(3, 3) }), 2),
+        (3, all_report(&all, &acked(2)), 0),
+        (3, all_report(&all, &synced(2, 3)), 0),
+        (3, all_report(&all, &synced(3, 3)), 0),
+        (3, all_report(&all, &synced(3, 3)), 2),
+        (3, all_report(&all, &Tracker { released: 3, ..synced(3, 3) }), 2),
         (3, BTreeMap::new(), 9),
     ];
     let mut before = Layout::of([], BTreeMap::new(), 0);
@@ -212,15 +212,15 @@ fn a_layout_that_follows_another_one_is_as_if_made_anew() {
 fn no_read_depends_on_a_version_before_all_its_shards_are_complete() {
     let versions = versions(&[&[1, 2, 3], &[3, 4, 5]]);
     let one_shard = Tracker { synced: BTreeMap::from([(2, [shard()].into_iter().collect())]), ..acked(2) };
-    let layout = Layout::of(versions.clone(), all_say(&[1, 2, 3, 4, 5], &one_shard), 0);
+    let layout = Layout::of(versions.clone(), all_report(&[1, 2, 3, 4, 5], &one_shard), 0);
     assert_eq!(layout.read_set(shard()).nodes.to_vec(), nodes(&[1, 2, 3]));
     let quorums = |layout: &Layout| -> Vec<_> {
         layout.other_sets(shard()).iter().map(|set| (set.read_quorum, set.repair_quorum)).collect()
     };
     assert_eq!((quorums(&layout), layout.never_read()), (vec![(0, 2)], BTreeSet::from([2])));
 
-    let layout = Layout::of(versions.clone(), all_say(&[1, 2, 3, 4, 5], &synced(2, 2)), 0);
+    let layout = Layout::of(versions.clone(), all_report(&[1, 2, 3, 4, 5], &synced(2, 2)), 0);
     assert_eq!((quorums(&layout), layout.never_read()), (vec![(2, 2)], BTreeSet::new()));
-    let layout = Layout::of(versions, all_say(&[3], &Tracker { released: 2, ..acked(2) }), 0);
+    let layout = Layout::of(versions, all_report(&[3], &Tracker { released: 2, ..acked(2) }), 0);
     assert_eq!(layout.never_read(), BTreeSet::new(), "node 3 knows more than this node");
 }

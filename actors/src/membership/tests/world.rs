@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 /// A scheduled event.
-enum Happening {
+enum ScheduledEvent {
     Arrives { from: usize, to: usize, message: Message },
     Wakes { node: usize },
 }
@@ -21,7 +21,7 @@ pub(super) struct Node {
     waiting: VecDeque<Event>,
     clock_ahead_ms: i64,
     /// Bytes that it sent.
-    pub(super) bytes_told: u64,
+    pub(super) bytes_sent: u64,
     /// Messages that it dropped.
     pub(super) dropped: u64,
 }
@@ -30,7 +30,7 @@ pub(super) struct Node {
 pub(super) struct World {
     pub(super) nodes: Vec<Node>,
     pub(super) now: Duration,
-    queue: BTreeMap<(Duration, u64), Happening>,
+    queue: BTreeMap<(Duration, u64), ScheduledEvent>,
     next: u64,
     cut: BTreeSet<(usize, usize)>,
     by_id: BTreeMap<NodeId, usize>,
@@ -40,7 +40,7 @@ pub(super) struct World {
 const WALL_START_MS: u64 = 1_700_000_000_000;
 
 /// How long a message takes.
-const WAY: Duration = Duration::from_millis(2);
+const LATENCY: Duration = Duration::from_millis(2);
 
 pub(super) fn node_id(node: usize) -> NodeId {
     let mut bytes = [0x5a; 32];
@@ -69,7 +69,7 @@ impl World {
                 wake_at: None,
                 waiting: VecDeque::new(),
                 clock_ahead_ms: 0,
-                bytes_told: 0,
+                bytes_sent: 0,
                 dropped: 0,
             });
         }
@@ -137,7 +137,7 @@ impl World {
                 Effect::Tell { to, message } => self.send(node, to, message),
                 Effect::WakeAt(at) => {
                     self.nodes[node].wake_at = Some(at);
-                    self.at(at.max(self.now), Happening::Wakes { node });
+                    self.at(at.max(self.now), ScheduledEvent::Wakes { node });
                 }
                 Effect::Changed(_) => {}
                 Effect::Dropped { .. } => self.nodes[node].dropped += 1,
@@ -163,11 +163,11 @@ impl World {
         while let Some(entry) = self.queue.first_entry().filter(|entry| entry.key().0 <= end) {
             self.now = entry.key().0;
             match entry.remove() {
-                Happening::Arrives { from, to, message } => {
+                ScheduledEvent::Arrives { from, to, message } => {
                     let from = node_id(from);
                     self.step(to, received(from, message));
                 }
-                Happening::Wakes { node } => self.wake(node),
+                ScheduledEvent::Wakes { node } => self.wake(node),
             }
             if self.now >= looked + Duration::from_millis(50) {
                 looked = self.now;
@@ -187,16 +187,16 @@ impl World {
     }
 
     fn send(&mut self, from: usize, to: NodeId, message: Message) {
-        self.nodes[from].bytes_told += message.encode().len() as u64;
+        self.nodes[from].bytes_sent += message.encode().len() as u64;
         let Some(&to) = self.by_id.get(&to) else { return };
         if !self.cut.contains(&(from, to)) {
-            self.at(self.now + WAY, Happening::Arrives { from, to, message });
+            self.at(self.now + LATENCY, ScheduledEvent::Arrives { from, to, message });
         }
     }
 
-    fn at(&mut self, at: Duration, happening: Happening) {
+    fn at(&mut self, at: Duration, event: ScheduledEvent) {
         self.next += 1;
-        self.queue.insert((at, self.next), happening);
+        self.queue.insert((at, self.next), event);
     }
 
     fn link(&mut self, node: usize, peers: std::ops::Range<usize>) {
@@ -218,7 +218,7 @@ impl World {
     }
 
     /// Whether all nodes that run see each other up.
-    pub(super) fn is_calm(&self) -> bool {
+    pub(super) fn is_converged(&self) -> bool {
         let running = |node: &usize| self.nodes[*node].is_running && !self.nodes[*node].hangs;
         (0..self.nodes.len()).filter(running).all(|seen| self.all_see(seen, MemberState::Up))
     }

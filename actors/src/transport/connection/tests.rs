@@ -2,7 +2,7 @@ use super::*;
 use crate::limits::{LINK_TICK_MS, PIECE_BYTES_MAX};
 use crate::transport::outbox::Outbox;
 
-type Conn = Connection<&'static str>;
+type Conn = LinkProtocol<&'static str>;
 
 struct Linked {
     connection: Conn,
@@ -12,7 +12,7 @@ struct Linked {
 impl Linked {
     fn new() -> Linked {
         let now = crate::clock::monotonic_now();
-        Linked { connection: Connection::new(now, 1), now }
+        Linked { connection: LinkProtocol::new(now, 1), now }
     }
 
     fn receive(&mut self, head: Head, body: &[u8]) -> Result<Option<Effect<&'static str>>, LinkError> {
@@ -25,7 +25,7 @@ impl Linked {
 }
 
 fn refused(refusal: Refusal) -> Effect<&'static str> {
-    Effect::Reply(Outgoing::Answer { id: 7, answer: Err(refusal) })
+    Effect::Reply(OutgoingMessage::Answer { id: 7, answer: Err(refusal) })
 }
 
 #[test]
@@ -36,9 +36,9 @@ fn a_request_is_served_and_an_answer_ends_one() {
     let expected = Effect::Serve { id: 7, subsystem: Subsystem::Merge, body: body.clone(), deadline };
     assert_eq!(linked.request(3, b"hi"), expected);
     let id = linked.connection.pending().ask(linked.now, linked.now + deadline, "asker");
-    let ended = Effect::Ended { asker: "asker", outcome: Ok(body) };
+    let ended = Effect::Ended { recipient: "asker", outcome: Ok(body) };
     assert_eq!(linked.receive(Head::Answer { id }, b"hi"), Ok(Some(ended)));
-    assert_eq!(linked.receive(Head::Answer { id }, b"hi"), Ok(None), "nobody waits for it any more");
+    assert_eq!(linked.receive(Head::Answer { id }, b"hi"), Ok(None), "the request is no longer pending");
 }
 
 #[test]
@@ -47,7 +47,7 @@ fn what_is_not_known_is_refused_and_the_link_stays() {
     assert_eq!(linked.request(99, b""), refused(Refusal::NotServed));
     assert_eq!(linked.receive(Head::Tell { subsystem: 99 }, b""), Ok(None));
     let effect = linked.connection.receive_unknown(linked.now, 42);
-    assert_eq!(effect, Effect::Reply(Outgoing::Link(Head::NotUnderstood { kind: 42 })));
+    assert_eq!(effect, Effect::Reply(OutgoingMessage::Link(Head::NotUnderstood { kind: 42 })));
 }
 
 #[test]
@@ -57,9 +57,9 @@ fn a_peer_that_asks_too_much_at_once_is_refused_until_answers_are_sent() {
         assert!(matches!(linked.request(3, b""), Effect::Serve { .. }));
     }
     assert_eq!(linked.request(3, b""), refused(Refusal::Busy));
-    linked.connection.made(&Made { late: Vec::new(), answers: 1, frames: 0 });
+    linked.connection.record_encoded(&Encoded { late: Vec::new(), answers: 1, frames: 0 });
     assert_eq!(linked.request(3, b""), refused(Refusal::Busy), "the refusal has to be sent, too");
-    linked.connection.made(&Made { late: Vec::new(), answers: 2, frames: 0 });
+    linked.connection.record_encoded(&Encoded { late: Vec::new(), answers: 2, frames: 0 });
     assert!(matches!(linked.request(3, b""), Effect::Serve { .. }));
 }
 
@@ -80,7 +80,7 @@ fn the_bytes_that_a_peer_has_served_are_bounded_and_a_long_request_is_taken_alon
         bytes: 0,
     };
     let effect = linked.connection.receive(linked.now, frame, LINK_ANSWER_BYTES_MAX + 1);
-    assert_eq!(effect, Ok(Some(refused(Refusal::Busy))), "answers that nobody takes count");
+    assert_eq!(effect, Ok(Some(refused(Refusal::Busy))), "unsent answers count");
 }
 
 #[test]
@@ -89,8 +89,10 @@ fn pieces_make_up_a_message_between_others() {
     let body = Bytes::from((0..=255).cycle().take(3 * PIECE_BYTES_MAX).collect::<Vec<u8>>());
     let mut outbox = Outbox::new();
     let until = sender.now + Duration::from_secs(1);
-    outbox.push(Outgoing::Request { subsystem: 5, body: body.clone(), until, asker: "x" }).unwrap();
-    outbox.push(Outgoing::Tell { subsystem: 2, body: Bytes::from_static(b"told") }).unwrap();
+    outbox
+        .push(OutgoingMessage::Request { subsystem: 5, body: body.clone(), until, recipient: "x" })
+        .unwrap();
+    outbox.push(OutgoingMessage::Tell { subsystem: 2, body: Bytes::from_static(b"told") }).unwrap();
     let mut bytes = Vec::new();
     outbox.fill(sender.now, 1, sender.connection.pending(), &mut bytes);
     let mut receiver = Linked::new();
@@ -101,7 +103,7 @@ fn pieces_make_up_a_message_between_others() {
         effects.extend(receiver.connection.receive(receiver.now, frame, 0).unwrap());
     }
     let deadline = Duration::from_secs(1);
-    let told = Effect::Told { subsystem: Subsystem::Membership, body: Bytes::from_static(b"told") };
+    let told = Effect::Tell { subsystem: Subsystem::Membership, body: Bytes::from_static(b"told") };
     let serve = Effect::Serve { id: 1, subsystem: Subsystem::AntiEntropy, body, deadline };
     assert_eq!(effects, [told, serve]);
 }
@@ -152,7 +154,7 @@ fn a_link_pings_each_second_and_is_lost_in_silence() {
 }
 
 #[test]
-fn a_link_on_which_the_peer_hears_nothing_is_lost_although_it_speaks() {
+fn a_link_is_lost_if_the_peer_sends_but_answers_no_ping() {
     let mut linked = Linked::new();
     let step = Duration::from_millis(PING_INTERVAL_MS);
     for second in 0..20 {
@@ -187,7 +189,7 @@ fn a_pong_measures_the_round_trip_and_a_false_one_does_no_harm() {
 fn a_lost_link_ends_its_requests_as_unknown() {
     let mut linked = Linked::new();
     linked.connection.pending().ask(linked.now, linked.now + Duration::from_secs(1), "asker");
-    let (askers, error) = linked.connection.close();
-    assert_eq!(askers.collect::<Vec<_>>(), ["asker"]);
+    let (recipients, error) = linked.connection.close();
+    assert_eq!(recipients.collect::<Vec<_>>(), ["asker"]);
     assert_eq!(error, RequestError::Unknown(UnknownOutcome::LinkLost));
 }

@@ -14,7 +14,7 @@ fn hello() -> Hello {
     Hello {
         version_oldest: 1,
         version_newest: 1,
-        proof: secret().prove(Side::Dialer, &SESSION),
+        proof: secret().prove(ConnectionSide::Dialer, &SESSION),
         cluster: Some(CLUSTER),
         boot: 1,
         run: 5,
@@ -31,8 +31,9 @@ fn check(change: impl FnOnce(&mut Hello), expected: Result<u8, Goodbye>) {
     let mut hello = hello();
     change(&mut hello);
     let secret = secret();
-    let gate = Gate { own: OWN, run: 6, secret: &secret, cluster: Some(CLUSTER), session: SESSION };
-    assert_eq!(gate.admit(PEER, Side::Dialer, &hello), expected, "{hello:?}");
+    let hello_check =
+        HelloCheck { own: OWN, run: 6, secret: &secret, cluster: Some(CLUSTER), session: SESSION };
+    assert_eq!(hello_check.admit(PEER, ConnectionSide::Dialer, &hello), expected, "{hello:?}");
 }
 
 #[test]
@@ -45,10 +46,13 @@ fn a_node_that_knows_the_secret_is_admitted_to_its_own_cluster() {
 #[test]
 fn a_proof_is_good_for_one_session_one_side_and_one_secret() {
     check(|hello| hello.proof[0] ^= 1, Err(Goodbye::WrongSecret));
-    check(|hello| hello.proof = secret().prove(Side::Listener, &SESSION), Err(Goodbye::WrongSecret));
-    check(|hello| hello.proof = secret().prove(Side::Dialer, &[0; 32]), Err(Goodbye::WrongSecret));
+    check(
+        |hello| hello.proof = secret().prove(ConnectionSide::Listener, &SESSION),
+        Err(Goodbye::WrongSecret),
+    );
+    check(|hello| hello.proof = secret().prove(ConnectionSide::Dialer, &[0; 32]), Err(Goodbye::WrongSecret));
     let other = RpcSecret::new([8; 32]);
-    check(|hello| hello.proof = other.prove(Side::Dialer, &SESSION), Err(Goodbye::WrongSecret));
+    check(|hello| hello.proof = other.prove(ConnectionSide::Dialer, &SESSION), Err(Goodbye::WrongSecret));
 }
 
 #[test]
@@ -56,16 +60,18 @@ fn nodes_link_if_they_have_one_secret_in_common() {
     let (old, new) = (secret(), RpcSecret::new([8; 32]));
     let stages = [old, new.clone().with_previous(Some([9; 32])), new];
     let admits = |own: &RpcSecret, peer: &RpcSecret| {
-        let (proof, previous_proof) =
-            (peer.prove(Side::Dialer, &SESSION), peer.prove_previous(Side::Dialer, &SESSION));
-        own.is_proven(Side::Dialer, &SESSION, &Hello { proof, previous_proof, ..hello() })
+        let (proof, previous_proof) = (
+            peer.prove(ConnectionSide::Dialer, &SESSION),
+            peer.prove_previous(ConnectionSide::Dialer, &SESSION),
+        );
+        own.is_proven(ConnectionSide::Dialer, &SESSION, &Hello { proof, previous_proof, ..hello() })
     };
     let table = stages.each_ref().map(|own| stages.each_ref().map(|peer| admits(own, peer)));
     assert_eq!(table, [[true, true, false], [true, true, true], [false, true, true]]);
 }
 
 #[test]
-fn a_hello_that_holds_too_much_is_turned_away() {
+fn a_hello_beyond_the_limits_is_rejected() {
     let environment = Environment { id: 1, sequence: 1 };
     check(|hello| hello.environments = vec![environment; PEER_ENVIRONMENTS_MAX], Ok(1));
     check(|hello| hello.environments = vec![environment; PEER_ENVIRONMENTS_MAX + 1], Err(Goodbye::Malformed));
@@ -73,11 +79,11 @@ fn a_hello_that_holds_too_much_is_turned_away() {
 }
 
 #[test]
-fn a_node_does_not_speak_to_itself() {
+fn a_node_does_not_link_with_itself() {
     let secret = secret();
-    let gate = |run| Gate { own: OWN, run, secret: &secret, cluster: None, session: SESSION };
-    assert_eq!(gate(5).admit(OWN, Side::Dialer, &hello()), Err(Goodbye::Oneself));
-    assert_eq!(gate(6).admit(OWN, Side::Dialer, &hello()), Ok(1), "that is a copy of it");
+    let hello_check = |run| HelloCheck { own: OWN, run, secret: &secret, cluster: None, session: SESSION };
+    assert_eq!(hello_check(5).admit(OWN, ConnectionSide::Dialer, &hello()), Err(Goodbye::Oneself));
+    assert_eq!(hello_check(6).admit(OWN, ConnectionSide::Dialer, &hello()), Ok(1), "that is a copy of it");
 }
 
 #[test]

@@ -14,20 +14,20 @@ impl Sent {
         Sent { outbox: Outbox::new(), pending: Pending::new(), now: crate::clock::monotonic_now() }
     }
 
-    fn request(&self, bytes: usize, asker: &'static str) -> Outgoing<&'static str> {
+    fn request(&self, bytes: usize, recipient: &'static str) -> OutgoingMessage<&'static str> {
         let until = self.now + Duration::from_secs(1);
-        Outgoing::Request { subsystem: 3, body: vec![1; bytes].into(), until, asker }
+        OutgoingMessage::Request { subsystem: 3, body: vec![1; bytes].into(), until, recipient }
     }
 
-    fn push(&mut self, bytes: usize, asker: &'static str) -> Option<NotSent> {
-        let message = self.request(bytes, asker);
+    fn push(&mut self, bytes: usize, recipient: &'static str) -> Option<NotSent> {
+        let message = self.request(bytes, recipient);
         self.outbox.push(message).err()
     }
 
     /// The heads of the frames that one fill makes, and the requests that are late.
     fn fill(&mut self) -> (Vec<Head>, Vec<&'static str>) {
         let mut bytes = Vec::new();
-        let made = self.outbox.fill(self.now, 1, &mut self.pending, &mut bytes);
+        let encoded = self.outbox.fill(self.now, 1, &mut self.pending, &mut bytes);
         assert!(bytes.len() <= LINK_WRITE_BYTES + 2 * FRAME_BYTES_MAX);
         let mut rest = bytes.as_slice();
         let mut heads = Vec::new();
@@ -36,7 +36,7 @@ impl Sent {
             heads.push(frame.head);
         }
         assert!(rest.is_empty());
-        (heads, made.late)
+        (heads, encoded.late)
     }
 }
 
@@ -79,7 +79,7 @@ fn a_full_queue_refuses_and_an_empty_one_takes_any_message() {
     (0..LINK_QUEUE_MESSAGES_MAX).for_each(|_| assert_eq!(sent.push(1, "x"), None));
     assert_eq!(sent.push(1, "more"), Some(NotSent::QueueFull));
     // Answers are bounded by what is served.
-    sent.outbox.push_always(Outgoing::Answer { id: 1, answer: Ok(Bytes::new()) });
+    sent.outbox.push_always(OutgoingMessage::Answer { id: 1, answer: Ok(Bytes::new()) });
     assert!(sent.outbox.answer_bytes() > 0);
 }
 
@@ -104,14 +104,14 @@ fn a_queue_that_closes_gives_back_what_was_not_sent() {
     sent.push(1 << 20, "b");
     assert_eq!(sent.outbox.close(NotSent::NoLink), ["a", "b"]);
     assert_eq!(sent.push(1, "c"), Some(NotSent::NoLink));
-    assert_eq!(sent.pending.into_askers().collect::<Vec<_>>(), ["under way"]);
+    assert_eq!(sent.pending.into_recipients().collect::<Vec<_>>(), ["under way"]);
 }
 
 #[test]
-fn an_answer_is_made_with_its_last_piece() {
+fn an_answer_counts_as_encoded_with_its_last_piece() {
     let mut sent = Sent::new();
     let answer = Ok(vec![0; LINK_WRITE_BYTES + 1].into());
-    sent.outbox.push_always(Outgoing::Answer { id: 7, answer });
+    sent.outbox.push_always(OutgoingMessage::Answer { id: 7, answer });
     let mut bytes = Vec::new();
     assert_eq!(sent.outbox.fill(sent.now, 1, &mut sent.pending, &mut bytes).answers, 0);
     bytes.clear();

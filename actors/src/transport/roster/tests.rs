@@ -17,12 +17,12 @@ fn dial(addr: &str, expects: Option<NodeId>, link: Link) -> Dial {
     Dial { addr: addr.to_owned(), expects, link }
 }
 
-fn up(serial: u64, dialer: NodeId) -> Up {
-    Up { serial, dialer, run: 1 }
+fn up(serial: u64, dialer: NodeId) -> EstablishedLink {
+    EstablishedLink { serial, dialer, run: 1 }
 }
 
-fn refused() -> Problem {
-    Problem { text: "refused".to_owned(), goodbye: None, is_of_node: true }
+fn refused() -> DialError {
+    DialError { text: "refused".to_owned(), goodbye: None, is_from_node: true }
 }
 
 #[test]
@@ -35,13 +35,13 @@ fn a_peer_gets_its_request_link_first_and_its_bulk_link_from_the_same_side() {
     assert_eq!(roster.due(now), std::slice::from_ref(&request));
     assert_eq!(roster.due(now), [], "it is under way");
     assert!(roster.found(&request, B));
-    assert_eq!(roster.link_up(B, Link::Request, up(1, A)), Ok(Place::Free));
+    assert_eq!(roster.link_up(B, Link::Request, up(1, A)), Ok(LinkConflict::First));
     roster.dialed(&request);
     assert_eq!(roster.due(now), [dial("b:1", Some(B), Link::Bulk)]);
 
     let mut other = self::roster(B);
     other.learn(now, "a:1", Some(A));
-    assert_eq!(other.link_up(A, Link::Request, up(1, A)), Ok(Place::Free));
+    assert_eq!(other.link_up(A, Link::Request, up(1, A)), Ok(LinkConflict::First));
     assert_eq!(other.due(now), [], "the side that connected makes the other link");
 }
 
@@ -76,9 +76,9 @@ fn of_two_links_made_at_once_both_sides_keep_that_of_the_smaller_id() {
             let mut roster = roster(own);
             let peer = if own == A { B } else { A };
             let (first, second) = if first_is_of_a { (A, B) } else { (B, A) };
-            assert_eq!(roster.link_up(peer, Link::Request, up(1, first)), Ok(Place::Free));
+            assert_eq!(roster.link_up(peer, Link::Request, up(1, first)), Ok(LinkConflict::First));
             let outcome = roster.link_up(peer, Link::Request, up(2, second));
-            let expected = if first_is_of_a { Place::Retires } else { Place::Stays(1) };
+            let expected = if first_is_of_a { LinkConflict::Loses } else { LinkConflict::Wins(1) };
             assert_eq!(outcome, Ok(expected), "own {own}, first of A: {first_is_of_a}");
             let (stays, retires) = if first_is_of_a { (1, 2) } else { (2, 1) };
             assert!(!roster.link_down(now(), peer, Link::Request, retires));
@@ -90,19 +90,19 @@ fn of_two_links_made_at_once_both_sides_keep_that_of_the_smaller_id() {
 #[test]
 fn another_process_of_a_peer_replaces_what_is_left_of_the_one_before() {
     let (mut roster, now) = (roster(A), now());
-    assert_eq!(roster.link_up(B, Link::Request, up(1, A)), Ok(Place::Free));
-    roster.introduced(B, run(1, "b:1", now, 0));
+    assert_eq!(roster.link_up(B, Link::Request, up(1, A)), Ok(LinkConflict::First));
+    roster.set_process(B, run(1, "b:1", now, 0));
     assert_eq!(roster.rival(B, 1), None);
     assert_eq!(roster.rival(B, 2), Some((run(1, "b:1", now, 0), 1)));
     assert_eq!(roster.others_than(B, 2), [1]);
-    let restarted = Up { serial: 2, dialer: B, run: 2 };
-    assert_eq!(roster.link_up(B, Link::Request, restarted), Ok(Place::TakenFrom(1)));
+    let restarted = EstablishedLink { serial: 2, dialer: B, run: 2 };
+    assert_eq!(roster.link_up(B, Link::Request, restarted), Ok(LinkConflict::Replaces(1)));
     assert!(!roster.link_down(now, B, Link::Request, 1), "that one was replaced");
     assert!(roster.link_down(now, B, Link::Request, 2));
 }
 
-fn run(id: u64, place: &str, heard: Instant, uptime_s: u64) -> Run {
-    Run { id, place: place.to_owned(), heard, uptime: Duration::from_secs(uptime_s) }
+fn run(id: u64, location: &str, seen_at: Instant, uptime_s: u64) -> PeerProcess {
+    PeerProcess { id, location: location.to_owned(), seen_at, uptime: Duration::from_secs(uptime_s) }
 }
 
 /// Every peer that sees both decides alike, regardless of when each hello arrived and of the machines' clocks.
@@ -115,8 +115,8 @@ fn of_two_processes_with_one_key_the_one_that_has_run_longer_stays() {
     let returned = run(1, "b:1", start + 500 * SECOND, 600);
     assert!(returned.is_older_than(&copy) && !copy.is_older_than(&returned));
     let duplicate = Duplicate { node: B, older: "b:1".to_owned(), newer: "c:1".to_owned() };
-    assert_eq!(copy.beside(B, &original), duplicate);
-    assert_eq!(returned.beside(B, &copy), duplicate);
+    assert_eq!(copy.duplicate_with(B, &original), duplicate);
+    assert_eq!(returned.duplicate_with(B, &copy), duplicate);
     let twin = run(3, "d:1", start, 100);
     assert_ne!(original.is_older_than(&twin), twin.is_older_than(&original), "one of them ends in any case");
 }
@@ -130,28 +130,29 @@ fn an_address_that_is_forgotten_leaves_nothing_of_a_node_that_was_never_there() 
     assert_eq!(roster.states().len(), 2);
     roster.forget_addr("b:1");
     assert_eq!(roster.states().into_keys().collect::<Vec<_>>(), [C]);
-    roster.introduced(C, run(1, "c:1", now, 0));
+    roster.set_process(C, run(1, "c:1", now, 0));
     roster.forget_addr("c:1");
     assert_eq!(roster.states().len(), 1, "that one was there");
 }
 
 #[test]
-fn who_turned_this_node_away_is_known_until_there_is_a_link() {
+fn a_rejection_is_reported_until_there_is_a_link() {
     let (mut roster, now) = (roster(A), now());
     roster.learn(now, "b:1", Some(B));
     let dial = roster.due(now).remove(0);
-    let problem = Problem { text: "no".to_owned(), goodbye: Some(Goodbye::WrongSecret), is_of_node: true };
+    let problem =
+        DialError { text: "no".to_owned(), goodbye: Some(Goodbye::WrongSecret), is_from_node: true };
     roster.failed(now, &dial, problem, 0);
-    assert_eq!(roster.turned_away(), [("b:1".to_owned(), Goodbye::WrongSecret)]);
+    assert_eq!(roster.rejections(), [("b:1".to_owned(), Goodbye::WrongSecret)]);
     roster.link_up(B, Link::Request, up(1, B)).unwrap();
-    assert_eq!(roster.turned_away(), []);
+    assert_eq!(roster.rejections(), []);
 }
 
 #[test]
-fn who_connects_again_knows_that_its_earlier_link_is_over() {
+fn a_second_link_from_the_same_dialer_replaces_the_first() {
     let mut roster = roster(A);
-    assert_eq!(roster.link_up(B, Link::Bulk, up(1, B)), Ok(Place::Free));
-    assert_eq!(roster.link_up(B, Link::Bulk, up(2, B)), Ok(Place::TakenFrom(1)));
+    assert_eq!(roster.link_up(B, Link::Bulk, up(1, B)), Ok(LinkConflict::First));
+    assert_eq!(roster.link_up(B, Link::Bulk, up(2, B)), Ok(LinkConflict::Replaces(1)));
 }
 
 #[test]
@@ -195,7 +196,7 @@ fn the_own_address_is_left_alone_once_it_is_known_for_one() {
 }
 
 #[test]
-fn an_address_at_which_somebody_else_answers_is_tried_again() {
+fn an_address_at_which_another_node_answers_is_tried_again() {
     let (mut roster, now) = (roster(A), now());
     roster.learn(now, "x:1", None);
     let dial = roster.due(now).remove(0);
@@ -208,7 +209,7 @@ fn an_address_at_which_somebody_else_answers_is_tried_again() {
 }
 
 #[test]
-fn a_removed_node_is_cut_off_until_it_is_taken_in_again() {
+fn a_removed_node_is_rejected_until_it_is_readmitted() {
     let (mut roster, now) = (roster(A), now());
     roster.learn(now, "b:1", Some(B));
     roster.link_up(B, Link::Request, up(1, B)).unwrap();
@@ -219,8 +220,8 @@ fn a_removed_node_is_cut_off_until_it_is_taken_in_again() {
     assert_eq!(roster.states(), BTreeMap::new());
     assert_eq!(roster.removed().len(), 1);
     assert!(roster.link_down(now, B, Link::Request, 1) && roster.link_down(now, B, Link::Bulk, 2));
-    roster.take_in(B);
-    assert_eq!(roster.link_up(B, Link::Request, up(4, B)), Ok(Place::Free));
+    roster.readmit(B);
+    assert_eq!(roster.link_up(B, Link::Request, up(4, B)), Ok(LinkConflict::First));
 }
 
 #[test]

@@ -2,8 +2,8 @@
 //!
 //! All work that an unauthenticated client can cause is done here, at a bounded rate, so that it delays no link.
 
-use super::handshake::{Handshake, Proven, in_time};
-use super::run::{chance, log_turned_away};
+use super::handshake::{Handshake, ProvenConnection, in_time};
+use super::run::{jitter, log_rejection};
 use crate::limits::{HANDSHAKES_MAX, HANDSHAKES_PER_SECOND_MAX};
 use crate::transport::Link;
 use std::collections::BTreeMap;
@@ -22,36 +22,40 @@ use tokio::time::{Interval, MissedTickBehavior};
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Runs until the receiver of `hand_over` is dropped.
-pub(super) async fn run(handshake: Handshake, listener: std::net::TcpListener, hand_over: Sender<Proven>) {
+pub(super) async fn run(
+    handshake: Handshake,
+    listener: std::net::TcpListener,
+    hand_over: Sender<ProvenConnection>,
+) {
     let listener = match TcpListener::from_std(listener) {
         Ok(listener) => listener,
         Err(error) => return log::error!("the RPC port accepts no connections, restart the node: {error}"),
     };
     let mut turns = tokio::time::interval(Duration::from_secs(1) / HANDSHAKES_PER_SECOND_MAX);
     turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let acceptor = Arc::new(Acceptor { handshake, turns: Mutex::new(turns), hand_over });
+    let acceptor = Arc::new(HandshakeAcceptor { handshake, turns: Mutex::new(turns), hand_over });
     tokio::select! {
         () = acceptor.hand_over.closed() => {}
         () = acceptor.accept_all(listener) => {}
     }
 }
 
-struct Acceptor {
+struct HandshakeAcceptor {
     handshake: Handshake,
     /// One tick for each TLS handshake. The mutex serves waiters in order of arrival.
     turns: Mutex<Interval>,
-    hand_over: Sender<Proven>,
+    hand_over: Sender<ProvenConnection>,
 }
 
 /// A connection that has not proven the secret yet.
-struct Unproven {
+struct UnprovenConnection {
     from: SocketAddr,
     is_silent: AtomicBool,
 }
 
-impl Acceptor {
+impl HandshakeAcceptor {
     async fn accept_all(self: &Arc<Self>, listener: TcpListener) {
-        let mut pending: Vec<(Arc<Unproven>, AbortHandle)> = Vec::new();
+        let mut pending: Vec<(Arc<UnprovenConnection>, AbortHandle)> = Vec::new();
         loop {
             let (tcp, from) = match listener.accept().await {
                 Ok(accepted) => accepted,
@@ -63,11 +67,12 @@ impl Acceptor {
             };
             pending.retain(|(_, task)| !task.is_finished());
             if pending.len() >= HANDSHAKES_MAX {
-                let connections: Vec<&Unproven> = pending.iter().map(|(unproven, _)| &**unproven).collect();
-                let (_, task) = pending.remove(to_evict(&connections, chance()));
+                let connections: Vec<&UnprovenConnection> =
+                    pending.iter().map(|(unproven, _)| &**unproven).collect();
+                let (_, task) = pending.remove(to_evict(&connections, jitter()));
                 task.abort();
             }
-            let unproven = Arc::new(Unproven { from, is_silent: AtomicBool::new(true) });
+            let unproven = Arc::new(UnprovenConnection { from, is_silent: AtomicBool::new(true) });
             let task = tokio::spawn(Arc::clone(self).verify(tcp, Arc::clone(&unproven)));
             pending.push((unproven, task.abort_handle()));
             // The evicted task closes its socket, and the new one looks for its first byte.
@@ -75,7 +80,7 @@ impl Acceptor {
         }
     }
 
-    async fn verify(self: Arc<Self>, tcp: TcpStream, unproven: Arc<Unproven>) {
+    async fn verify(self: Arc<Self>, tcp: TcpStream, unproven: Arc<UnprovenConnection>) {
         let verified = in_time(async {
             if tcp.peek(&mut [0]).await? == 0 {
                 return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
@@ -87,12 +92,12 @@ impl Acceptor {
         match verified.await {
             // Without a receiver the node is stopping.
             Ok(proven) => drop(self.hand_over.send(proven).await),
-            Err(error) => log_turned_away(&error, unproven.from),
+            Err(error) => log_rejection(&error, unproven.from),
         }
     }
 }
 
-impl Unproven {
+impl UnprovenConnection {
     /// The IPv4 address, or the IPv6 /64 network, of which one machine can use every address.
     fn source(&self) -> IpAddr {
         match self.from.ip().to_canonical() {
@@ -106,7 +111,7 @@ impl Unproven {
 ///
 /// The sources with the most connections lose one: the oldest that has sent nothing, or else a random one. Age alone would always
 /// select the most distant node. The newest connection does not count as silent, as its first bytes may be about to arrive.
-fn to_evict(pending: &[&Unproven], random: u32) -> usize {
+fn to_evict(pending: &[&UnprovenConnection], random: u32) -> usize {
     let mut by_source: BTreeMap<IpAddr, usize> = BTreeMap::new();
     pending.iter().for_each(|unproven| *by_source.entry(unproven.source()).or_default() += 1);
     // A node dials all of its links at once, and must not stand out for that.
@@ -124,12 +129,12 @@ mod tests {
 
     /// Every connection that can be evicted. Each is given as its address and whether it is silent.
     fn evictable(pending: &[(&str, bool)]) -> Vec<usize> {
-        let unproven = |(ip, is_silent): &(&str, bool)| Unproven {
+        let unproven = |(ip, is_silent): &(&str, bool)| UnprovenConnection {
             from: SocketAddr::new(ip.parse().unwrap(), 1),
             is_silent: AtomicBool::new(*is_silent),
         };
-        let pending: Vec<Unproven> = pending.iter().map(unproven).collect();
-        let pending: Vec<&Unproven> = pending.iter().collect();
+        let pending: Vec<UnprovenConnection> = pending.iter().map(unproven).collect();
+        let pending: Vec<&UnprovenConnection> = pending.iter().collect();
         (0..100).map(|random| to_evict(&pending, random)).collect::<BTreeSet<_>>().into_iter().collect()
     }
 

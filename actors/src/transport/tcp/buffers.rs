@@ -35,15 +35,15 @@ impl Incoming {
         stream: &mut S,
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<usize>> {
-        self.make_room();
-        let mut room = ReadBuf::new(&mut self.buffer[self.end..]);
-        ready!(Pin::new(stream).poll_read(cx, &mut room))?;
-        let read_bytes = room.filled().len();
+        self.reserve();
+        let mut spare = ReadBuf::new(&mut self.buffer[self.end..]);
+        ready!(Pin::new(stream).poll_read(cx, &mut spare))?;
+        let read_bytes = spare.filled().len();
         self.end += read_bytes;
         Poll::Ready(Ok(read_bytes))
     }
 
-    fn make_room(&mut self) {
+    fn reserve(&mut self) {
         if self.end < self.buffer.len() {
             return;
         }

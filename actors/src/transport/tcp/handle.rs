@@ -1,6 +1,6 @@
 //! The end of a link that the rest of the node holds.
 
-use crate::transport::outbox::{Outbox, Outgoing};
+use crate::transport::outbox::{Outbox, OutgoingMessage};
 use crate::transport::{NotSent, OnOutcome};
 use futures_util::task::AtomicWaker;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,64 +10,64 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// The end of a link that the rest of the node holds.
-pub(super) struct Handle {
+pub(super) struct LinkHandle {
     serial: u64,
     outbox: Mutex<Outbox<OnOutcome>>,
     waker: AtomicWaker,
     has_ended: AtomicBool,
     is_retired: AtomicBool,
-    signs: watch::Sender<Signs>,
+    probes: watch::Sender<Probes>,
 }
 
 /// Numbered probes of whether the peer's process is still running.
 #[derive(Clone, Copy, Debug, Default)]
-struct Signs {
+struct Probes {
     asked: u64,
     answered: u64,
     /// The link has ended, so no probe will be answered.
     is_over: bool,
 }
 
-impl Handle {
-    pub(super) fn new(serial: u64) -> Handle {
+impl LinkHandle {
+    pub(super) fn new(serial: u64) -> LinkHandle {
         let outbox = Mutex::new(Outbox::new());
-        Handle {
+        LinkHandle {
             serial,
             outbox,
             waker: AtomicWaker::new(),
             has_ended: AtomicBool::new(false),
             is_retired: AtomicBool::new(false),
-            signs: watch::Sender::default(),
+            probes: watch::Sender::default(),
         }
     }
 
-    /// Whether the peer's process answers a new ping within `patience`.
-    pub(super) async fn is_answered_within(&self, patience: Duration) -> bool {
-        let mut signs = self.signs.subscribe();
+    /// Whether the peer's process answers a new ping within `timeout`.
+    pub(super) async fn is_answered_within(&self, timeout: Duration) -> bool {
+        let mut probes = self.probes.subscribe();
         let mut number = 0;
-        self.signs.send_modify(|signs| {
-            signs.asked += 1;
-            number = signs.asked;
+        self.probes.send_modify(|probes| {
+            probes.asked += 1;
+            number = probes.asked;
         });
         self.waker.wake();
-        let settled = signs.wait_for(|signs| signs.answered >= number || signs.is_over);
-        let settled = tokio::time::timeout(patience, settled).await;
-        settled.is_ok_and(|signs| signs.is_ok_and(|signs| signs.answered >= number))
+        let settled = probes.wait_for(|probes| probes.answered >= number || probes.is_over);
+        let settled = tokio::time::timeout(timeout, settled).await;
+        settled.is_ok_and(|probes| probes.is_ok_and(|probes| probes.answered >= number))
     }
 
     /// Records that the link has ended, which fails all probes.
-    pub(super) fn is_over(&self) {
-        self.signs.send_modify(|signs| signs.is_over = true);
+    pub(super) fn mark_closed(&self) {
+        self.probes.send_modify(|probes| probes.is_over = true);
     }
 
-    /// The number of the newest probe by [`Handle::is_answered_within`], or 0 before the first.
-    pub(super) fn sign_asked(&self) -> u64 {
-        self.signs.borrow().asked
+    /// The number of the newest probe by [`LinkHandle::is_answered_within`], or 0 before the first.
+    pub(super) fn newest_probe(&self) -> u64 {
+        self.probes.borrow().asked
     }
 
     /// Records that the probes up to `number` are answered.
-    pub(super) fn sign_came(&self, number: u64) {
-        self.signs.send_modify(|signs| signs.answered = number.max(signs.answered));
+    pub(super) fn probe_answered(&self, number: u64) {
+        self.probes.send_modify(|probes| probes.answered = number.max(probes.answered));
     }
 
     pub(super) fn serial(&self) -> u64 {
@@ -75,7 +75,7 @@ impl Handle {
     }
 
     /// Queues a message.
-    pub(super) fn send(&self, message: Outgoing<OnOutcome>) -> Result<(), NotSent> {
+    pub(super) fn send(&self, message: OutgoingMessage<OnOutcome>) -> Result<(), NotSent> {
         self.outbox().push(message)?;
         self.waker.wake();
         Ok(())
@@ -87,7 +87,7 @@ impl Handle {
         self.waker.wake();
     }
 
-    /// Whether [`Handle::end`] was called.
+    /// Whether [`LinkHandle::end`] was called.
     pub(super) fn has_ended(&self) -> bool {
         self.has_ended.load(Ordering::Acquire)
     }
@@ -99,7 +99,7 @@ impl Handle {
         self.waker.wake();
     }
 
-    /// Whether [`Handle::retire`] was called.
+    /// Whether [`LinkHandle::retire`] was called.
     pub(super) fn is_retired(&self) -> bool {
         self.is_retired.load(Ordering::Acquire)
     }

@@ -1,15 +1,15 @@
 //! From a connection to a link: TLS, then hellos.
 
 use super::buffers::{Incoming, Unsent};
-use super::handle::Handle;
+use super::handle::LinkHandle;
 use super::hub::Hub;
 use super::link::{LinkSocket, LinkTask};
 use super::tls::Tls;
 use crate::ids::NodeId;
 use crate::limits::{HANDSHAKE_MS_MAX, RIVAL_ANSWER_MS_MAX};
 use crate::transport::frame::{self, Head, Read};
-use crate::transport::hello::{Goodbye, Hello, Side, WIRE_VERSIONS};
-use crate::transport::roster::{Dial, Run};
+use crate::transport::hello::{ConnectionSide, Goodbye, Hello, WIRE_VERSIONS};
+use crate::transport::roster::{Dial, PeerProcess};
 use crate::transport::{Duplicate, Link, NodeCondition, Services};
 use crate::{blocking, clock};
 use std::future::poll_fn;
@@ -32,10 +32,10 @@ pub(super) enum HandshakeError {
     TooSlow,
     #[error("node {0} is there instead")]
     OtherNode(NodeId),
-    #[error("the peer does not speak as a node does")]
+    #[error("the peer does not follow the node protocol")]
     NoNode,
-    #[error("the peer turned this node away: {0}")]
-    TurnedAway(Goodbye),
+    #[error("the peer rejected this node: {0}")]
+    Rejected(Goodbye),
     #[error("{0}")]
     NotAdmitted(Goodbye),
     #[error("{0}")]
@@ -46,7 +46,7 @@ impl HandshakeError {
     /// The reason, if either side rejected the other.
     pub(super) fn goodbye(&self) -> Option<Goodbye> {
         match self {
-            HandshakeError::TurnedAway(goodbye) | HandshakeError::NotAdmitted(goodbye) => Some(*goodbye),
+            HandshakeError::Rejected(goodbye) | HandshakeError::NotAdmitted(goodbye) => Some(*goodbye),
             HandshakeError::Io(_)
             | HandshakeError::NoHost
             | HandshakeError::TooSlow
@@ -66,9 +66,9 @@ pub(super) struct Handshake {
 }
 
 /// An accepted connection whose dialer has proven that it knows the cluster's secret.
-pub(super) struct Proven {
+pub(super) struct ProvenConnection {
     from: SocketAddr,
-    opened: Opened,
+    opened: TlsSession,
     peer: NodeId,
     hello: Box<Hello>,
     /// This node's hello, not sent yet.
@@ -76,7 +76,7 @@ pub(super) struct Proven {
     version: u8,
 }
 
-impl Proven {
+impl ProvenConnection {
     /// The address that the connection comes from.
     pub(super) fn remote_addr(&self) -> SocketAddr {
         self.from
@@ -98,7 +98,7 @@ impl Handshake {
             let tcp = connect(&dial.addr).await?;
             tcp.set_nodelay(true)?;
             let there = tcp.peer_addr()?.ip();
-            let (stream, peer, session) = self.tls.handshake(Side::Dialer, tcp).await?;
+            let (stream, peer, session) = self.tls.handshake(ConnectionSide::Dialer, tcp).await?;
             if dial.expects.is_some_and(|expected| expected != peer) {
                 return Err(HandshakeError::OtherNode(peer));
             }
@@ -106,16 +106,16 @@ impl Handshake {
             if !self.hub.roster().found(dial, peer) && peer != self.hub.own() {
                 return Ok(None);
             }
-            let mut opened = Opened { stream, incoming: Incoming::default() };
-            let own = self.hub.hello(Side::Dialer, &session, dial.link);
+            let mut opened = TlsSession { stream, incoming: Incoming::default() };
+            let own = self.hub.hello(ConnectionSide::Dialer, &session, dial.link);
             opened.send(&Head::Hello(Box::new(own))).await?;
             let hello = match opened.receive_hello().await? {
                 Ok(hello) if hello.link == dial.link => hello,
                 Ok(_) => return Err(HandshakeError::NoNode),
                 Err(Goodbye::Oneself) => return Ok(None),
-                Err(goodbye) => return Err(HandshakeError::TurnedAway(goodbye)),
+                Err(goodbye) => return Err(HandshakeError::Rejected(goodbye)),
             };
-            let version = self.hub.hello_check(session).admit(peer, Side::Listener, &hello);
+            let version = self.hub.hello_check(session).admit(peer, ConnectionSide::Listener, &hello);
             let version = version.map_err(HandshakeError::NotAdmitted)?;
             if let Some(duplicate) = hello.duplicate.as_deref().filter(|said| said.node == self.hub.own()) {
                 // A peer without a role must not be able to stop this node.
@@ -125,8 +125,8 @@ impl Handshake {
                 return Err(HandshakeError::Duplicate(duplicate.clone()));
             }
             self.settle(peer, &hello, there).await?;
-            let run = Run::of(clock::monotonic_now(), &hello, there);
-            let handle = self.hub.link_up(&self.services, peer, Side::Dialer, &hello, run);
+            let run = PeerProcess::of(clock::monotonic_now(), &hello, there);
+            let handle = self.hub.link_up(&self.services, peer, ConnectionSide::Dialer, &hello, run);
             let handle = handle.map_err(HandshakeError::NotAdmitted)?;
             Ok(Some(self.link(opened, peer, dial.link, version, handle, Unsent::default())))
         })
@@ -134,29 +134,29 @@ impl Handshake {
     }
 
     /// Does the work that an unauthenticated client can cause: TLS, and the check of the proof.
-    pub(super) async fn verify(&self, tcp: TcpStream) -> Result<Proven, HandshakeError> {
+    pub(super) async fn verify(&self, tcp: TcpStream) -> Result<ProvenConnection, HandshakeError> {
         tcp.set_nodelay(true)?;
         let from = tcp.peer_addr()?;
-        let (stream, peer, session) = self.tls.handshake(Side::Listener, tcp).await?;
-        let mut opened = Opened { stream, incoming: Incoming::default() };
+        let (stream, peer, session) = self.tls.handshake(ConnectionSide::Listener, tcp).await?;
+        let mut opened = TlsSession { stream, incoming: Incoming::default() };
         let Head::Hello(hello) = opened.receive().await? else { return Err(HandshakeError::NoNode) };
-        let own = self.hub.hello(Side::Listener, &session, hello.link);
-        let version = match self.hub.hello_check(session).admit(peer, Side::Dialer, &hello) {
+        let own = self.hub.hello(ConnectionSide::Listener, &session, hello.link);
+        let version = match self.hub.hello_check(session).admit(peer, ConnectionSide::Dialer, &hello) {
             Ok(version) => version,
-            Err(goodbye) => return Err(opened.turn_away(goodbye).await),
+            Err(goodbye) => return Err(opened.reject(goodbye).await),
         };
-        Ok(Proven { from, opened, peer, hello, own, version })
+        Ok(ProvenConnection { from, opened, peer, hello, own, version })
     }
 
     /// Turns an authenticated connection into a link. Runs on the transport's thread.
-    pub(super) async fn answer(&self, proven: Proven) -> Result<LinkTask, HandshakeError> {
-        let Proven { from, mut opened, peer, hello, own, version } = proven;
+    pub(super) async fn answer(&self, proven: ProvenConnection) -> Result<LinkTask, HandshakeError> {
+        let ProvenConnection { from, mut opened, peer, hello, own, version } = proven;
         let there = from.ip();
         opened.move_to_this_thread()?;
         in_time(async {
             if peer == self.hub.own() || self.hub.rival(peer, hello.run).is_some() {
                 // The hello may have been queued since before its sender died.
-                opened.ask_for_sign().await?;
+                opened.probe_peer().await?;
             }
             match self.settle(peer, &hello, there).await {
                 Err(HandshakeError::Duplicate(duplicate)) => {
@@ -164,18 +164,18 @@ impl Handshake {
                     opened.send(&Head::Hello(Box::new(told))).await?;
                     return Err(HandshakeError::Duplicate(duplicate));
                 }
-                Err(HandshakeError::NotAdmitted(goodbye)) => return Err(opened.turn_away(goodbye).await),
+                Err(HandshakeError::NotAdmitted(goodbye)) => return Err(opened.reject(goodbye).await),
                 outcome => outcome?,
             }
-            let run = Run::of(clock::monotonic_now(), &hello, there);
-            match self.hub.link_up(&self.services, peer, Side::Listener, &hello, run) {
+            let run = PeerProcess::of(clock::monotonic_now(), &hello, there);
+            match self.hub.link_up(&self.services, peer, ConnectionSide::Listener, &hello, run) {
                 Ok(handle) => {
                     // The hello must precede every message queued for the link.
                     let mut unsent = Unsent::default();
                     frame::write(unsent.next(), *WIRE_VERSIONS.start(), &Head::Hello(Box::new(own)), b"");
                     Ok(self.link(opened, peer, hello.link, version, handle, unsent))
                 }
-                Err(goodbye) => Err(opened.turn_away(goodbye).await),
+                Err(goodbye) => Err(opened.reject(goodbye).await),
             }
         })
         .await
@@ -187,7 +187,7 @@ impl Handshake {
     /// # Errors
     /// [`HandshakeError::Duplicate`] if the sender must exit, [`HandshakeError::NotAdmitted`] if this process must.
     async fn settle(&self, peer: NodeId, hello: &Hello, there: IpAddr) -> Result<(), HandshakeError> {
-        let (hub, newcomer) = (&self.hub, Run::of(clock::monotonic_now(), hello, there));
+        let (hub, newcomer) = (&self.hub, PeerProcess::of(clock::monotonic_now(), hello, there));
         let rival = if peer == hub.own() {
             hub.own_run()
         } else {
@@ -198,8 +198,8 @@ impl Handshake {
             }
             rival
         };
-        let duplicate = newcomer.beside(peer, &rival);
-        hub.saw(&duplicate);
+        let duplicate = newcomer.duplicate_with(peer, &rival);
+        hub.record_duplicate(&duplicate);
         if rival.is_older_than(&newcomer) {
             return Err(HandshakeError::Duplicate(duplicate));
         }
@@ -214,11 +214,11 @@ impl Handshake {
 
     fn link(
         &self,
-        opened: Opened,
+        opened: TlsSession,
         peer: NodeId,
         link: Link,
         version: u8,
-        handle: Arc<Handle>,
+        handle: Arc<LinkHandle>,
         unsent: Unsent,
     ) -> LinkTask {
         let socket = LinkSocket { stream: opened.stream, incoming: opened.incoming, unsent };
@@ -227,12 +227,12 @@ impl Handshake {
 }
 
 /// A TLS session before both hellos.
-struct Opened {
+struct TlsSession {
     stream: TlsStream<TcpStream>,
     incoming: Incoming,
 }
 
-impl Opened {
+impl TlsSession {
     /// Registers the socket with the current runtime. Otherwise the thread that accepted it would deliver all of its events.
     fn move_to_this_thread(&mut self) -> io::Result<()> {
         let (tcp, _) = self.stream.get_mut();
@@ -247,7 +247,7 @@ impl Opened {
     }
 
     /// Sends the peer the reason for its rejection.
-    async fn turn_away(&mut self, goodbye: Goodbye) -> HandshakeError {
+    async fn reject(&mut self, goodbye: Goodbye) -> HandshakeError {
         match self.send(&Head::Goodbye(goodbye)).await {
             Ok(()) => HandshakeError::NotAdmitted(goodbye),
             Err(error) => error.into(),
@@ -255,7 +255,7 @@ impl Opened {
     }
 
     /// Pings the peer, and returns once it has proven that its process is running.
-    async fn ask_for_sign(&mut self) -> Result<(), HandshakeError> {
+    async fn probe_peer(&mut self) -> Result<(), HandshakeError> {
         let (environments, condition) = (Vec::new(), NodeCondition::default());
         self.send(&Head::Ping { sent_us: 0, cluster: None, environments, condition }).await?;
         match self.receive().await? {

@@ -1,13 +1,13 @@
 //! The state that a transport's threads share: the known peers and the links to each.
 
 use super::TcpOptions;
-use super::handle::Handle;
+use super::handle::LinkHandle;
 use super::traffic::Counters;
 use crate::clock;
 use crate::ids::{ClusterId, NodeId};
 use crate::limits::{DUPLICATE_REPORTED_MS, DUPLICATES_REPORTED_MAX};
-use crate::transport::hello::{Gate, Goodbye, Hello, Side, WIRE_VERSIONS};
-use crate::transport::roster::{Place, Roster, Run, Up};
+use crate::transport::hello::{ConnectionSide, Goodbye, Hello, HelloCheck, WIRE_VERSIONS};
+use crate::transport::roster::{EstablishedLink, LinkConflict, PeerProcess, Roster};
 use crate::transport::{
     DiskState, Duplicate, Environment, Link, LinkState, NodeCondition, NotSent, RpcSecret, Services,
 };
@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::{Notify, watch};
 
 /// The links to one peer, by [`Link`].
-type Route = [Option<Arc<Handle>>; 2];
+type PeerLinks = [Option<Arc<LinkHandle>>; 2];
 
 /// The shared state of a transport.
 pub(super) struct Hub {
@@ -35,10 +35,10 @@ pub(super) struct Hub {
     /// The duplicate nodes that this node saw, with the time of the last sighting.
     duplicates: Mutex<BTreeMap<NodeId, (Duplicate, Instant)>>,
     /// Set when an older process with this node's key is running. This process must then exit.
-    outlived: watch::Sender<Option<Duplicate>>,
+    superseded: watch::Sender<Option<Duplicate>>,
     cluster: Mutex<Option<ClusterId>>,
     roster: Mutex<Roster>,
-    routes: ArcSwap<BTreeMap<NodeId, Route>>,
+    routes: ArcSwap<BTreeMap<NodeId, PeerLinks>>,
     states: ArcSwap<BTreeMap<NodeId, LinkState>>,
     /// Whether `states` lags behind the roster.
     is_stale: AtomicBool,
@@ -75,7 +75,7 @@ impl Hub {
             environments: options.environments,
             disk: options.disk,
             duplicates: Mutex::default(),
-            outlived: watch::Sender::new(None),
+            superseded: watch::Sender::new(None),
             cluster: Mutex::new(options.cluster),
             roster: Mutex::new(roster),
             routes: ArcSwap::default(),
@@ -124,19 +124,19 @@ impl Hub {
     pub(super) fn duplicates(&self) -> Vec<Duplicate> {
         let now = clock::monotonic_now();
         let mut seen = self.duplicates.lock().unwrap_or_else(PoisonError::into_inner);
-        let shown_for = Duration::from_millis(DUPLICATE_REPORTED_MS);
-        seen.retain(|_, (_, at)| now.saturating_duration_since(*at) < shown_for);
+        let reported_for = Duration::from_millis(DUPLICATE_REPORTED_MS);
+        seen.retain(|_, (_, at)| now.saturating_duration_since(*at) < reported_for);
         seen.values().map(|(duplicate, _)| duplicate.clone()).collect()
     }
 
     /// Records a duplicate node, and logs it unless it is already reported.
-    pub(super) fn saw(&self, duplicate: &Duplicate) {
-        let is_news = !self.duplicates().contains(duplicate);
+    pub(super) fn record_duplicate(&self, duplicate: &Duplicate) {
+        let is_new = !self.duplicates().contains(duplicate);
         let mut seen = self.duplicates.lock().unwrap_or_else(PoisonError::into_inner);
         if seen.len() < DUPLICATES_REPORTED_MAX || seen.contains_key(&duplicate.node) {
             seen.insert(duplicate.node, (duplicate.clone(), clock::monotonic_now()));
         }
-        if is_news {
+        if is_new {
             log::error!("{duplicate}");
         }
     }
@@ -146,13 +146,13 @@ impl Hub {
     }
 
     /// This process, as its hello describes it.
-    pub(super) fn own_run(&self) -> Run {
-        let place = self.public_addr.clone().unwrap_or_else(|| "an address that it was not told".to_owned());
-        Run { id: self.run, place, heard: clock::monotonic_now(), uptime: self.uptime() }
+    pub(super) fn own_run(&self) -> PeerProcess {
+        let location = self.public_addr.clone().unwrap_or_else(|| "an unknown address".to_owned());
+        PeerProcess { id: self.run, location, seen_at: clock::monotonic_now(), uptime: self.uptime() }
     }
 
     /// A linked process of `peer` other than `run`, and its link.
-    pub(super) fn rival(&self, peer: NodeId, run: u64) -> Option<(Run, Arc<Handle>)> {
+    pub(super) fn rival(&self, peer: NodeId, run: u64) -> Option<(PeerProcess, Arc<LinkHandle>)> {
         let (rival, serial) = self.roster().rival(peer, run)?;
         let routes = self.routes.load();
         let mut handles = routes.get(&peer).into_iter().flatten().flatten();
@@ -181,18 +181,18 @@ impl Hub {
 
     /// Records that an older process with this node's key is running, so that this one must exit.
     pub(super) fn supersede(&self, duplicate: Duplicate) {
-        self.outlived.send_replace(Some(duplicate));
+        self.superseded.send_replace(Some(duplicate));
     }
 
     pub(super) fn subscribe_superseded(&self) -> watch::Receiver<Option<Duplicate>> {
-        self.outlived.subscribe()
+        self.superseded.subscribe()
     }
 
     pub(super) fn has_links(&self) -> bool {
         !self.all_handles().is_empty()
     }
 
-    fn all_handles(&self) -> Vec<Arc<Handle>> {
+    fn all_handles(&self) -> Vec<Arc<LinkHandle>> {
         self.routes.load().values().flatten().flatten().cloned().collect()
     }
 
@@ -216,12 +216,12 @@ impl Hub {
     }
 
     /// The check of a peer's hello in a session.
-    pub(super) fn hello_check(&self, session: [u8; 32]) -> Gate<'_> {
-        Gate { own: self.own, run: self.run, secret: &self.secret, cluster: self.cluster(), session }
+    pub(super) fn hello_check(&self, session: [u8; 32]) -> HelloCheck<'_> {
+        HelloCheck { own: self.own, run: self.run, secret: &self.secret, cluster: self.cluster(), session }
     }
 
     /// This node's hello in a session.
-    pub(super) fn hello(&self, side: Side, session: &[u8; 32], link: Link) -> Hello {
+    pub(super) fn hello(&self, side: ConnectionSide, session: &[u8; 32], link: Link) -> Hello {
         Hello {
             version_oldest: *WIRE_VERSIONS.start(),
             version_newest: *WIRE_VERSIONS.end(),
@@ -239,7 +239,7 @@ impl Hub {
     }
 
     /// The link to `peer`.
-    pub(super) fn route(&self, peer: NodeId, link: Link) -> Result<Arc<Handle>, NotSent> {
+    pub(super) fn route(&self, peer: NodeId, link: Link) -> Result<Arc<LinkHandle>, NotSent> {
         let routes = self.routes.load();
         let handle = routes.get(&peer).and_then(|route| route[link as usize].clone());
         handle.ok_or_else(|| if self.is_stopping() { NotSent::Stopping } else { NotSent::NoLink })
@@ -255,23 +255,23 @@ impl Hub {
         &self,
         services: &Services,
         peer: NodeId,
-        side: Side,
+        side: ConnectionSide,
         hello: &Hello,
-        run: Run,
-    ) -> Result<Arc<Handle>, Goodbye> {
+        run: PeerProcess,
+    ) -> Result<Arc<LinkHandle>, Goodbye> {
         if self.is_stopping() {
             return Err(Goodbye::Stopping);
         }
         let serial = self.last_serial.fetch_add(1, Ordering::Relaxed) + 1;
         let dialer = match side {
-            Side::Dialer => self.own,
-            Side::Listener => peer,
+            ConnectionSide::Dialer => self.own,
+            ConnectionSide::Listener => peer,
         };
         let link = hello.link;
-        let handle = Arc::new(Handle::new(serial));
+        let handle = Arc::new(LinkHandle::new(serial));
         let mut roster = self.roster();
-        let place = roster.link_up(peer, link, Up { serial, dialer, run: hello.run })?;
-        roster.introduced(peer, run);
+        let conflict = roster.link_up(peer, link, EstablishedLink { serial, dialer, run: hello.run })?;
+        roster.set_process(peer, run);
         roster.note(peer, |state| {
             state.boot = hello.boot;
             state.environments.clone_from(&hello.environments);
@@ -282,11 +282,11 @@ impl Hub {
         if let Some(addr) = &hello.public_addr {
             roster.learn(clock::monotonic_now(), addr, Some(peer));
         }
-        match place {
-            Place::Free => {}
-            Place::TakenFrom(older) => self.with_handle(older, peer, Handle::end),
-            Place::Stays(crossed) => self.with_handle(crossed, peer, Handle::retire),
-            Place::Retires => {
+        match conflict {
+            LinkConflict::First => {}
+            LinkConflict::Replaces(older) => self.with_handle(older, peer, LinkHandle::end),
+            LinkConflict::Wins(crossed) => self.with_handle(crossed, peer, LinkHandle::retire),
+            LinkConflict::Loses => {
                 handle.retire();
                 return Ok(handle);
             }
@@ -301,8 +301,8 @@ impl Hub {
         drop(roster);
         self.changed();
         self.want_dial();
-        if link == Link::Request && !matches!(place, Place::Stays(_)) {
-            if place != Place::Free {
+        if link == Link::Request && !matches!(conflict, LinkConflict::Wins(_)) {
+            if conflict != LinkConflict::First {
                 services.link(peer, false);
             }
             services.link(peer, true);
@@ -334,10 +334,10 @@ impl Hub {
 
     /// Ends the links to `peer` with these serials.
     pub(super) fn end(&self, serials: impl IntoIterator<Item = u64>, peer: NodeId) {
-        serials.into_iter().for_each(|serial| self.with_handle(serial, peer, Handle::end));
+        serials.into_iter().for_each(|serial| self.with_handle(serial, peer, LinkHandle::end));
     }
 
-    fn with_handle(&self, serial: u64, peer: NodeId, act: impl FnOnce(&Handle)) {
+    fn with_handle(&self, serial: u64, peer: NodeId, act: impl FnOnce(&LinkHandle)) {
         let routes = self.routes.load();
         let mut handles = routes.get(&peer).into_iter().flatten().flatten();
         if let Some(handle) = handles.find(|handle| handle.serial() == serial) {

@@ -2,15 +2,15 @@
 //! other task. All messages queued since the last poll go out in one write.
 
 use super::buffers::{Incoming, Unsent};
-use super::handle::Handle;
+use super::handle::LinkHandle;
 use super::hub::Hub;
-use super::served::{Done, Served};
+use super::serving::{FinishedRequest, ServingRequest};
 use crate::clock;
 use crate::ids::NodeId;
 use crate::limits::{LINK_READ_YIELD_BYTES, LINK_TICK_MS, PING_INTERVAL_MS, RETIRED_LINK_MS};
-use crate::transport::connection::{Connection, Effect, LATE, LinkError};
+use crate::transport::connection::{Effect, LATE, LinkError, LinkProtocol};
 use crate::transport::frame::{self, Head, Read};
-use crate::transport::outbox::Outgoing;
+use crate::transport::outbox::OutgoingMessage;
 use crate::transport::{Link, NotSent, OnOutcome, Refusal, Services, UnknownOutcome};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -25,14 +25,14 @@ use tokio_rustls::TlsStream;
 
 /// Why a link ended.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Ended {
+pub(super) enum LinkEnd {
     #[error("{0}")]
     Io(#[from] io::Error),
     #[error("the peer closed it")]
     Closed,
     #[error("{0}")]
     Link(#[from] LinkError),
-    #[error("a newer one takes its place, or the node was removed")]
+    #[error("a newer link replaces it, or the node was removed")]
     Replaced,
     #[error("this node is stopping")]
     Stopping,
@@ -53,27 +53,27 @@ pub(super) struct LinkTask {
     services: Services,
     peer: NodeId,
     link: Link,
-    handle: Arc<Handle>,
+    handle: Arc<LinkHandle>,
     stream: TlsStream<TcpStream>,
     /// `None` once it is closed.
-    connection: Option<Connection<OnOutcome>>,
+    connection: Option<LinkProtocol<OnOutcome>>,
     incoming: Incoming,
     unsent: Unsent,
-    serving: FuturesUnordered<Served>,
+    serving: FuturesUnordered<ServingRequest>,
     tick: Pin<Box<Sleep>>,
     /// The number of the newest liveness probe, and the number of the ping that carries it.
-    sign: (u64, u64),
+    probe: (u64, u64),
     /// When the link ends, if it is retired in favour of another.
     retires: Option<Instant>,
 }
 
 impl Future for LinkTask {
-    type Output = Ended;
+    type Output = LinkEnd;
 
-    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Ended> {
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<LinkEnd> {
         let this = self.get_mut();
         this.handle.wake_later(cx);
-        match this.turn(cx) {
+        match this.run_once(cx) {
             Ok(()) => Poll::Pending,
             Err(ended) => Poll::Ready(ended),
         }
@@ -87,7 +87,7 @@ impl LinkTask {
         peer: NodeId,
         link: Link,
         version: u8,
-        handle: Arc<Handle>,
+        handle: Arc<LinkHandle>,
         socket: LinkSocket,
     ) -> LinkTask {
         let LinkSocket { stream, incoming, unsent } = socket;
@@ -98,12 +98,12 @@ impl LinkTask {
             link,
             handle,
             stream,
-            connection: Some(Connection::new(clock::monotonic_now(), version)),
+            connection: Some(LinkProtocol::new(clock::monotonic_now(), version)),
             incoming,
             unsent,
             serving: FuturesUnordered::new(),
             tick: Box::pin(tokio::time::sleep_until(Instant::now())),
-            sign: (0, 0),
+            probe: (0, 0),
             retires: None,
         }
     }
@@ -116,32 +116,32 @@ impl LinkTask {
         self.link
     }
 
-    fn turn(&mut self, cx: &mut Context<'_>) -> Result<(), Ended> {
-        self.look_after_time(cx)?;
-        self.ask_for_sign()?;
+    fn run_once(&mut self, cx: &mut Context<'_>) -> Result<(), LinkEnd> {
+        self.run_timers(cx)?;
+        self.probe_peer()?;
         self.read(cx)?;
         while let Poll::Ready(Some(done)) = self.serving.poll_next_unpin(cx) {
             self.answer(done);
         }
         self.write(cx)?;
         let is_done = self.serving.is_empty() && self.unsent.is_empty();
-        if self.hub.is_stopping() && is_done { Err(Ended::Stopping) } else { Ok(()) }
+        if self.hub.is_stopping() && is_done { Err(LinkEnd::Stopping) } else { Ok(()) }
     }
 
-    fn is_current(&self) -> Result<(), Ended> {
-        if self.handle.has_ended() { Err(Ended::Replaced) } else { Ok(()) }
+    fn is_current(&self) -> Result<(), LinkEnd> {
+        if self.handle.has_ended() { Err(LinkEnd::Replaced) } else { Ok(()) }
     }
 
-    fn connection(&mut self) -> Result<&mut Connection<OnOutcome>, Ended> {
-        self.connection.as_mut().ok_or(Ended::Closed)
+    fn connection(&mut self) -> Result<&mut LinkProtocol<OnOutcome>, LinkEnd> {
+        self.connection.as_mut().ok_or(LinkEnd::Closed)
     }
 
     /// Sends a ping if a liveness probe is waiting.
-    fn ask_for_sign(&mut self) -> Result<(), Ended> {
-        let asked = self.handle.sign_asked();
-        if asked > self.sign.0 {
+    fn probe_peer(&mut self) -> Result<(), LinkEnd> {
+        let asked = self.handle.newest_probe();
+        if asked > self.probe.0 {
             let sent_us = self.connection()?.ping(clock::monotonic_now());
-            self.sign = (asked, sent_us);
+            self.probe = (asked, sent_us);
             self.ping(sent_us);
         }
         Ok(())
@@ -150,10 +150,10 @@ impl LinkTask {
     fn ping(&self, sent_us: u64) {
         let (cluster, environments) = (self.hub.cluster(), self.hub.environments());
         let condition = self.hub.condition();
-        self.send(Outgoing::Link(Head::Ping { sent_us, cluster, environments, condition }));
+        self.send(OutgoingMessage::Link(Head::Ping { sent_us, cluster, environments, condition }));
     }
 
-    fn look_after_time(&mut self, cx: &mut Context<'_>) -> Result<(), Ended> {
+    fn run_timers(&mut self, cx: &mut Context<'_>) -> Result<(), LinkEnd> {
         self.is_current()?;
         if self.retires.is_none() && self.handle.is_retired() {
             self.retires = Some(Instant::now() + Duration::from_millis(RETIRED_LINK_MS));
@@ -161,16 +161,16 @@ impl LinkTask {
         while self.tick.as_mut().poll(cx).is_ready() {
             let now = clock::monotonic_now();
             let due = self.connection()?.tick(now)?;
-            for asker in due.expired {
-                asker(Err(UnknownOutcome::Deadline.into()));
+            for recipient in due.expired {
+                recipient(Err(UnknownOutcome::Deadline.into()));
             }
             let late = self.handle.outbox().expired(now);
-            late.into_iter().for_each(|asker| asker(Err(LATE)));
+            late.into_iter().for_each(|recipient| recipient(Err(LATE)));
             if let Some(sent_us) = due.ping {
                 self.ping(sent_us);
             }
             if self.retires.is_some_and(|end| end <= Instant::now()) {
-                return Err(Ended::Replaced);
+                return Err(LinkEnd::Replaced);
             }
             // Deadlines need a finer tick than pings.
             let is_busy = self.connection()?.pending().is_any_waiting();
@@ -181,27 +181,27 @@ impl LinkTask {
     }
 
     /// Moves the next tick forward, because a request with a deadline is pending.
-    fn look_after_time_soon(&mut self) {
+    fn tick_soon(&mut self) {
         let soon = Instant::now() + Duration::from_millis(LINK_TICK_MS);
         if self.tick.deadline() > soon {
             self.tick.as_mut().reset(soon);
         }
     }
 
-    fn send(&self, message: Outgoing<OnOutcome>) {
+    fn send(&self, message: OutgoingMessage<OnOutcome>) {
         self.handle.outbox().push_always(message);
     }
 
-    fn read(&mut self, cx: &mut Context<'_>) -> Result<(), Ended> {
-        let mut turn_bytes = 0;
+    fn read(&mut self, cx: &mut Context<'_>) -> Result<(), LinkEnd> {
+        let mut polled_bytes = 0;
         while let Poll::Ready(read_bytes) = self.incoming.poll_read(&mut self.stream, cx) {
             let read_bytes = read_bytes?;
             if read_bytes == 0 {
-                return Err(Ended::Closed);
+                return Err(LinkEnd::Closed);
             }
             self.take_frames()?;
-            turn_bytes += read_bytes;
-            if turn_bytes >= LINK_READ_YIELD_BYTES {
+            polled_bytes += read_bytes;
+            if polled_bytes >= LINK_READ_YIELD_BYTES {
                 cx.waker().wake_by_ref();
                 break;
             }
@@ -209,7 +209,7 @@ impl LinkTask {
         Ok(())
     }
 
-    fn take_frames(&mut self) -> Result<(), Ended> {
+    fn take_frames(&mut self) -> Result<(), LinkEnd> {
         let now = clock::monotonic_now();
         let mut incoming = std::mem::take(&mut self.incoming);
         let answer_bytes = self.handle.outbox().answer_bytes();
@@ -240,14 +240,18 @@ impl LinkTask {
         Ok(())
     }
 
-    fn run(&mut self, effect: Effect<OnOutcome>) -> Result<(), Ended> {
+    fn run(&mut self, effect: Effect<OnOutcome>) -> Result<(), LinkEnd> {
         match effect {
             Effect::Serve { id, subsystem, body, deadline } => {
                 let body_bytes = body.len();
                 let started = match self.services.get(self.peer, subsystem) {
-                    _ if self.hub.is_stopping() => Ok(Done::refused(id, body_bytes, Refusal::Stopping)),
-                    Err(refusal) => Ok(Done::refused(id, body_bytes, refusal)),
-                    Ok(serve) => Served::start(id, body_bytes, deadline, serve.serve(self.peer, body)),
+                    _ if self.hub.is_stopping() => {
+                        Ok(FinishedRequest::refused(id, body_bytes, Refusal::Stopping))
+                    }
+                    Err(refusal) => Ok(FinishedRequest::refused(id, body_bytes, refusal)),
+                    Ok(serve) => {
+                        ServingRequest::start(id, body_bytes, deadline, serve.serve(self.peer, body))
+                    }
                 };
                 match started {
                     Ok(done) => self.answer(done),
@@ -255,25 +259,25 @@ impl LinkTask {
                     Err(served) => self.serving.push(served),
                 }
             }
-            Effect::Told { subsystem, body } => self.services.on_tell(self.peer, subsystem, body),
-            Effect::Ended { asker, outcome } => asker(outcome),
+            Effect::Tell { subsystem, body } => self.services.on_tell(self.peer, subsystem, body),
+            Effect::Ended { recipient, outcome } => recipient(outcome),
             Effect::Reply(message) => self.send(message),
             Effect::Pinged { sent_us, cluster, environments, condition } => {
                 if let (Some(own), Some(other)) = (self.hub.cluster(), cluster)
                     && own != other
                 {
-                    return Err(Ended::OtherCluster);
+                    return Err(LinkEnd::OtherCluster);
                 }
-                self.send(Outgoing::Link(Head::Pong { sent_us }));
+                self.send(OutgoingMessage::Link(Head::Pong { sent_us }));
                 self.hub.roster().note(self.peer, |state| {
                     (state.environments, state.condition) = (environments, condition);
                 });
                 self.hub.publish_soon();
             }
             Effect::Measured { sent_us } => {
-                let (number, asked_us) = self.sign;
+                let (number, asked_us) = self.probe;
                 if sent_us >= asked_us {
-                    self.handle.sign_came(number);
+                    self.handle.probe_answered(number);
                 }
                 if self.link != Link::Request {
                     return Ok(());
@@ -292,29 +296,29 @@ impl LinkTask {
         Ok(())
     }
 
-    fn answer(&mut self, done: Done) {
+    fn answer(&mut self, done: FinishedRequest) {
         if let Some(connection) = &mut self.connection {
             connection.served(done.body_bytes, done.answer.is_some());
         }
         if let Some(answer) = done.answer {
-            self.send(Outgoing::Answer { id: done.id, answer });
+            self.send(OutgoingMessage::Answer { id: done.id, answer });
         }
     }
 
-    fn write(&mut self, cx: &mut Context<'_>) -> Result<(), Ended> {
+    fn write(&mut self, cx: &mut Context<'_>) -> Result<(), LinkEnd> {
         loop {
             if self.unsent.is_empty() {
-                let Some(connection) = &mut self.connection else { return Err(Ended::Closed) };
+                let Some(connection) = &mut self.connection else { return Err(LinkEnd::Closed) };
                 let (now, version) = (clock::monotonic_now(), connection.version());
                 let frames = self.unsent.next();
-                let made = self.handle.outbox().fill(now, version, connection.pending(), frames);
-                connection.made(&made);
-                if made.frames > 0 {
-                    self.hub.traffic().sent(made.frames, frames.len());
+                let encoded = self.handle.outbox().fill(now, version, connection.pending(), frames);
+                connection.record_encoded(&encoded);
+                if encoded.frames > 0 {
+                    self.hub.traffic().sent(encoded.frames, frames.len());
                 }
-                made.late.into_iter().for_each(|asker| asker(Err(LATE)));
+                encoded.late.into_iter().for_each(|recipient| recipient(Err(LATE)));
                 if connection.pending().is_any_waiting() {
-                    self.look_after_time_soon();
+                    self.tick_soon();
                 }
             }
             let is_idle = self.unsent.is_empty();
@@ -327,13 +331,13 @@ impl LinkTask {
 
 impl Drop for LinkTask {
     fn drop(&mut self) {
-        self.handle.is_over();
+        self.handle.mark_closed();
         let why = if self.hub.is_stopping() { NotSent::Stopping } else { NotSent::NoLink };
         let queued = self.handle.outbox().close(why);
-        queued.into_iter().for_each(|asker| asker(Err(why.into())));
+        queued.into_iter().for_each(|recipient| recipient(Err(why.into())));
         if let Some(connection) = self.connection.take() {
-            let (askers, error) = connection.close();
-            askers.for_each(|asker| asker(Err(error)));
+            let (recipients, error) = connection.close();
+            recipients.for_each(|recipient| recipient(Err(error)));
         }
         self.hub.link_down(&self.services, self.peer, self.link, self.handle.serial());
     }

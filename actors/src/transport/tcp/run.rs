@@ -1,12 +1,12 @@
 //! The transport's thread: it takes over authenticated connections, dials peers and runs the links.
 
-use super::handshake::{Handshake, HandshakeError, Proven};
-use super::link::{Ended, LinkTask};
+use super::handshake::{Handshake, HandshakeError, ProvenConnection};
+use super::link::{LinkEnd, LinkTask};
 use crate::clock;
 use crate::limits::{HANDSHAKES_MAX, LINK_TICK_MS};
 use crate::transport::Link;
 use crate::transport::hello::Goodbye;
-use crate::transport::roster::{Dial, Problem};
+use crate::transport::roster::{Dial, DialError};
 use futures_util::{StreamExt, stream};
 use rand::Rng;
 use std::sync::Arc;
@@ -14,10 +14,10 @@ use std::time::Duration;
 use tokio::sync::mpsc::Receiver;
 
 /// How long a stopping node waits for its peers to read their answers.
-const STOP_PATIENCE: Duration = Duration::from_secs(5);
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs until the node stops.
-pub(super) async fn run(handshake: Handshake, proven: Receiver<Proven>) {
+pub(super) async fn run(handshake: Handshake, proven: Receiver<ProvenConnection>) {
     let hub = Arc::clone(handshake.hub());
     let listening = tokio::spawn(answer_all(handshake.clone(), proven));
     let mut stopping = hub.subscribe_stopping();
@@ -33,7 +33,7 @@ pub(super) async fn run(handshake: Handshake, proven: Receiver<Proven>) {
         hub.publish_if_stale();
         let due = hub.roster().due(clock::monotonic_now());
         for dial in due {
-            tokio::spawn(make(handshake.clone(), dial));
+            tokio::spawn(dial_and_run(handshake.clone(), dial));
         }
     }
     // This also ends the thread `handshakes`, which closes the port.
@@ -44,13 +44,13 @@ pub(super) async fn run(handshake: Handshake, proven: Receiver<Proven>) {
             tick.tick().await;
         }
     };
-    if tokio::time::timeout(STOP_PATIENCE, all_over).await.is_err() {
-        log::warn!("peers have not taken all their answers in {STOP_PATIENCE:?}");
+    if tokio::time::timeout(STOP_TIMEOUT, all_over).await.is_err() {
+        log::warn!("peers have not read all their answers within {STOP_TIMEOUT:?}");
     }
 }
 
 /// Dials one connection and runs its link.
-async fn make(handshake: Handshake, dial: Dial) {
+async fn dial_and_run(handshake: Handshake, dial: Dial) {
     let (hub, outcome) = (handshake.hub(), handshake.dial(&dial).await);
     match outcome {
         Ok(link) => {
@@ -63,25 +63,25 @@ async fn make(handshake: Handshake, dial: Dial) {
         Err(error) => {
             let now = clock::monotonic_now();
             let goodbye = error.goodbye();
-            let is_of_node = goodbye.is_some()
+            let is_from_node = goodbye.is_some()
                 || matches!(error, HandshakeError::OtherNode(_) | HandshakeError::Duplicate(_));
-            let problem = Problem { text: error.to_string(), goodbye, is_of_node };
-            let is_news = hub.roster().failed(now, &dial, problem, chance());
+            let problem = DialError { text: error.to_string(), goodbye, is_from_node };
+            let is_new = hub.roster().failed(now, &dial, problem, jitter());
             hub.changed();
-            let level = if is_news { log::Level::Warn } else { log::Level::Debug };
+            let level = if is_new { log::Level::Warn } else { log::Level::Debug };
             log::log!(level, "no link to the peer at {}: {error}", dial.addr);
         }
     }
 }
 
 /// Turns the connections that the thread `handshakes` has authenticated into links.
-async fn answer_all(handshake: Handshake, mut proven: Receiver<Proven>) {
+async fn answer_all(handshake: Handshake, mut proven: Receiver<ProvenConnection>) {
     let handshake = &handshake;
-    let answer = |proven: Proven| async move {
+    let answer = |proven: ProvenConnection| async move {
         let from = proven.remote_addr();
         match handshake.answer(proven).await {
             Ok(link) => drop(tokio::spawn(run_link(link))),
-            Err(error) => log_turned_away(&error, from),
+            Err(error) => log_rejection(&error, from),
         }
     };
     stream::poll_fn(|cx| proven.poll_recv(cx)).for_each_concurrent(HANDSHAKES_MAX, answer).await;
@@ -89,7 +89,7 @@ async fn answer_all(handshake: Handshake, mut proven: Receiver<Proven>) {
 
 /// Logs a rejected connection. Only nodes with the right secret cause a warning, as anyone can cause the other errors
 /// in bulk.
-pub(super) fn log_turned_away(error: &HandshakeError, from: std::net::SocketAddr) {
+pub(super) fn log_rejection(error: &HandshakeError, from: std::net::SocketAddr) {
     let level = match error {
         HandshakeError::NotAdmitted(Goodbye::OtherCluster | Goodbye::OtherVersion | Goodbye::Removed) => {
             log::Level::Warn
@@ -105,11 +105,11 @@ pub(super) fn log_turned_away(error: &HandshakeError, from: std::net::SocketAddr
         | HandshakeError::TooSlow
         | HandshakeError::OtherNode(_)
         | HandshakeError::NoNode
-        | HandshakeError::TurnedAway(_)
+        | HandshakeError::Rejected(_)
         // Already logged where it was detected.
         | HandshakeError::Duplicate(_) => log::Level::Debug,
     };
-    log::log!(level, "turned away a connection from {from}: {error}");
+    log::log!(level, "rejected a connection from {from}: {error}");
 }
 
 async fn run_link(task: LinkTask) {
@@ -117,8 +117,12 @@ async fn run_link(task: LinkTask) {
     let level = if link == Link::Request { log::Level::Info } else { log::Level::Debug };
     log::log!(level, "linked with node {peer} ({link:?})");
     match task.await {
-        Ended::Replaced => log::debug!("a link with node {peer} ({link:?}) was replaced"),
-        ended @ (Ended::Io(_) | Ended::Closed | Ended::Link(_) | Ended::Stopping | Ended::OtherCluster) => {
+        LinkEnd::Replaced => log::debug!("a link with node {peer} ({link:?}) was replaced"),
+        ended @ (LinkEnd::Io(_)
+        | LinkEnd::Closed
+        | LinkEnd::Link(_)
+        | LinkEnd::Stopping
+        | LinkEnd::OtherCluster) => {
             log::log!(level, "the link with node {peer} ({link:?}) ended: {ended}");
         }
     }
@@ -128,6 +132,6 @@ async fn run_link(task: LinkTask) {
     clippy::disallowed_methods,
     reason = "nodes that fail together must not retry together, and strangers must not predict evictions"
 )]
-pub(super) fn chance() -> u32 {
+pub(super) fn jitter() -> u32 {
     rand::rng().next_u32()
 }

@@ -3,7 +3,7 @@
 use super::*;
 use crate::limits::{FRAME_BYTES_MAX, HANDSHAKE_MS_MAX, LINK_SILENCE_MS_MAX};
 use crate::transport::frame::{self, Head, Read};
-use crate::transport::hello::{Goodbye, Hello, Side};
+use crate::transport::hello::{ConnectionSide, Goodbye, Hello};
 use crate::transport::{PeerService, Refusal, UnknownOutcome};
 use buffers::{Incoming, Unsent};
 use futures_util::FutureExt;
@@ -14,12 +14,12 @@ use tokio::sync::mpsc;
 use tokio_rustls::TlsStream;
 
 /// A timeout that no expected event reaches.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Records every request and answers it.
-struct Notes(mpsc::UnboundedSender<NodeId>);
+struct Recorder(mpsc::UnboundedSender<NodeId>);
 
-impl PeerService for Notes {
+impl PeerService for Recorder {
     fn serve(&self, from: NodeId, body: Bytes) -> BoxFuture<'static, Result<Bytes, Refusal>> {
         // The test may have dropped the receiver.
         let _ = self.0.send(from);
@@ -34,7 +34,7 @@ impl PeerService for Notes {
 }
 
 /// The node under test.
-struct Victim {
+struct NodeUnderTest {
     tcp: Arc<Tcp>,
     addr: String,
     served: mpsc::UnboundedReceiver<NodeId>,
@@ -49,8 +49,8 @@ fn secret() -> RpcSecret {
     RpcSecret::new([9; 32])
 }
 
-impl Victim {
-    fn start() -> Victim {
+impl NodeUnderTest {
+    fn start() -> NodeUnderTest {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let addr = listener.local_addr().unwrap().to_string();
         let (node, key) = identity(1);
@@ -69,16 +69,16 @@ impl Victim {
             removed: BTreeSet::new(),
         };
         let tcp = Tcp::new(options, listener).unwrap();
-        let (notes, served) = mpsc::unbounded_channel();
-        let notes = Arc::new(Notes(notes));
-        let services = Services::default().with(Subsystem::Merge, notes.clone());
-        tcp.start(services.with(Subsystem::Membership, notes)).unwrap();
-        Victim { tcp, addr, served }
+        let (recorder, served) = mpsc::unbounded_channel();
+        let recorder = Arc::new(Recorder(recorder));
+        let services = Services::default().with(Subsystem::Merge, recorder.clone());
+        tcp.start(services.with(Subsystem::Membership, recorder)).unwrap();
+        NodeUnderTest { tcp, addr, served }
     }
 
     /// Checks that a well-behaved peer is served, which also shows that earlier connections were processed.
     async fn is_well(&self) {
-        let mut peer = Stranger::linked(self, 7).await;
+        let mut peer = RawPeer::linked(self, 7).await;
         peer.send(&[(request(), b"fine")]).await;
         peer.receive_until(|head| *head == Head::Answer { id: 1 }).await;
         peer.send(&[(Head::Goodbye(Goodbye::Stopping), b"")]).await;
@@ -91,7 +91,7 @@ fn request() -> Head {
 }
 
 /// A client that has completed TLS.
-struct Stranger {
+struct RawPeer {
     stream: TlsStream<TcpStream>,
     session: [u8; 32],
     incoming: Incoming,
@@ -99,21 +99,21 @@ struct Stranger {
     run: u64,
 }
 
-impl Stranger {
-    async fn connect(victim: &Victim, number: u8) -> Stranger {
+impl RawPeer {
+    async fn connect(target: &NodeUnderTest, number: u8) -> RawPeer {
         let (node, key) = identity(number);
         let tls = Tls::new(node, &key).unwrap();
-        let tcp = TcpStream::connect(&victim.addr).await.unwrap();
-        let (stream, peer, session) = tls.handshake(Side::Dialer, tcp).await.unwrap();
+        let tcp = TcpStream::connect(&target.addr).await.unwrap();
+        let (stream, peer, session) = tls.handshake(ConnectionSide::Dialer, tcp).await.unwrap();
         assert_eq!(peer, identity(1).0);
-        Stranger { stream, session, incoming: Incoming::default(), run: 2 }
+        RawPeer { stream, session, incoming: Incoming::default(), run: 2 }
     }
 
     fn hello(&self) -> Hello {
         Hello {
             version_oldest: 1,
             version_newest: 1,
-            proof: secret().prove(Side::Dialer, &self.session),
+            proof: secret().prove(ConnectionSide::Dialer, &self.session),
             cluster: None,
             boot: 1,
             run: self.run,
@@ -126,12 +126,12 @@ impl Stranger {
         }
     }
 
-    async fn linked(victim: &Victim, number: u8) -> Stranger {
-        let mut stranger = Stranger::connect(victim, number).await;
-        let hello = stranger.hello();
-        stranger.send(&[(Head::Hello(Box::new(hello)), b"")]).await;
-        stranger.receive_until(|head| matches!(head, Head::Hello(_))).await;
-        stranger
+    async fn linked(target: &NodeUnderTest, number: u8) -> RawPeer {
+        let mut client = RawPeer::connect(target, number).await;
+        let hello = client.hello();
+        client.send(&[(Head::Hello(Box::new(hello)), b"")]).await;
+        client.receive_until(|head| matches!(head, Head::Hello(_))).await;
+        client
     }
 
     async fn send(&mut self, frames: &[(Head, &[u8])]) {
@@ -156,7 +156,7 @@ impl Stranger {
                 return Some(head);
             }
             let read =
-                tokio::time::timeout(PATIENCE, poll_fn(|cx| self.incoming.poll_read(&mut self.stream, cx)));
+                tokio::time::timeout(TIMEOUT, poll_fn(|cx| self.incoming.poll_read(&mut self.stream, cx)));
             match read.await.expect("it is answered or cut off in time") {
                 Ok(1..) => {}
                 Ok(0) | Err(_) => return None,
@@ -175,33 +175,33 @@ impl Stranger {
 
 #[tokio::test]
 async fn what_is_sent_without_a_proof_is_never_served() {
-    let mut victim = Victim::start();
-    let mut stranger = Stranger::connect(&victim, 2).await;
-    stranger.send(&[(request(), b"x"), (Head::Tell { subsystem: 3 }, b"x")]).await;
-    stranger.is_cut_off().await;
+    let mut target = NodeUnderTest::start();
+    let mut client = RawPeer::connect(&target, 2).await;
+    client.send(&[(request(), b"x"), (Head::Tell { subsystem: 3 }, b"x")]).await;
+    client.is_cut_off().await;
 
-    let mut stranger = Stranger::connect(&victim, 2).await;
-    let wrong = Hello { proof: [0; 32], ..stranger.hello() };
-    stranger.send(&[(Head::Hello(Box::new(wrong)), b""), (request(), b"x")]).await;
-    assert_eq!(stranger.receive().await, Some(Head::Goodbye(Goodbye::WrongSecret)));
-    stranger.is_cut_off().await;
+    let mut client = RawPeer::connect(&target, 2).await;
+    let wrong = Hello { proof: [0; 32], ..client.hello() };
+    client.send(&[(Head::Hello(Box::new(wrong)), b""), (request(), b"x")]).await;
+    assert_eq!(client.receive().await, Some(Head::Goodbye(Goodbye::WrongSecret)));
+    client.is_cut_off().await;
 
     // The proof of another session, as an eavesdropper would replay it.
-    let (other, mut stranger) = (Stranger::connect(&victim, 2).await, Stranger::connect(&victim, 2).await);
-    stranger.send(&[(Head::Hello(Box::new(other.hello())), b""), (request(), b"x")]).await;
-    assert_eq!(stranger.receive().await, Some(Head::Goodbye(Goodbye::WrongSecret)));
-    stranger.is_cut_off().await;
+    let (other, mut client) = (RawPeer::connect(&target, 2).await, RawPeer::connect(&target, 2).await);
+    client.send(&[(Head::Hello(Box::new(other.hello())), b""), (request(), b"x")]).await;
+    assert_eq!(client.receive().await, Some(Head::Goodbye(Goodbye::WrongSecret)));
+    client.is_cut_off().await;
 
-    victim.is_well().await;
-    assert_eq!(victim.served.recv().await, Some(identity(7).0));
-    assert!(victim.served.try_recv().is_err(), "nobody else was served");
+    target.is_well().await;
+    assert_eq!(target.served.recv().await, Some(identity(7).0));
+    assert!(target.served.try_recv().is_err(), "nobody else was served");
 }
 
 #[tokio::test]
-async fn whoever_does_not_speak_tls_is_let_go() {
-    let victim = Victim::start();
+async fn a_client_without_tls_is_disconnected() {
+    let target = NodeUnderTest::start();
     for garbage in [&b"GET / HTTP/1.1\r\n\r\n"[..], &[0; 4096], &[0x16, 0x03, 0x01, 0xff, 0xff, 0x01]] {
-        let tcp = TcpStream::connect(&victim.addr).await.unwrap();
+        let tcp = TcpStream::connect(&target.addr).await.unwrap();
         tcp.try_write(garbage).unwrap();
         let mut stream = tcp;
         let mut incoming = Incoming::default();
@@ -210,26 +210,26 @@ async fn whoever_does_not_speak_tls_is_let_go() {
                 incoming.take(incoming.bytes().len());
             }
         };
-        tokio::time::timeout(PATIENCE, ended).await.expect("it is cut off");
+        tokio::time::timeout(TIMEOUT, ended).await.expect("it is cut off");
     }
-    victim.is_well().await;
+    target.is_well().await;
 }
 
 #[tokio::test]
 async fn a_hello_that_never_comes_is_not_waited_for() {
-    let victim = Victim::start();
-    let mut stranger = Stranger::connect(&victim, 2).await;
+    let target = NodeUnderTest::start();
+    let mut client = RawPeer::connect(&target, 2).await;
     let begun = clock::monotonic_now();
     // Half a frame.
-    stranger.send_bytes(&[0, 0, 0]).await;
-    stranger.is_cut_off().await;
+    client.send_bytes(&[0, 0, 0]).await;
+    client.is_cut_off().await;
     let waited = begun.elapsed();
     assert!(waited < Duration::from_millis(2 * HANDSHAKE_MS_MAX), "{waited:?}");
 }
 
 #[tokio::test]
 async fn a_peer_that_breaks_the_rules_loses_its_link_and_nothing_else() {
-    let victim = Victim::start();
+    let target = NodeUnderTest::start();
     let too_long = u32::try_from(FRAME_BYTES_MAX + 1).unwrap().to_be_bytes();
     let mut other_version = Vec::new();
     frame::write(&mut other_version, 9, &request(), b"x");
@@ -241,23 +241,23 @@ async fn a_peer_that_breaks_the_rules_loses_its_link_and_nothing_else() {
         &frame::head_bytes(&Head::Piece { is_last: true }),
     );
     for bytes in [&too_long[..], &[0xff; 9], &[0, 0, 0, 0], &[0, 0, 0, 2, 1, 2], &other_version, &nested] {
-        let mut peer = Stranger::linked(&victim, 2).await;
+        let mut peer = RawPeer::linked(&target, 2).await;
         peer.send_bytes(bytes).await;
         peer.is_cut_off().await;
     }
-    let mut peer = Stranger::linked(&victim, 2).await;
+    let mut peer = RawPeer::linked(&target, 2).await;
     let again = peer.hello();
     peer.send(&[(Head::Hello(Box::new(again)), b"")]).await;
     peer.is_cut_off().await;
-    victim.is_well().await;
+    target.is_well().await;
 }
 
 #[tokio::test]
 async fn a_peer_that_falls_silent_loses_its_link() {
-    let victim = Victim::start();
-    let mut peer = Stranger::linked(&victim, 2).await;
+    let target = NodeUnderTest::start();
+    let mut peer = RawPeer::linked(&target, 2).await;
     let begun = clock::monotonic_now();
-    let waiting = victim.tcp.request(identity(2).0, Link::Request, Subsystem::Merge, Bytes::new(), PATIENCE);
+    let waiting = target.tcp.request(identity(2).0, Link::Request, Subsystem::Merge, Bytes::new(), TIMEOUT);
     assert_eq!(waiting.await, Err(UnknownOutcome::LinkLost.into()));
     let waited = begun.elapsed();
     let expected_ms = LINK_SILENCE_MS_MAX - 500..LINK_SILENCE_MS_MAX + 5000;
@@ -267,8 +267,8 @@ async fn a_peer_that_falls_silent_loses_its_link() {
 
 #[tokio::test]
 async fn what_a_newer_version_sends_is_refused_and_the_link_stays() {
-    let victim = Victim::start();
-    let mut peer = Stranger::connect(&victim, 2).await;
+    let target = NodeUnderTest::start();
+    let mut peer = RawPeer::connect(&target, 2).await;
     let newer = Hello { version_newest: 2, ..peer.hello() };
     peer.send(&[(Head::Hello(Box::new(newer)), b"a field of a later version")]).await;
     peer.receive_until(|head| matches!(head, Head::Hello(_))).await;
@@ -277,7 +277,7 @@ async fn what_a_newer_version_sends_is_refused_and_the_link_stays() {
     peer.send(&[(Head::Request { id: 5, deadline_ms: 1000, subsystem: 77 }, b"")]).await;
     peer.receive_until(|head| *head == Head::Refused { id: 5, refusal: Refusal::NotServed }).await;
 
-    let mut newest = Stranger::connect(&victim, 3).await;
+    let mut newest = RawPeer::connect(&target, 3).await;
     let hello = Hello { version_oldest: 2, version_newest: 3, ..newest.hello() };
     newest.send(&[(Head::Hello(Box::new(hello)), b"")]).await;
     assert_eq!(newest.receive().await, Some(Head::Goodbye(Goodbye::OtherVersion)));
@@ -285,23 +285,23 @@ async fn what_a_newer_version_sends_is_refused_and_the_link_stays() {
 
 #[tokio::test]
 async fn nothing_of_an_old_link_is_served_once_a_newer_one_is_up() {
-    let mut victim = Victim::start();
-    let mut old = Stranger::linked(&victim, 2).await;
-    let mut new = Stranger::linked(&victim, 2).await;
+    let mut target = NodeUnderTest::start();
+    let mut old = RawPeer::linked(&target, 2).await;
+    let mut new = RawPeer::linked(&target, 2).await;
     old.send(&[(request(), b"late")]).await;
     old.is_cut_off().await;
     new.send(&[(request(), b"x")]).await;
     new.receive_until(|head| *head == Head::Answer { id: 1 }).await;
-    assert_eq!(victim.served.recv().await, Some(identity(2).0));
-    assert!(victim.served.try_recv().is_err(), "only one of the two was served");
+    assert_eq!(target.served.recv().await, Some(identity(2).0));
+    assert!(target.served.try_recv().is_err(), "only one of the two was served");
 }
 
 /// A machine loses power and returns before its old connection has timed out.
 #[tokio::test]
-async fn a_process_that_does_not_answer_any_more_makes_room_for_the_next_one() {
-    let mut victim = Victim::start();
-    let old = Stranger::linked(&victim, 2).await;
-    let mut new = Stranger::connect(&victim, 2).await;
+async fn an_unresponsive_process_is_replaced_by_the_next_one() {
+    let mut target = NodeUnderTest::start();
+    let old = RawPeer::linked(&target, 2).await;
+    let mut new = RawPeer::connect(&target, 2).await;
     new.run = 3;
     let hello = new.hello();
     new.send(&[(Head::Hello(Box::new(hello)), b"")]).await;
@@ -311,16 +311,16 @@ async fn a_process_that_does_not_answer_any_more_makes_room_for_the_next_one() {
     new.receive_until(|head| matches!(head, Head::Hello(hello) if hello.duplicate.is_none())).await;
     new.send(&[(request(), b"x")]).await;
     new.receive_until(|head| *head == Head::Answer { id: 1 }).await;
-    assert_eq!(victim.served.recv().await, Some(identity(2).0));
-    assert_eq!(victim.tcp.duplicates(), []);
+    assert_eq!(target.served.recv().await, Some(identity(2).0));
+    assert_eq!(target.tcp.duplicates(), []);
     drop(old);
 }
 
 #[tokio::test]
-async fn a_hello_of_a_process_that_has_ended_displaces_nobody() {
-    let victim = Victim::start();
-    let mut present = Stranger::linked(&victim, 2).await;
-    let mut late = Stranger::connect(&victim, 2).await;
+async fn a_hello_of_a_dead_process_displaces_no_link() {
+    let target = NodeUnderTest::start();
+    let mut present = RawPeer::linked(&target, 2).await;
+    let mut late = RawPeer::connect(&target, 2).await;
     late.run = 3;
     let hello = Hello { uptime_us: 1_000_000, ..late.hello() };
     late.send(&[(Head::Hello(Box::new(hello)), b"")]).await;
@@ -328,5 +328,5 @@ async fn a_hello_of_a_process_that_has_ended_displaces_nobody() {
     drop(late);
     present.send(&[(request(), b"x")]).await;
     present.receive_until(|head| *head == Head::Answer { id: 1 }).await;
-    assert_eq!(victim.tcp.duplicates(), []);
+    assert_eq!(target.tcp.duplicates(), []);
 }

@@ -3,7 +3,7 @@
 
 use super::TcpError;
 use crate::ids::NodeId;
-use crate::transport::hello::Side;
+use crate::transport::hello::ConnectionSide;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption};
 use rustls::crypto::ring::{cipher_suite, default_provider, kx_group, sign};
@@ -52,8 +52,8 @@ impl Tls {
         let provider = Arc::new(provider);
         let key = PrivatePkcs8KeyDer::from([PRIVATE_KEY_PREFIX.as_slice(), key].concat());
         let key = sign::any_eddsa_type(&key).map_err(|_| TcpError::Key)?;
-        let shown = CertificateDer::from([PUBLIC_KEY_PREFIX.as_slice(), &node.0].concat());
-        let certified = Arc::new(CertifiedKey::new(vec![shown], key));
+        let presented = CertificateDer::from([PUBLIC_KEY_PREFIX.as_slice(), &node.0].concat());
+        let certified = Arc::new(CertifiedKey::new(vec![presented], key));
         let verifier = Arc::new(AnyNode(Arc::clone(&provider)));
 
         let mut client = ClientConfig::builder_with_provider(Arc::clone(&provider))
@@ -80,39 +80,39 @@ impl Tls {
     /// Runs the TLS handshake. Returns the stream, the peer's id, and the exported keying material for proofs.
     pub(super) async fn handshake(
         &self,
-        side: Side,
+        side: ConnectionSide,
         tcp: TcpStream,
     ) -> io::Result<(TlsStream<TcpStream>, NodeId, [u8; 32])> {
         match side {
-            Side::Dialer => {
+            ConnectionSide::Dialer => {
                 // The name is not checked: a node is identified by its key.
                 let name = ServerName::try_from("node.invalid").map_err(io::Error::other)?;
                 let stream = self.connector.connect(name, tcp).await?;
-                let (node, session) = shown_by(stream.get_ref().1)?;
+                let (node, session) = peer_identity(stream.get_ref().1)?;
                 Ok((TlsStream::Client(stream), node, session))
             }
-            Side::Listener => {
+            ConnectionSide::Listener => {
                 let stream = self.acceptor.accept(tcp).await?;
-                let (node, session) = shown_by(stream.get_ref().1)?;
+                let (node, session) = peer_identity(stream.get_ref().1)?;
                 Ok((TlsStream::Server(stream), node, session))
             }
         }
     }
 }
 
-fn shown_by<D, S>(session: &D) -> io::Result<(NodeId, [u8; 32])>
+fn peer_identity<D, S>(session: &D) -> io::Result<(NodeId, [u8; 32])>
 where
     D: Deref<Target = ConnectionCommon<S>>,
     S: SideData,
 {
-    let shown = session.peer_certificates().and_then(<[_]>::first);
-    let node = shown.and_then(node_of).ok_or_else(|| io::Error::other("the peer shows no key"))?;
+    let presented = session.peer_certificates().and_then(<[_]>::first);
+    let node = presented.and_then(node_of).ok_or_else(|| io::Error::other("the peer presented no key"))?;
     let export = session.export_keying_material([0; 32], EXPORTER_LABEL, None).map_err(io::Error::other)?;
     Ok((node, export))
 }
 
-fn node_of(shown: &CertificateDer<'_>) -> Option<NodeId> {
-    let key = shown.as_ref().strip_prefix(&PUBLIC_KEY_PREFIX)?;
+fn node_of(presented: &CertificateDer<'_>) -> Option<NodeId> {
+    let key = presented.as_ref().strip_prefix(&PUBLIC_KEY_PREFIX)?;
     key.try_into().ok().map(NodeId)
 }
 
@@ -121,17 +121,17 @@ fn node_of(shown: &CertificateDer<'_>) -> Option<NodeId> {
 struct AnyNode(Arc<CryptoProvider>);
 
 impl AnyNode {
-    fn is_node(shown: &CertificateDer<'_>) -> Result<(), Error> {
-        node_of(shown).map(|_| ()).ok_or(Error::InvalidCertificate(CertificateError::BadEncoding))
+    fn is_node(presented: &CertificateDer<'_>) -> Result<(), Error> {
+        node_of(presented).map(|_| ()).ok_or(Error::InvalidCertificate(CertificateError::BadEncoding))
     }
 
     fn verify(
         &self,
         message: &[u8],
-        shown: &CertificateDer<'_>,
+        presented: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let key = SubjectPublicKeyInfoDer::from(shown.as_ref());
+        let key = SubjectPublicKeyInfoDer::from(presented.as_ref());
         let algorithms = &self.0.signature_verification_algorithms;
         verify_tls13_signature_with_raw_key(message, &key, signature, algorithms)
     }

@@ -40,7 +40,7 @@ impl Counters {
     }
 
     /// The current counts.
-    pub(super) fn so_far(&self) -> Traffic {
+    pub(super) fn snapshot(&self) -> Traffic {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         Traffic {
             frames_sent: read(&self.frames_sent),

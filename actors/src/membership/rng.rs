@@ -3,15 +3,15 @@ use rand::{Rng, SeedableRng};
 
 /// A seeded generator that implements the trait of the `rand` version that `foca` uses.
 #[derive(Debug)]
-pub(super) struct Draws(StdRng);
+pub(super) struct SeededRng(StdRng);
 
-impl Draws {
-    pub(super) fn new(seed: u64) -> Draws {
-        Draws(StdRng::seed_from_u64(seed))
+impl SeededRng {
+    pub(super) fn new(seed: u64) -> SeededRng {
+        SeededRng(StdRng::seed_from_u64(seed))
     }
 }
 
-impl rand_core::RngCore for Draws {
+impl rand_core::RngCore for SeededRng {
     fn next_u32(&mut self) -> u32 {
         self.0.next_u32()
     }
