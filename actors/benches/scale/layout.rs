@@ -1,17 +1,21 @@
-//! How long a layout version takes from an operator's word until every node goes by it, and until the older one has retired.
+//! The time from an operator's command until every node uses a new layout version, and until the older one has retired.
+//!
+//! The cluster is founded with the commands that an operator uses, so the benchmark assumes nothing about the state
+//! that founding leaves behind.
 
-use crate::assignment::{ZONES, next, roles};
+use crate::assignment::{ZONES, roles};
 use crate::now;
 use crate::world::node_id;
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::ops::Range;
 use std::time::Instant;
 use troupe_actors::clock::WallMs;
 use troupe_actors::control::{
-    ClusterSecret, Command, ControlCore, ControlState, Effect, Event, Latest, RequestId, Row, Secrets, Stamp,
+    ClusterSecret, Command, ControlCore, ControlState, Effect, Event, PublishedLayouts, RequestId, Row,
+    Secrets, Stamp,
 };
 use troupe_actors::ids::NodeId;
-use troupe_actors::layout::{Incarnation, Layout, LayoutParameters, LayoutVersion, ShardSet, StagedRole};
+use troupe_actors::layout::{Incarnation, Layout, LayoutParameters, ShardSet};
 use troupe_actors::limits::CONTROL_TICK_MS;
 
 const REPLICATION_FACTOR: u8 = 3;
@@ -19,7 +23,7 @@ const MESSAGE_US: u64 = 2_000;
 const DISK_US: u64 = 1_000;
 const SECOND_US: u64 = 1_000_000;
 
-/// What a node's clock shows at the begin.
+/// The wall clock at the start.
 const BEGAN_MS: u64 = 1_700_000_000_000;
 
 pub(crate) fn measure(counts: &[usize]) {
@@ -34,11 +38,12 @@ pub(crate) fn measure(counts: &[usize]) {
 
 fn measure_one(count: usize) {
     let mut planes = Planes::new(count);
+    planes.run_until(SECOND_US, |_| false);
+    planes.apply_layout(0..count, 1);
+    planes.run_until(300 * SECOND_US, |layout| layout.version().number == 1).expect("the cluster is founded");
     planes.run_until(5 * SECOND_US, |_| false);
     let (began_us, started, bytes) = (planes.now_us, now(), planes.bytes());
-    let staged: Vec<(NodeId, StagedRole)> = roles(count..count + ZONES).into_iter().collect();
-    planes.step(0, command(1, Command::StageLayout { roles: staged, parameters: None }));
-    planes.step(0, command(2, Command::ApplyLayout { version: 2 }));
+    planes.apply_layout(count..count + ZONES, 2);
     let known = planes.run_until(300 * SECOND_US, |layout| layout.version().number == 2);
     let retired = planes.run_until(300 * SECOND_US, |layout| layout.oldest_live() == 2);
     let nodes = planes.nodes.len();
@@ -63,6 +68,7 @@ fn command(request: u64, command: Command) -> Event {
 struct Plane {
     core: ControlCore,
     layout: Option<Layout>,
+    published: PublishedLayouts,
     bytes_sent: u64,
 }
 
@@ -70,21 +76,22 @@ struct Plane {
 struct Planes {
     nodes: Vec<Plane>,
     index: BTreeMap<NodeId, usize>,
-    /// What happens, by time and order.
+    /// Scheduled events, by time and order.
     events: BTreeMap<(u64, u64), (usize, Event)>,
     order: u64,
     now_us: u64,
 }
 
 impl Planes {
-    /// So many nodes with a role, and some more that will be given one.
+    /// Starts `count` nodes for the first layout version, and one more per zone for the second.
     fn new(count: usize) -> Planes {
         let nodes = count + ZONES;
-        let rows = rows_of(&next(&LayoutVersion::empty(), &roles(0..count)).0, count);
+        let rows = initial_rows();
         let plane = |node| Plane {
             core: ControlCore::load(node_id(node), LayoutParameters::replicated(REPLICATION_FACTOR), &rows)
                 .unwrap(),
             layout: None,
+            published: PublishedLayouts::default(),
             bytes_sent: 0,
         };
         let mut planes = Planes {
@@ -106,6 +113,13 @@ impl Planes {
         planes
     }
 
+    /// Has an operator at the first node give roles to `nodes` and apply them as `version`.
+    fn apply_layout(&mut self, nodes: Range<usize>, version: u64) {
+        let roles = roles(nodes).into_iter().collect();
+        self.step(0, command(2 * version, Command::StageLayout { roles, parameters: None }));
+        self.step(0, command(2 * version + 1, Command::ApplyLayout { version }));
+    }
+
     fn bytes(&self) -> u64 {
         self.nodes.iter().map(|node| node.bytes_sent).sum()
     }
@@ -115,16 +129,16 @@ impl Planes {
         self.events.insert((self.now_us + delay_us, self.order), (node, event));
     }
 
-    /// When the layout of each node was so; `None` if that took longer.
-    fn run_until(&mut self, time_us: u64, is_so: impl Fn(&Layout) -> bool) -> Option<u64> {
+    /// Runs until `holds` is true of every node's layout, and returns that time. `None` after `time_us`.
+    fn run_until(&mut self, time_us: u64, holds: impl Fn(&Layout) -> bool) -> Option<u64> {
         let until_us = self.now_us + time_us;
-        let mut look_us = self.now_us;
+        let mut check_us = self.now_us;
         while let Some(((at_us, _), (node, event))) = self.events.pop_first() {
             self.now_us = at_us;
             self.step(node, event);
-            if at_us >= look_us {
-                look_us = at_us + SECOND_US / 100;
-                if self.nodes.iter().all(|node| node.layout.as_ref().is_some_and(&is_so)) {
+            if at_us >= check_us {
+                check_us = at_us + SECOND_US / 100;
+                if self.nodes.iter().all(|node| node.layout.as_ref().is_some_and(&holds)) {
                     return Some(at_us);
                 }
             }
@@ -141,7 +155,10 @@ impl Planes {
         for effect in self.nodes[node].core.step(now, event) {
             match effect {
                 Effect::Persist { .. } => self.after(DISK_US, node, Event::Persisted),
-                Effect::Publish(snapshot) => self.nodes[node].layout = Some(snapshot.layout.clone()),
+                Effect::Publish(snapshot) => {
+                    self.nodes[node].published.publish(&snapshot.layout);
+                    self.nodes[node].layout = Some(snapshot.layout.clone());
+                }
                 Effect::Send { to, envelope } => {
                     self.nodes[node].bytes_sent += envelope.encode().len() as u64;
                     let to = self.index[&to];
@@ -151,8 +168,11 @@ impl Planes {
                 Effect::Report(_) => {}
             }
         }
+        if let Some(in_use) = self.nodes[node].published.in_use_update() {
+            self.step(node, Event::LayoutsInUse(in_use));
+        }
         if is_tick {
-            // Nothing is stored: what a node gains it has at once.
+            // There are no items, so a node has synced its new shards at once.
             let layout = self.nodes[node].layout.as_ref();
             let synced = layout.and_then(|layout| {
                 let shards: ShardSet = layout.to_sync(node_id(node)).into_iter().collect();
@@ -165,15 +185,9 @@ impl Planes {
     }
 }
 
-/// A control plane that knows the first version and every node.
-fn rows_of(first: &LayoutVersion, count: usize) -> Vec<Row> {
-    let stamp = Stamp { time_ms: BEGAN_MS - 1, node: node_id(0) };
-    let incarnation = |node| (node_id(node), Latest::new(stamp, Incarnation(node as u64)));
-    let state = ControlState {
-        secrets: Secrets::from_iter([ClusterSecret { drawn: stamp, token_key: [1; 32] }]),
-        layouts: BTreeMap::from([(1, Arc::new(first.clone()))]),
-        incarnations: (0..count).map(incarnation).collect(),
-        ..ControlState::default()
-    };
-    state.to_rows()
+/// The rows that every node starts with: one shared secret, so that the nodes do not each generate and broadcast one.
+fn initial_rows() -> Vec<Row> {
+    let drawn = Stamp { time_ms: BEGAN_MS - 1, node: node_id(0) };
+    let secrets = Secrets::from_iter([ClusterSecret { drawn, token_key: [1; 32] }]);
+    ControlState { secrets, ..ControlState::default() }.to_rows()
 }

@@ -1,11 +1,11 @@
-//! What a cluster of many nodes costs each of them: nodes without disks and sockets, in one process, under virtual time.
+//! The cost per node of a large cluster, measured with nodes without disks and sockets, in one process and virtual time.
 //!
 //! ```text
 //! cargo bench -p troupe-actors --bench scale [-- NODES,NODES,… [membership|assignment|layout|requests]]
 //! ```
 //!
-//! Membership runs the code of a node, with a link between any two and 2 ms for each message. The table is in
-//! `docs/scale.md`, with what each line means.
+//! Membership runs the code of a node, with a link between any two and 2 ms for each message. `docs/scale.md`
+//! has the tables and explains their columns. The smallest size is 3.
 
 #![expect(clippy::unwrap_used, reason = "a measurement that cannot go on stops")]
 
@@ -34,7 +34,7 @@ fn now() -> Instant {
     Instant::now()
 }
 
-/// A table, and what prints it for these numbers of nodes.
+/// A table's name, and the function that prints it for the given cluster sizes.
 type Part = (&'static str, fn(&[usize]));
 
 fn number_of_nodes(text: &str) -> usize {
@@ -48,12 +48,12 @@ fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).filter(|given| !given.starts_with("--")).collect();
     let counts = arguments.first().map(|list| list.split(',').map(number_of_nodes).collect());
     let counts: Vec<usize> = counts.unwrap_or_else(|| NODES.to_vec());
-    // Memory is measured while none was used and given back.
+    // Membership comes first: its memory measurement needs a heap that nothing has used yet.
     let parts: [Part; 4] = [
         ("membership", membership::measure),
         ("assignment", assignment::measure),
         ("layout", layout::measure),
-        ("requests", |_| requests::measure()),
+        ("requests", requests::measure),
     ];
     let asked = arguments.get(1);
     let is_known = asked.is_none_or(|asked| parts.iter().any(|(name, _)| asked == name));

@@ -10,7 +10,7 @@ const FAILURES: usize = 5;
 /// How long traffic is counted while nothing happens.
 const IDLE: Duration = Duration::from_secs(60);
 
-/// How long traffic is counted from a failure on: about as long as its news is passed on.
+/// How long traffic is counted from a failure on: about as long as it is gossiped.
 const DISSEMINATION: Duration = Duration::from_secs(10);
 
 pub(crate) fn measure(counts: &[usize]) {
@@ -27,7 +27,7 @@ fn measure_one(count: usize) {
     let memory = resident_bytes();
     let mut world = World::new(count, count as u64);
     let met = world.time_until(120 * SECOND, World::is_converged).expect("all nodes meet");
-    // The news of the start has gone around.
+    // Let the gossip about the start die down.
     world.run(60 * SECOND);
     let per_node = resident_bytes().saturating_sub(memory) / count as u64;
     let (started, bytes) = (now(), bytes_sent(&world));

@@ -7,17 +7,18 @@ const NODES: [u8; 5] = [1, 3, 5, 10, 30];
 const REQUESTS: usize = 600;
 const VALUE_BYTES: usize = 256;
 
-pub(crate) fn measure() {
+/// Measures the sizes in [`NODES`] up to the largest of `counts`.
+pub(crate) fn measure(counts: &[usize]) {
     println!("| nodes | insert: messages | bytes | nodes that sync it | read: messages | bytes |");
     println!("|---|---|---|---|---|---|");
-    for nodes in NODES {
+    for nodes in NODES.into_iter().filter(|nodes| counts.iter().any(|count| usize::from(*nodes) <= *count)) {
         with_nodes(nodes, nodes, async |cluster| measure_one(&cluster).await);
     }
 }
 
 async fn measure_one(cluster: &Cluster) {
     let count = cluster.nodes.len();
-    // The gateway, and what it is asked for, change with every request.
+    // Each request uses another gateway and another partition.
     let place = |request: usize| (request % count, format!("partition {request}"));
     let value = Value::Bytes(vec![b'v'; VALUE_BYTES].into());
     let inserts = per_request(cluster, async |request| {
@@ -40,7 +41,7 @@ async fn measure_one(cluster: &Cluster) {
     );
 }
 
-/// Messages and bytes for each request, once everything that follows from them is done.
+/// Messages and bytes per request, including the traffic that follows the answers.
 async fn per_request(cluster: &Cluster, request: impl AsyncFn(usize)) -> (f64, f64) {
     let before = cluster.network.traffic();
     for number in 0..REQUESTS {
