@@ -3,15 +3,15 @@
 //! Modules depend downwards only:
 //!
 //! ```text
-//! antientropy   replicas that drifted apart become equal again
-//! replication   who stores a write, and how the pages of several sources become one
+//! antientropy   background repair of replicas that differ
+//! replication   quorum reads, writes and polls
 //! control     buckets, keys, permissions, the applied layout
-//! shard       who may write an item, and when a write is acknowledged by the replicas that the layout names
-//!   layout    which node holds which shard, while versions of it follow each other
+//! shard       orders the writes of a shard and acknowledges them
+//!   layout    which node holds which shard, across layout versions
 //!   store     one durable transaction per group of writes
 //!     causality   what a write means: dots, siblings, tokens
 //! membership  which nodes are up
-//! incarnation   whether this node still has what it stored
+//! incarnation   detects that this node lost data
 //!   transport   requests between nodes
 //!       ids, limits, clock, mutation, coverage, request_timing, whole_file, blocking
 //! ```

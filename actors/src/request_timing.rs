@@ -1,7 +1,7 @@
 //! Records where a request spends its time, for the log of slow requests.
 //!
-//! [`RequestTiming::scope`] runs a request with its [`RequestTiming`] in a task-local variable. Code that makes the request wait adds
-//! the time there.
+//! [`RequestTiming::scope`] runs a request with its [`RequestTiming`] in a task-local variable. Code that makes the
+//! request wait adds the time there.
 
 use crate::clock::monotonic_now;
 use crate::ids::NodeId;

@@ -1,4 +1,5 @@
-//! The cost per node of a large cluster, measured with nodes without disks and sockets, in one process and virtual time.
+//! The cost per node of a large cluster, measured with nodes without disks and sockets, in one process and virtual
+//! time.
 //!
 //! ```text
 //! cargo bench -p troupe-actors --bench scale [-- NODES,NODES,… [membership|assignment|layout|requests]]

@@ -1,4 +1,5 @@
-//! What one insert and one read cost the cluster: messages between nodes, their bytes, and how many nodes sync the item.
+//! What one insert and one read cost the cluster: messages between nodes, their bytes, and how many nodes sync the
+//! item.
 
 use crate::replicas::{Cluster, with_nodes};
 use troupe_actors::causality::{Context, Value};

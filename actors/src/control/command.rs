@@ -183,7 +183,8 @@ pub enum Command {
     },
     /// Applies the staged changes as the next layout version.
     ApplyLayout {
-        /// The number of the new version: the current one plus one, so that an operator applies only what they have seen.
+        /// The number of the new version: the current one plus one, so that an operator applies only what they have
+        /// seen.
         version: u64,
     },
     /// Withdraws the versions that are not read yet: the next version repeats the one that is read. Staged changes are
@@ -213,8 +214,8 @@ pub enum Command {
         /// The version's number.
         version: u64,
     },
-    /// A command of an admin token. The token is checked against the state that the command changes, so no change is decided
-    /// after the token's revocation.
+    /// A command of an admin token. The token is checked against the state that the command changes, so no change is
+    /// decided after the token's revocation.
     ByToken {
         /// The caller.
         token: AdminTokenId,
@@ -387,8 +388,8 @@ pub enum ControlError {
 }
 
 fn list(nodes: &[NodeId]) -> String {
-    let shown: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
-    shown.join(", ")
+    let ids: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
+    ids.join(", ")
 }
 
 impl From<PersistError> for ControlError {

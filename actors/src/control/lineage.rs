@@ -1,7 +1,7 @@
 //! Signature chains, with which a lagging node verifies newer layout versions from any peer.
 //!
-//! The first version's hash is the cluster id. Each later one names the hash of its parent and is signed by a node that has a
-//! role in that parent. So a node that was restored from an old snapshot can trust peers that joined since.
+//! The first version's hash is the cluster id. Each later one names the hash of its parent and is signed by a node that
+//! has a role in that parent. So a node that was restored from an old snapshot can trust peers that joined since.
 
 use super::state::ControlState;
 use crate::ids::{ClusterId, NodeId};
@@ -10,7 +10,8 @@ use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// The Ed25519 signature of the node at which a layout version was applied. Persisted as postcard, fields in this order.
+/// The Ed25519 signature of the node at which a layout version was applied. Persisted as postcard, fields in this
+/// order.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct LayoutSignature {
     signer: NodeId,

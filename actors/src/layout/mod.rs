@@ -24,7 +24,8 @@
 //! 5. **Retired**, when every node with a role has released the older version. Writes stop using it, and nodes may drop
 //!    the shards that they held only in it. If writes stopped earlier, a slow reader would miss them.
 //!
-//! A version that is not complete can be *withdrawn*: the next version repeats the one that is read, and takes over by the same steps.
+//! A version that is not complete can be *withdrawn*: the next version repeats the one that is read, and takes over by
+//! the same steps.
 //!
 //! Only nodes with a role plan reads and writes, because a layout change waits only for them.
 

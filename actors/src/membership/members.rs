@@ -40,8 +40,8 @@ pub struct Member {
     pub generation: u64,
     /// Its advertised address.
     pub addr: Option<AdvertisedAddr>,
-    /// How far its wall clock is ahead of this node's, in milliseconds, give or take the time of a message; `None` before the
-    /// first message.
+    /// How far its wall clock is ahead of this node's, in milliseconds, give or take the time of a message; `None`
+    /// before the first message.
     pub clock_ahead_ms: Option<i64>,
     /// Its description of itself, once received.
     pub about: Option<Arc<About>>,

@@ -35,7 +35,7 @@ pub enum Message {
 /// A message cannot be decoded: its sender is newer, or is not a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("a message about membership cannot be read")]
-pub struct MessageError;
+pub struct MembershipDecodeError;
 
 impl Message {
     /// The body to send.
@@ -46,13 +46,15 @@ impl Message {
     /// Reads a body.
     ///
     /// # Errors
-    /// [`MessageError`].
-    pub fn decode(body: &[u8]) -> Result<Message, MessageError> {
+    /// [`MembershipDecodeError`].
+    pub fn decode(body: &[u8]) -> Result<Message, MembershipDecodeError> {
         match postcard::take_from_bytes(body) {
-            Ok((Message::About(about), _)) if !about.is_short() => Err(MessageError),
-            Ok((Message::Incarnation(message), _)) if !message.is_within_bounds() => Err(MessageError),
+            Ok((Message::About(about), _)) if !about.is_short() => Err(MembershipDecodeError),
+            Ok((Message::Incarnation(message), _)) if !message.is_within_bounds() => {
+                Err(MembershipDecodeError)
+            }
             Ok((message, [])) => Ok(message),
-            Ok(_) | Err(_) => Err(MessageError),
+            Ok(_) | Err(_) => Err(MembershipDecodeError),
         }
     }
 }

@@ -1,5 +1,6 @@
-//! Which nodes are up, as this node sees it: SWIM with suspicion and infection-style dissemination (Das, Gupta, Motivala:
-//! "SWIM: Scalable weakly-consistent infection-style process group membership protocol", DSN 2002), by the crate `foca`.
+//! Which nodes are up, as this node sees it: SWIM with suspicion and infection-style dissemination (Das, Gupta,
+//! Motivala: "SWIM: Scalable weakly-consistent infection-style process group membership protocol", DSN 2002), by the
+//! crate `foca`.
 //!
 //! ```text
 //! link up, packet, time ──▶ MembershipCore ──▶ Tell ──▶ transport
@@ -32,4 +33,4 @@ pub use actor::{Membership, MembershipInbox, MembershipService, inbox};
 pub use core::{Dropped, Effect, Event, MembershipCore, Now};
 pub use identity::{AddrTooLong, AdvertisedAddr, MemberId};
 pub use members::{Member, MemberState, Members};
-pub use message::{Message, MessageError};
+pub use message::{MembershipDecodeError, Message};

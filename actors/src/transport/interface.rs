@@ -74,8 +74,8 @@ pub trait Transport: Send + Sync + 'static {
         on_outcome: OnOutcome,
     ) -> Result<(), NotSent>;
 
-    /// Like [`Transport::ask`], but returns a future. The request is queued or refused by this call, not by the first poll.
-    /// Dropping the future does not cancel it.
+    /// Like [`Transport::ask`], but returns a future. The request is queued or refused by this call, not by the first
+    /// poll. Dropping the future does not cancel it.
     fn request(
         &self,
         to: NodeId,

@@ -37,7 +37,7 @@ struct NetworkState {
     /// By sender and receiver. A path without an entry delivers at once.
     paths: BTreeMap<(NodeId, NodeId), PathFaults>,
     /// Keyed with the smaller id first. A pair without an entry is up.
-    pairs: BTreeMap<(NodeId, NodeId), PairState>,
+    pairs: BTreeMap<(NodeId, NodeId), MemoryLink>,
     traffic: MemoryTraffic,
 }
 
@@ -64,7 +64,7 @@ struct PathFaults {
 }
 
 #[derive(Default)]
-struct PairState {
+struct MemoryLink {
     is_severed: bool,
     /// Notified whenever the link goes down, which fails its pending requests. A `watch` channel would wake them in random order.
     went_down: Arc<Notify>,
@@ -125,8 +125,8 @@ impl MemoryNetwork {
         self.lock().path(from, to).loses_next = count;
     }
 
-    /// Delays everything that `from` sends to `to` from now on. Later messages may overtake earlier ones when the delay is
-    /// shortened.
+    /// Delays everything that `from` sends to `to` from now on. Later messages may overtake earlier ones when the delay
+    /// is shortened.
     pub fn delay(&self, from: NodeId, to: NodeId, delay: Duration) {
         self.lock().path(from, to).delay = delay;
     }
@@ -231,7 +231,7 @@ impl NetworkState {
         self.paths.entry((from, to)).or_default()
     }
 
-    fn pair(&mut self, a: NodeId, b: NodeId) -> &mut PairState {
+    fn pair(&mut self, a: NodeId, b: NodeId) -> &mut MemoryLink {
         self.pairs.entry((a.min(b), a.max(b))).or_default()
     }
 

@@ -96,7 +96,8 @@ impl Services {
         self
     }
 
-    /// Restricts peers for which `trusts` is false to [`PeerService::on_untrusted_tell`]. Without it every peer is trusted.
+    /// Restricts peers for which `trusts` is false to [`PeerService::on_untrusted_tell`]. Without it every peer is
+    /// trusted.
     #[must_use]
     pub fn trusting(self, trusts: impl Fn(NodeId) -> bool + Send + Sync + 'static) -> Services {
         Services { trusts: Some(Arc::new(trusts)), ..self }

@@ -61,8 +61,8 @@ impl AcceptorRecovery {
         silent.map(|other| (*other, request.clone())).collect()
     }
 
-    /// Handles another acceptor's reply. Returns `true` if there are new [`AcceptorRecovery::requests`], or [`AcceptorRecovery::recovered`]
-    /// has a result.
+    /// Handles another acceptor's reply. Returns `true` if there are new [`AcceptorRecovery::requests`], or
+    /// [`AcceptorRecovery::recovered`] has a result.
     pub fn on_reply(&mut self, from: NodeId, answer: &DecreeMessage) -> bool {
         match answer {
             DecreeMessage::Promise { number, ballot, accepted }

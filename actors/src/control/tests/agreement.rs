@@ -22,29 +22,29 @@ impl JoiningNode {
     fn new() -> (JoiningNode, ControlMessage) {
         let others = Plane::with_gateway(PEER, NODE);
         let core = ControlCore::load(NODE, LayoutParameters::replicated(1), &listed(&others.rows)).unwrap();
-        let mut asking = JoiningNode { core, readiness: Readiness::Alone, cluster: others.snapshot.cluster };
-        asking.step(START);
-        asking.step(Event::Persisted);
-        asking.step(Event::Tick { uptime_ms: ASKED_MS });
-        let question = asking.step(Event::Link { peer: PEER, is_up: true }).expect("it asks");
-        assert_eq!(asking.readiness, Readiness::Joining);
-        (asking, question)
+        let mut node = JoiningNode { core, readiness: Readiness::Alone, cluster: others.snapshot.cluster };
+        node.step(START);
+        node.step(Event::Persisted);
+        node.step(Event::Tick { uptime_ms: ASKED_MS });
+        let request = node.step(Event::Link { peer: PEER, is_up: true }).expect("it asks");
+        assert_eq!(node.readiness, Readiness::Joining);
+        (node, request)
     }
 
     /// The message that the node sends in response, if any.
     fn step(&mut self, event: Event) -> Option<ControlMessage> {
-        let mut said = None;
+        let mut sent = None;
         for effect in self.core.step(NOW, event) {
             match effect {
                 Effect::Report(status) => self.readiness = status.readiness,
-                Effect::Send { envelope, .. } => said = Some(envelope.message),
+                Effect::Send { envelope, .. } => sent = Some(envelope.message),
                 Effect::Persist { .. } | Effect::Publish(_) | Effect::Answer { .. } => {}
             }
         }
-        said
+        sent
     }
 
-    fn hear(&mut self, message: ControlMessage) -> Option<ControlMessage> {
+    fn receive(&mut self, message: ControlMessage) -> Option<ControlMessage> {
         let cluster = self.cluster;
         let envelope = Envelope { cluster, decided: 1, decreed: 0, wall_ms: NOW.0, message };
         self.step(Event::Received { from: PEER, envelope })
@@ -54,59 +54,59 @@ impl JoiningNode {
 /// A reply that a paused node finds in its socket may predate the deletion of a key.
 #[test]
 fn an_agreement_counts_from_the_time_of_the_request() {
-    let (mut asking, question) = JoiningNode::new();
-    let ControlMessage::Summary { asked_ms, .. } = question else { panic!("{question:?}") };
+    let (mut node, request) = JoiningNode::new();
+    let ControlMessage::Summary { asked_ms, .. } = request else { panic!("{request:?}") };
     let uptime_ms = ASKED_MS + CUT_OFF_AFTER_MS;
-    asking.step(Event::Tick { uptime_ms });
-    asking.hear(ControlMessage::Same { asked_ms, is_intact: true });
-    assert_eq!(asking.readiness, Readiness::AgreedAt(ASKED_MS));
-    assert!(!asking.readiness.serves(uptime_ms));
+    node.step(Event::Tick { uptime_ms });
+    node.receive(ControlMessage::Same { asked_ms, is_intact: true });
+    assert_eq!(node.readiness, Readiness::AgreedAt(ASKED_MS));
+    assert!(!node.readiness.serves(uptime_ms));
 }
 
 /// Otherwise a node would not serve while buckets and keys are being created.
 #[test]
 fn an_agreement_counts_although_rows_were_added_since() {
-    let (mut asking, question) = JoiningNode::new();
-    let ControlMessage::Summary { asked_ms, digest, .. } = question else { panic!("{question:?}") };
-    let news = ControlState { provisioned: ["news".to_owned()].into(), ..ControlState::default() };
-    asking.hear(ControlMessage::Rows { is_broadcast: true, rows: news.to_rows() });
-    asking.step(Event::Persisted);
+    let (mut node, request) = JoiningNode::new();
+    let ControlMessage::Summary { asked_ms, digest, .. } = request else { panic!("{request:?}") };
+    let added = ControlState { provisioned: ["news".to_owned()].into(), ..ControlState::default() };
+    node.receive(ControlMessage::Rows { is_broadcast: true, rows: added.to_rows() });
+    node.step(Event::Persisted);
     assert!(matches!(
-        asking.hear(ControlMessage::Summary { digest, asked_ms, is_intact: true }),
+        node.receive(ControlMessage::Summary { digest, asked_ms, is_intact: true }),
         Some(ControlMessage::Buckets { .. })
     ));
-    asking.hear(ControlMessage::Same { asked_ms, is_intact: true });
-    assert_eq!(asking.readiness, Readiness::AgreedAt(ASKED_MS));
+    node.receive(ControlMessage::Same { asked_ms, is_intact: true });
+    assert_eq!(node.readiness, Readiness::AgreedAt(ASKED_MS));
 }
 
 /// The peer had rows that were in flight when the node asked. No further rows follow that would trigger another
 /// summary.
 #[test]
 fn a_peer_whose_rows_no_longer_differ_is_asked_again() {
-    let (mut asking, question) = JoiningNode::new();
-    let ControlMessage::Summary { digest, asked_ms, .. } = question else { panic!("{question:?}") };
-    let same = asking.hear(ControlMessage::Summary { digest: !digest, asked_ms, is_intact: true }).unwrap();
-    assert_eq!(asking.hear(same), Some(question));
+    let (mut node, request) = JoiningNode::new();
+    let ControlMessage::Summary { digest, asked_ms, .. } = request else { panic!("{request:?}") };
+    let same = node.receive(ControlMessage::Summary { digest: !digest, asked_ms, is_intact: true }).unwrap();
+    assert_eq!(node.receive(same), Some(request));
 }
 
 /// The peer may have been unsure about data loss before, which left no peer whose agreement counted.
 #[test]
 fn a_peer_that_becomes_intact_is_asked_at_once() {
-    let (mut asking, question) = JoiningNode::new();
-    let ControlMessage::Summary { digest, asked_ms, .. } = question.clone() else { panic!("{question:?}") };
-    assert_eq!(asking.hear(ControlMessage::Same { asked_ms, is_intact: false }), None);
-    assert_eq!(asking.readiness, Readiness::Joining);
+    let (mut node, request) = JoiningNode::new();
+    let ControlMessage::Summary { digest, asked_ms, .. } = request.clone() else { panic!("{request:?}") };
+    assert_eq!(node.receive(ControlMessage::Same { asked_ms, is_intact: false }), None);
+    assert_eq!(node.readiness, Readiness::Joining);
     let theirs = ControlMessage::Summary { digest, asked_ms: 1, is_intact: false };
     assert_eq!(
-        asking.hear(theirs),
+        node.receive(theirs),
         Some(ControlMessage::Same { asked_ms: 1, is_intact: true }),
         "its agreement would not count"
     );
-    assert_eq!(asking.hear(ControlMessage::Summary { digest, asked_ms: 2, is_intact: true }), Some(question));
-    asking.hear(ControlMessage::Same { asked_ms, is_intact: true });
+    assert_eq!(node.receive(ControlMessage::Summary { digest, asked_ms: 2, is_intact: true }), Some(request));
+    node.receive(ControlMessage::Same { asked_ms, is_intact: true });
     let theirs = ControlMessage::Summary { digest, asked_ms: 3, is_intact: true };
     assert_eq!(
-        asking.hear(theirs),
+        node.receive(theirs),
         Some(ControlMessage::Same { asked_ms: 3, is_intact: true }),
         "it has been asked"
     );

@@ -224,7 +224,7 @@ impl Cluster {
 
     pub(super) fn step(&mut self, node: NodeId, event: Event) {
         let Some(member) = self.members.get_mut(&node) else { return };
-        let mut has_news = matches!(event, Event::Persisted);
+        let mut has_changed = matches!(event, Event::Persisted);
         let now_ms = 1_700_000_000_000 + member.clock_ms + i64::try_from(member.uptime_ms).unwrap();
         for effect in member.core.step(WallMs(now_ms.unsigned_abs()), event) {
             match effect {
@@ -242,7 +242,7 @@ impl Cluster {
                 }
                 Effect::Answer { request, result: Ok(()) } => {
                     self.promises.extend(member.asked.remove(&request));
-                    has_news = true;
+                    has_changed = true;
                 }
                 Effect::Answer { .. } => {}
                 Effect::Report(status) => member.readiness = status.readiness,
@@ -257,7 +257,7 @@ impl Cluster {
                 }
             }
         }
-        if has_news {
+        if has_changed {
             self.check();
         }
     }
@@ -567,10 +567,10 @@ fn run(seed: u64, steps: usize, is_calmed: bool) -> RunSummary {
 fn nodes_agree_in_the_end_and_keep_what_they_promised() {
     let (mut promises, mut versions) = (0, 0);
     for seed in 0..9 {
-        let told = run(seed, 3_000, true);
-        assert_eq!(told.broken, None, "seed {seed}");
-        promises += told.promises;
-        versions += told.version;
+        let summary = run(seed, 3_000, true);
+        assert_eq!(summary.broken, None, "seed {seed}");
+        promises += summary.promises;
+        versions += summary.version;
     }
     assert!(promises > 40 && versions > 9, "{promises} promises, {versions} versions");
 }

@@ -5,7 +5,8 @@ use crate::control::decree::{Accepted, Ballot, Decree, DecreeMessage};
 use crate::control::message::{ControlMessage, Envelope};
 use crate::ids::ClusterId;
 
-/// The message has these bytes behind the sender's cluster and clock, and is read back from them. Spaces are for the reader.
+/// The message has these bytes behind the sender's cluster and clock, and is read back from them. Spaces are for the
+/// reader.
 fn check(message: ControlMessage, expected: &str) {
     let cluster = Some(ClusterId([0xcc; 32]));
     let envelope = Envelope { cluster, decided: 2, decreed: 3, wall_ms: 300, message };

@@ -1,8 +1,8 @@
 //! Minimum-cost maximum flow, with which assignments are computed.
 //!
-//! The primal-dual method (Ahuja, Magnanti, Orlin: "Network Flows", section 9.8): shortest distances under reduced costs
-//! raise the potentials, then a blocking flow (Dinic) fills every path that is as short. All numbers are integers and
-//! ties are broken by the order of insertion, so that every node computes the same flow.
+//! The primal-dual method (Ahuja, Magnanti, Orlin: "Network Flows", section 9.8): shortest distances under reduced
+//! costs raise the potentials, then a blocking flow (Dinic) fills every path that is as short. All numbers are integers
+//! and ties are broken by the order of insertion, so that every node computes the same flow.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};

@@ -141,7 +141,7 @@ fn two_halves_that_took_each_other_for_down_meet_again() {
     assert!(world.time_until(30 * SECOND, World::is_converged).is_some());
 }
 
-/// The one that stayed knows nobody that is up, and the others have never heard of it.
+/// The remaining node knows no live member, and the other nodes do not know it.
 #[test]
 fn nodes_meet_although_their_first_announcements_were_lost() {
     let mut world = converged(3, 10);
@@ -164,8 +164,8 @@ fn a_node_comes_back_under_another_address() {
     world.run(3 * SECOND);
     world.start(1, 0, "elsewhere.example:3901");
     let moved = |world: &World, addr: &str| {
-        let shown = |by: usize| world.nodes[by].core.members().get(node_id(1)).unwrap().addr.clone();
-        world.is_converged() && [0, 2, 3].into_iter().all(|by| shown(by).unwrap().as_str() == addr)
+        let addr_at = |by: usize| world.nodes[by].core.members().get(node_id(1)).unwrap().addr.clone();
+        world.is_converged() && [0, 2, 3].into_iter().all(|by| addr_at(by).unwrap().as_str() == addr)
     };
     assert!(world.time_until(2 * SECOND, |world| moved(world, "elsewhere.example:3901")).is_some());
     world.step(1, Event::Moved(AdvertisedAddr::new("again.example:1").ok()));

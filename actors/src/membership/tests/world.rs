@@ -159,7 +159,7 @@ impl World {
     }
 
     fn run_until(&mut self, end: Duration, holds: impl Fn(&World) -> bool) -> bool {
-        let mut looked = self.now;
+        let mut checked = self.now;
         while let Some(entry) = self.queue.first_entry().filter(|entry| entry.key().0 <= end) {
             self.now = entry.key().0;
             match entry.remove() {
@@ -169,8 +169,8 @@ impl World {
                 }
                 ScheduledEvent::Wakes { node } => self.wake(node),
             }
-            if self.now >= looked + Duration::from_millis(50) {
-                looked = self.now;
+            if self.now >= checked + Duration::from_millis(50) {
+                checked = self.now;
                 if holds(self) {
                     return true;
                 }

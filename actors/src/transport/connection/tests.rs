@@ -103,9 +103,9 @@ fn pieces_make_up_a_message_between_others() {
         effects.extend(receiver.connection.receive(receiver.now, frame, 0).unwrap());
     }
     let deadline = Duration::from_secs(1);
-    let told = Effect::Tell { subsystem: Subsystem::Membership, body: Bytes::from_static(b"told") };
+    let tell = Effect::Tell { subsystem: Subsystem::Membership, body: Bytes::from_static(b"told") };
     let serve = Effect::Serve { id: 1, subsystem: Subsystem::AntiEntropy, body, deadline };
-    assert_eq!(effects, [told, serve]);
+    assert_eq!(effects, [tell, serve]);
 }
 
 #[test]

@@ -109,8 +109,9 @@ impl UnprovenConnection {
 
 /// Chooses which of `pending` (oldest first, not empty) to evict.
 ///
-/// The sources with the most connections lose one: the oldest that has sent nothing, or else a random one. Age alone would always
-/// select the most distant node. The newest connection does not count as silent, as its first bytes may be about to arrive.
+/// The sources with the most connections lose one: the oldest that has sent nothing, or else a random one. Age alone
+/// would always select the most distant node. The newest connection does not count as silent, as its first bytes may be
+/// about to arrive.
 fn to_evict(pending: &[&UnprovenConnection], random: u32) -> usize {
     let mut by_source: BTreeMap<IpAddr, usize> = BTreeMap::new();
     pending.iter().for_each(|unproven| *by_source.entry(unproven.source()).or_default() += 1);

@@ -117,7 +117,9 @@ impl Handshake {
             };
             let version = self.hub.hello_check(session).admit(peer, ConnectionSide::Listener, &hello);
             let version = version.map_err(HandshakeError::NotAdmitted)?;
-            if let Some(duplicate) = hello.duplicate.as_deref().filter(|said| said.node == self.hub.own()) {
+            if let Some(duplicate) =
+                hello.duplicate.as_deref().filter(|duplicate| duplicate.node == self.hub.own())
+            {
                 // A peer without a role must not be able to stop this node.
                 if peer == self.hub.own() || self.services.trusts(peer) {
                     self.hub.supersede(duplicate.clone());
@@ -160,8 +162,8 @@ impl Handshake {
             }
             match self.settle(peer, &hello, there).await {
                 Err(HandshakeError::Duplicate(duplicate)) => {
-                    let told = Hello { duplicate: Some(Box::new(duplicate.clone())), ..own };
-                    opened.send(&Head::Hello(Box::new(told))).await?;
+                    let rejection = Hello { duplicate: Some(Box::new(duplicate.clone())), ..own };
+                    opened.send(&Head::Hello(Box::new(rejection))).await?;
                     return Err(HandshakeError::Duplicate(duplicate));
                 }
                 Err(HandshakeError::NotAdmitted(goodbye)) => return Err(opened.reject(goodbye).await),
@@ -233,7 +235,8 @@ struct TlsSession {
 }
 
 impl TlsSession {
-    /// Registers the socket with the current runtime. Otherwise the thread that accepted it would deliver all of its events.
+    /// Registers the socket with the current runtime. Otherwise the thread that accepted it would deliver all of its
+    /// events.
     fn move_to_this_thread(&mut self) -> io::Result<()> {
         let (tcp, _) = self.stream.get_mut();
         *tcp = TcpStream::from_std(tcp.as_fd().try_clone_to_owned()?.into())?;
