@@ -97,7 +97,7 @@ async fn connection(address: SocketAddr, requests: Rc<Vec<Vec<u8>>>, repeats: bo
 }
 
 /// Reads one whole answer; returns its head and the length of its body.
-pub(crate) async fn answer(stream: &mut TcpStream, buffer: &mut [u8]) -> (String, usize) {
+async fn answer(stream: &mut TcpStream, buffer: &mut [u8]) -> (String, usize) {
     let mut filled = 0;
     let head_length = loop {
         let read = stream.read(&mut buffer[filled..]).await.expect("the server answers");
@@ -125,4 +125,21 @@ pub(crate) async fn answer(stream: &mut TcpStream, buffer: &mut [u8]) -> (String
         left -= read;
     }
     (String::from_utf8_lossy(&buffer[..head_length.min(300)]).into_owned(), length)
+}
+
+/// Sends one request, and returns the head of its response.
+pub(crate) fn head_of(address: SocketAddr, request: &[u8]) -> String {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    runtime.block_on(async {
+        let mut stream = TcpStream::connect(address).await.expect("the server accepts");
+        stream.write_all(request).await.expect("the server reads");
+        answer(&mut stream, &mut vec![0; 64 << 10]).await.0
+    })
+}
+
+/// The causality token in the response to a request.
+pub(crate) fn token_of(address: SocketAddr, request: &[u8]) -> String {
+    let (head, name) = (head_of(address, request), "x-garage-causality-token: ");
+    let line = head.lines().find(|line| line.to_ascii_lowercase().starts_with(name)).expect("a token");
+    line[name.len()..].to_owned()
 }

@@ -9,11 +9,11 @@
 mod bare;
 mod cluster;
 mod disk;
+mod footprint;
 mod load;
 mod node;
 mod polls;
 mod requests;
-mod room;
 mod sign;
 
 use clap::Parser;
@@ -97,8 +97,8 @@ fn main() {
     }
     if options.stored > 0 && is_single {
         println!("With {} items stored:", options.stored);
-        room::print("this build", &node, &folder.path().join("node"));
-        other.iter().for_each(|other| room::print("the other", other, &of_other));
+        footprint::print("this build", &node, &folder.path().join("node"));
+        other.iter().for_each(|other| footprint::print("the other", other, &of_other));
         println!();
     }
     let against = if other.is_some() {

@@ -1,10 +1,9 @@
 //! What waiting costs.
 
-use crate::load::answer;
+use crate::load::token_of;
 use crate::node::Node;
 use crate::requests;
 use std::io::ErrorKind;
-use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -29,18 +28,5 @@ pub(crate) fn memory_of_waiting_polls(node: &Node, polls: usize) -> f64 {
             assert!(read.is_err_and(|error| error.kind() == ErrorKind::WouldBlock), "a poll does not wait");
         }
         bytes
-    })
-}
-
-/// The causality token in the answer to a request.
-fn token_of(address: SocketAddr, request: &[u8]) -> String {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    runtime.block_on(async {
-        let mut stream = TcpStream::connect(address).await.expect("the server accepts");
-        stream.write_all(request).await.expect("the server reads");
-        let (head, _) = answer(&mut stream, &mut vec![0; 64 << 10]).await;
-        let name = "x-garage-causality-token: ";
-        let line = head.lines().find(|line| line.to_ascii_lowercase().starts_with(name)).expect("a token");
-        line[name.len()..].to_owned()
     })
 }

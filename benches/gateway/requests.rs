@@ -1,5 +1,6 @@
 //! What is asked, rendered and signed ahead of time.
 
+use crate::load::{head_of, token_of};
 use crate::node::Node;
 use crate::sign::Signer;
 use base64::Engine;
@@ -25,10 +26,14 @@ pub(crate) enum Workload {
     /// Batches whose items lie in as many partitions.
     Scatter,
     Range,
+    /// PollItem with an outdated token: it subscribes, reads, and is answered at once.
+    PollItem,
+    /// PollRange without a marker, over 100 items: answered at once, too.
+    PollRange,
 }
 
 impl Workload {
-    pub(crate) const ALL: [Workload; 8] = [
+    pub(crate) const ALL: [Workload; 10] = [
         Workload::Read,
         Workload::Insert,
         Workload::Log,
@@ -37,6 +42,8 @@ impl Workload {
         Workload::Batch,
         Workload::Scatter,
         Workload::Range,
+        Workload::PollItem,
+        Workload::PollRange,
     ];
 
     pub(crate) fn name(self) -> &'static str {
@@ -49,6 +56,8 @@ impl Workload {
             Workload::Batch => "batch",
             Workload::Scatter => "scatter",
             Workload::Range => "range",
+            Workload::PollItem => "poll-item",
+            Workload::PollRange => "poll-range",
         }
     }
 
@@ -59,6 +68,7 @@ impl Workload {
             Workload::Mixed => "requests",
             Workload::Batch | Workload::Scatter => "items",
             Workload::Range => "ranges",
+            Workload::PollItem | Workload::PollRange => "polls",
         }
     }
 
@@ -69,8 +79,8 @@ impl Workload {
     /// The shortest body of an answer that holds what was asked for.
     pub(crate) fn body_bytes_min(self) -> usize {
         match self {
-            Workload::Read => VALUE.len(),
-            Workload::Range => BATCH * VALUE.len() * 4 / 3,
+            Workload::Read | Workload::PollItem => VALUE.len(),
+            Workload::Range | Workload::PollRange => BATCH * VALUE.len() * 4 / 3,
             Workload::Insert
             | Workload::Log
             | Workload::Random
@@ -82,7 +92,7 @@ impl Workload {
 
     /// Whether the same requests may be sent again: writes without a token would pile up siblings.
     pub(crate) fn repeats(self) -> bool {
-        matches!(self, Workload::Read | Workload::Range)
+        matches!(self, Workload::Read | Workload::Range | Workload::PollItem | Workload::PollRange)
     }
 }
 
@@ -91,8 +101,13 @@ pub(crate) fn stored(workload: Workload, node: &Node) -> Vec<Vec<u8>> {
     let signer = signer(node);
     let items = match workload {
         Workload::Read | Workload::Mixed => 1,
-        Workload::Range => 10,
-        Workload::Insert | Workload::Log | Workload::Random | Workload::Batch | Workload::Scatter => {
+        Workload::Range | Workload::PollRange => 10,
+        Workload::Insert
+        | Workload::Log
+        | Workload::Random
+        | Workload::Batch
+        | Workload::Scatter
+        | Workload::PollItem => {
             return Vec::new();
         }
     };
@@ -100,7 +115,9 @@ pub(crate) fn stored(workload: Workload, node: &Node) -> Vec<Vec<u8>> {
         .flat_map(|partition| (0..items).map(move |page| (partition, page)))
         .map(|(partition, page)| {
             let names = (0..BATCH).map(|item| match workload {
-                Workload::Range => (format!("range{partition}"), format!("{:06}", page * BATCH + item)),
+                Workload::Range | Workload::PollRange => {
+                    (format!("{}{partition}", workload.name()), format!("{:06}", page * BATCH + item))
+                }
                 _ => (format!("read{}", partition * 10 + item % 10), format!("{:06}", item / 10)),
             });
             signer.request("POST", &format!("/{}", node.bucket), "", "*/*", &batch_body(names))
@@ -175,7 +192,25 @@ pub(crate) fn render(workload: Workload, node: &Node, round: usize, seconds: f64
                 signer.request("SEARCH", &format!("/{bucket}"), "", "application/json", body.as_bytes())
             })
             .collect(),
+        Workload::PollItem => (0..PARTITIONS / 10).map(|n| outdated_poll(node, &signer, round, n)).collect(),
+        Workload::PollRange => (0..1_000)
+            .map(|n| {
+                let path = format!("/{bucket}/{}{}", workload.name(), n % (PARTITIONS / 10));
+                let body = format!(r#"{{"prefix":"{:04}"}}"#, n * 7919 / 100 % 10);
+                signer.request("SEARCH", &path, "poll_range=", "application/json", body.as_bytes())
+            })
+            .collect(),
     }
+}
+
+/// Writes an item twice, and returns a poll with the token from between the writes.
+fn outdated_poll(node: &Node, signer: &Signer, round: usize, n: usize) -> Vec<u8> {
+    let (path, query) = (format!("/{}/poll-item{n}", node.bucket), format!("sort_key={round}"));
+    let write = signer.request("PUT", &path, &query, "*/*", &VALUE);
+    head_of(node.address, &write);
+    let token = token_of(node.address, &signer.request("GET", &path, &query, "*/*", b""));
+    head_of(node.address, &write);
+    signer.request("GET", &path, &format!("causality_token={token}&{query}"), "*/*", b"")
 }
 
 /// A read of an item that is [`stored`] for the reads, for its token.
