@@ -2,7 +2,7 @@ use crate::world::with_cluster;
 use troupe_actors::causality::{Context, Value};
 
 #[test]
-fn the_index_shows_every_acknowledged_write_through_every_node() {
+fn the_index_counts_every_acknowledged_write_through_every_node() {
     with_cluster(async |cluster| {
         for number in 0..20 {
             let value = Value::Bytes(vec![b'v'; number].into());
@@ -44,7 +44,7 @@ fn partitions_on_which_replicas_differ_are_counted_over_what_they_hold_together(
 }
 
 #[test]
-fn an_index_without_a_majority_is_not_shown() {
+fn an_index_without_a_majority_is_unavailable() {
     with_cluster(async |cluster| {
         cluster.write(0, "key", Context::empty(), "v").await.expect("nothing fails here");
         cluster.sever(1);

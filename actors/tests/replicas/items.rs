@@ -49,7 +49,7 @@ fn a_slow_replica_is_not_waited_for() {
 }
 
 #[test]
-fn ranges_show_what_the_replicas_hold_together_through_every_node() {
+fn ranges_return_the_join_of_the_replicas_through_every_node() {
     with_cluster(async |cluster| {
         for number in 0..10 {
             cluster
@@ -80,7 +80,7 @@ fn ranges_show_what_the_replicas_hold_together_through_every_node() {
 }
 
 #[test]
-fn replicas_show_no_more_of_an_item_than_the_reader_has_room_for() {
+fn replicas_send_no_item_above_the_readers_limit() {
     with_cluster(async |cluster| {
         for (key, bytes) in [("a", 1), ("large", 300), ("z", 1)] {
             let value = "v".repeat(bytes);

@@ -78,7 +78,7 @@ async fn read_all(mut changes: RangeChanges) -> (Vec<(String, Vec<String>)>, See
 }
 
 #[test]
-fn a_poll_of_a_range_shows_each_change_once_through_every_node() {
+fn a_poll_of_a_range_returns_each_change_once_through_every_node() {
     with_cluster(async |cluster| {
         let (shown, mut marker) = changes(&cluster, 0, &SeenMarker::default()).await;
         assert!(shown.is_empty());
@@ -119,7 +119,7 @@ fn a_change_is_not_missed_while_a_replica_is_away() {
 /// A replica receives a write between its list of changes and its page. It then has the merged state, in a row that it
 /// reported as unchanged.
 #[test]
-fn a_change_that_a_replica_takes_in_during_the_poll_is_shown() {
+fn a_change_that_a_replica_receives_during_the_poll_is_returned() {
     with_cluster(async |cluster| {
         cluster.write(0, "a", Context::empty(), "v").await.expect("nothing fails here");
         let (_, marker) = changes(&cluster, 0, &SeenMarker::default()).await;
@@ -161,7 +161,7 @@ impl Follower {
 /// One replica has committed a write that the others lack. It reports the write, and the marker covers it, so the
 /// client must receive it whichever replicas are read.
 #[test]
-fn a_follower_is_shown_a_write_that_one_replica_had_first() {
+fn a_follower_receives_a_write_that_one_replica_had_first() {
     with_cluster(async |cluster| {
         let mut follower = Follower::default();
         let mut expected = BTreeMap::new();

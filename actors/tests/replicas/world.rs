@@ -218,15 +218,15 @@ impl Cluster {
         let limits = PageLimits { items_max: 3, ..PageLimits::default() };
         let filter = ItemFilter { with_tombstones: false, ..ItemFilter::default() };
         let mut reader = ItemsReader::new(Selection::Range(range), filter, None);
-        let mut shown = Vec::new();
+        let mut returned = Vec::new();
         loop {
             let mut budget = PageBudget::new(limits);
-            let mut emit = |key: &str, item: &Item<'_>| shown.push((key.to_owned(), texts(item)));
+            let mut emit = |key: &str, item: &Item<'_>| returned.push((key.to_owned(), texts(item)));
             let replicas = &self.nodes[at].replicas;
             let progress =
                 replicas.read_range(&partition("pk"), &mut reader, limits, &mut budget, &mut emit).await?;
             if progress != ReadProgress::More {
-                return Ok(shown);
+                return Ok(returned);
             }
         }
     }

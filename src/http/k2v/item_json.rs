@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn identical_concurrent_values_are_shown_once() {
+    fn identical_concurrent_values_appear_once() {
         check(&[Some("a")], r#"["YQ=="]"#);
         check(&[Some("")], r#"[""]"#);
         check(&[None], "[null]");

@@ -165,8 +165,8 @@ impl ItemRead {
         };
         let another = if needs_another { self.stand_in(&mut repairing) } else { None };
         if repairing.awaited.is_empty() {
-            let is_shown = self.is_readable(&repairing.holders);
-            return vec![if is_shown { Effect::Answer(repairing.merged) } else { Effect::Unavailable }];
+            let is_returned = self.is_readable(&repairing.holders);
+            return vec![if is_returned { Effect::Answer(repairing.merged) } else { Effect::Unavailable }];
         }
         let effects = another.map(|node| Effect::Repair(vec![node], repairing.merged.clone()));
         self.repairing = Some(repairing);

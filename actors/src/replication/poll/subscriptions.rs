@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_link_and_a_refusal_are_told_to_all_who_wait() {
+    fn a_lost_link_and_a_refusal_notify_all_waiters() {
         let mut subscriptions = Subscriptions::default();
         let (first, _) = subscriptions.join(node(1), item("a"));
         let (second, _) = subscriptions.join(node(1), item("b"));

@@ -306,8 +306,8 @@ impl ChangesRead {
             }
         }
         for row in read.differing.iter().filter(|(key, _)| !unsafe_keys.contains(key.as_ref())) {
-            let shown: BTreeSet<NodeId> = read.hashes.iter().map(|(node, _)| *node).collect();
-            add(&mut later, shown.difference(&holders(row)), row, &read.clock);
+            let returned: BTreeSet<NodeId> = read.hashes.iter().map(|(node, _)| *node).collect();
+            add(&mut later, returned.difference(&holders(row)), row, &read.clock);
         }
         if !later.is_empty() {
             effects.push(Effect::RepairLater(later.into_iter().collect()));
@@ -383,7 +383,7 @@ impl ChangesRead {
     fn has_missed(&self, read: &ItemsRead, lists: &[ChangedKeys]) -> bool {
         let is_read = |key: &&String| read.upto.as_ref().is_none_or(|upto| *key <= upto);
         let is_gone =
-            |key: &String| read.items.binary_search_by(|(shown, _)| shown.as_ref().cmp(key)).is_err();
+            |key: &String| read.items.binary_search_by(|(returned, _)| returned.as_ref().cmp(key)).is_err();
         let lists = self.replicas.iter().zip(lists).filter(|(replica, _)| knows_marker(replica));
         lists.flat_map(|(_, list)| &list.keys).filter(is_read).any(is_gone)
     }

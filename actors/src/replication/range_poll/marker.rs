@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn what_changed_anywhere_is_read_as_far_as_every_replica_looked() {
+    fn changed_keys_are_read_as_far_as_every_replica_scanned() {
         let lists = [keys(&["a", "c", "e"], None), keys(&["b", "d"], Some("d"))];
         let (changed, upto) = changed_anywhere(&lists);
         assert_eq!(changed.iter().map(SortKey::as_str).collect::<Vec<_>>(), ["a", "b", "c", "d"]);
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn an_item_is_news_unless_a_replica_has_shown_the_same_values_before() {
+    fn an_item_is_unseen_unless_a_replica_had_the_same_state_at_its_position() {
         let (changed, unchanged) = (keys(&["k"], None), keys(&[], None));
         let (same, other) = (BTreeMap::from([("k".to_owned(), 5)]), BTreeMap::from([("k".to_owned(), 4)]));
         let witness = |knows_marker, changed, hashes| ReplicaEvidence { knows_marker, changed, hashes };

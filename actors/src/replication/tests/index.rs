@@ -44,7 +44,7 @@ fn list(
 ) -> Option<Listed> {
     let nodes = (0..replicas.len()).map(node).collect();
     let mut read = IndexRead::new(BUCKET, sets(replicas.len(), quorum), nodes, range.clone(), limit);
-    let mut shown = Vec::new();
+    let mut returned = Vec::new();
     loop {
         match read.proceed() {
             IndexStep::Ask(asks) => {
@@ -78,8 +78,8 @@ fn list(
                 let counters = merged.items.first().map(|(_, item)| counters_of_outline(item));
                 read.counted(key, counters.unwrap_or_default());
             }
-            IndexStep::Emit(key, counters) => shown.push((key, counters)),
-            IndexStep::End(next) => return Some((shown, next)),
+            IndexStep::Emit(key, counters) => returned.push((key, counters)),
+            IndexStep::End(next) => return Some((returned, next)),
             IndexStep::Unavailable => return None,
         }
     }

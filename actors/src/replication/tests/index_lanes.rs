@@ -13,7 +13,7 @@ fn read(
     rows_max: usize,
 ) -> (Vec<String>, Option<String>) {
     let mut reader = LaneIndexReader::new(stores.len(), range, limit);
-    let mut shown = Vec::new();
+    let mut returned = Vec::new();
     loop {
         match reader.proceed() {
             LaneStep::Ask { source, range } => {
@@ -26,8 +26,8 @@ fn read(
                 let rows = rows.into_iter().map(|key| (key.clone(), state(key))).collect();
                 reader.page(source, IndexPage { rows, upto });
             }
-            LaneStep::Emit(key, _) => shown.push(key),
-            LaneStep::End(next) => return (shown, next),
+            LaneStep::Emit(key, _) => returned.push(key),
+            LaneStep::End(next) => return (returned, next),
         }
     }
 }

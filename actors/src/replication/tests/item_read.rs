@@ -110,7 +110,7 @@ fn read_while_the_layout_changes() -> (ItemRead, Vec<Effect>) {
 }
 
 #[test]
-fn what_is_shown_while_the_layout_changes_is_on_a_quorum_of_the_next_version() {
+fn a_state_read_during_a_layout_change_is_on_a_quorum_of_the_next_version() {
     let (mut read, effects) = read_while_the_layout_changes();
     assert_eq!(effects, [Effect::Repair(vec![node(4), node(5)], written(1))]);
     assert_eq!(read.step(Event::Repaired(node(4), false)), []);
@@ -200,7 +200,7 @@ fn one_replica_is_enough_in_a_mode_in_which_reads_may_miss_writes() {
 
 /// With two replicas a read needs one and a write both. The other replica may be read next, so it must hold the result.
 #[test]
-fn of_two_replicas_both_hold_what_is_shown_if_both_can_be_reached() {
+fn both_of_two_reachable_replicas_hold_the_result_of_a_read() {
     let both = [Effect::AskState(node(1)), Effect::AskHash(node(2)), Effect::Hedge];
     let begin = |candidates| ItemRead::start(candidates, &set(&[1, 2]), Vec::new());
     let (mut read, effects) = begin(vec![node(1), node(2)]);
@@ -292,7 +292,7 @@ fn run(
 
 proptest! {
     #[test]
-    fn a_read_of_all_replicas_shows_what_they_hold_together(
+    fn a_read_of_all_replicas_returns_their_join(
         replicas in replicas(),
         key in "[a-d]{1,2}",
         picks in proptest::collection::vec(0..9_usize, 1..9),
@@ -303,7 +303,7 @@ proptest! {
     }
 
     #[test]
-    fn a_read_shows_what_every_quorum_holds_whoever_is_lost(
+    fn a_read_returns_what_every_quorum_holds_whichever_replica_fails(
         replicas in replicas(),
         key in "[a-d]{1,2}",
         picks in proptest::collection::vec(0..9_usize, 1..9),

@@ -11,7 +11,7 @@ const NEWS: Event = Event::ReadDone { has_changes: true };
 const NO_NEWS: Event = Event::ReadDone { has_changes: false };
 
 #[test]
-fn a_poll_subscribes_before_it_looks_and_looks_before_it_waits() {
+fn a_poll_subscribes_then_reads_then_waits() {
     assert_eq!(
         wishes(&[Event::Subscribed, NO_NEWS, Event::Signalled, NEWS]),
         [
@@ -25,7 +25,7 @@ fn a_poll_subscribes_before_it_looks_and_looks_before_it_waits() {
 }
 
 #[test]
-fn a_signal_during_a_look_is_looked_at_afterwards() {
+fn a_signal_during_a_read_causes_another_read() {
     assert_eq!(
         wishes(&[Event::Subscribed, Event::Signalled, NO_NEWS, NO_NEWS]),
         [Some(Effect::Subscribe), Some(Effect::Read), None, Some(Effect::Read), Some(Effect::Wait)]
@@ -33,7 +33,7 @@ fn a_signal_during_a_look_is_looked_at_afterwards() {
 }
 
 #[test]
-fn a_poll_whose_time_is_up_looks_once_more() {
+fn a_poll_that_times_out_reads_once_more() {
     assert_eq!(
         wishes(&[Event::Subscribed, NO_NEWS, Event::TimeIsUp, NO_NEWS]),
         [
@@ -51,7 +51,7 @@ fn a_poll_whose_time_is_up_looks_once_more() {
 }
 
 #[test]
-fn a_poll_whose_time_is_up_early_still_subscribes_and_looks() {
+fn a_poll_that_times_out_early_still_subscribes_and_reads() {
     assert_eq!(
         wishes(&[Event::TimeIsUp, Event::Subscribed, NO_NEWS]),
         [Some(Effect::Subscribe), None, Some(Effect::Read), Some(Effect::AnswerNotModified)]
@@ -59,7 +59,7 @@ fn a_poll_whose_time_is_up_early_still_subscribes_and_looks() {
 }
 
 #[test]
-fn a_poll_that_lost_a_replica_subscribes_again_and_looks() {
+fn a_poll_that_lost_a_replica_subscribes_and_reads_again() {
     let lost_while_waiting = [Event::Subscribed, NO_NEWS, Event::Lost, Event::Subscribed, NO_NEWS];
     let expected = [
         Some(Effect::Subscribe),

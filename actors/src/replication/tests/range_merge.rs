@@ -66,7 +66,7 @@ fn expected(replicas: &[Replica], is_descending: bool) -> Shown {
 
 proptest! {
     #[test]
-    fn pages_of_replicas_that_differ_show_what_they_hold_together(
+    fn pages_of_replicas_that_differ_merge_to_their_join(
         replicas in replicas(),
         is_descending: bool,
         rows_max in proptest::collection::vec(1..5_usize, 3),
@@ -118,7 +118,7 @@ fn a_deleted_item_does_not_come_back_from_a_replica_that_missed_the_deletion() {
 }
 
 #[test]
-fn the_mistakes_of_merging_pages_are_found() {
+fn the_mutations_of_page_merging_are_caught() {
     let replicas = deleted();
     let stale_and = |at: usize| [replicas[0].clone(), replicas[at].clone()];
     let shows = |mutation, replicas: &[Replica]| {

@@ -40,7 +40,7 @@ fn key() -> SortKey {
 }
 
 /// The replies of replicas that hold the item, and of those that do not.
-fn shown(holders: &[NodeId]) -> Event {
+fn returned(holders: &[NodeId]) -> Event {
     let held = BTreeMap::from([("k".to_owned(), written().state_hash())]);
     let hashes = |node: &NodeId| if holders.contains(node) { held.clone() } else { BTreeMap::new() };
     let row = vec![("k".into(), written())];
@@ -54,8 +54,8 @@ fn shown(holders: &[NodeId]) -> Event {
 }
 
 /// The replicas received the item between their list of changes and the read. They report it when asked again.
-fn step_with_doubt(read: &mut ChangesRead, shown: Event) -> Vec<Effect> {
-    assert!(matches!(read.step(shown).as_slice(), [Effect::List(_, asked)] if asked.len() == 3));
+fn step_with_doubt(read: &mut ChangesRead, returned: Event) -> Vec<Effect> {
+    assert!(matches!(read.step(returned).as_slice(), [Effect::List(_, asked)] if asked.len() == 3));
     let changed = ChangedKeys { keys: BTreeSet::from(["k".to_owned()]), upto: None };
     read.step(Event::Listed(vec![Some(changed); 3]))
 }
@@ -68,17 +68,20 @@ fn page() -> Effect {
 fn items_are_read_at_every_replica_that_the_marker_covers() {
     let mut read = read();
     assert_eq!(read.next_page(), [Effect::Read(NODES.to_vec(), vec![key()])]);
-    assert_eq!(step_with_doubt(&mut read, shown(&NODES)), [page()]);
+    assert_eq!(step_with_doubt(&mut read, returned(&NODES)), [page()]);
     assert_eq!(read.marker().seen, [(ActorId(1), 10), (ActorId(2), 10), (ActorId(3), 10)]);
 }
 
 #[test]
-fn what_too_few_replicas_hold_is_stored_before_it_is_shown() {
+fn a_change_on_too_few_replicas_is_repaired_before_it_is_emitted() {
     let lacking = || {
         let mut read = read();
         read.next_page();
         let repair = |node: NodeId| (node, vec![(key(), written())]);
-        assert_eq!(read.step(shown(&NODES[..1])), [Effect::Repair(vec![repair(NODES[1]), repair(NODES[2])])]);
+        assert_eq!(
+            read.step(returned(&NODES[..1])),
+            [Effect::Repair(vec![repair(NODES[1]), repair(NODES[2])])]
+        );
         read
     };
     assert_eq!(lacking().step(Event::Repaired(BTreeSet::from([NODES[2]]))), [page()]);
@@ -86,13 +89,13 @@ fn what_too_few_replicas_hold_is_stored_before_it_is_shown() {
 }
 
 #[test]
-fn the_mistakes_of_polls_of_ranges_are_found() {
+fn the_mutations_of_range_polls_are_caught() {
     turn_on(Some(Mutation::MarkerOfReplicasNotRead));
     let asked = read().next_page();
     turn_on(Some(Mutation::ChangesReturnedBeforeTheRepair));
     let mut hasty = read();
     hasty.next_page();
-    let effects = hasty.step(shown(&NODES[..1]));
+    let effects = hasty.step(returned(&NODES[..1]));
     turn_on(None);
     assert_eq!(asked, [Effect::Read(NODES[..2].to_vec(), vec![key()])], "the marker covers a third one");
     assert!(effects.contains(&page()), "only one replica holds it");
@@ -103,7 +106,7 @@ fn a_repair_is_not_waited_for_where_a_quorum_holds_the_items() {
     let mut read = read();
     read.next_page();
     let later = Effect::RepairLater(vec![(NODES[2], vec![(key(), written())])]);
-    assert_eq!(step_with_doubt(&mut read, shown(&NODES[..2])), [later, page()]);
+    assert_eq!(step_with_doubt(&mut read, returned(&NODES[..2])), [later, page()]);
 }
 
 #[test]
@@ -117,7 +120,7 @@ fn a_replica_that_is_lost_before_the_first_page_is_not_covered_by_the_marker() {
 }
 
 #[test]
-fn a_deletion_that_is_forgotten_before_it_is_read_has_the_client_begin_again() {
+fn a_tombstone_collected_before_it_is_read_expires_the_marker() {
     let mut read = read();
     read.next_page();
     let hashes = NODES.iter().map(|node| (*node, BTreeMap::new())).collect();

@@ -40,21 +40,21 @@ fn read(
     mut reader: ItemsReader,
     limits: PageLimits,
 ) -> (Vec<(String, Item<'static>)>, Option<String>) {
-    let mut shown = Vec::new();
+    let mut returned = Vec::new();
     loop {
         let mut budget = PageBudget::new(limits);
-        let Some(ask) = reader.query(&budget) else { return (shown, None) };
+        let Some(ask) = reader.query(&budget) else { return (returned, None) };
         let is_descending = matches!(ask.selection, Selection::Range(range) if range.descending);
         let page = |source| ReplicaPage { clock: Context::empty(), page: answer(source, ask, &budget) };
         let mut page = merge_pages(sources.iter().map(page), is_descending);
         page.items.retain(|(_, item)| item.sibling_count() > 0);
         let progress = reader.step(page, &mut budget, &mut |key, item| {
-            shown.push((key.to_owned(), item.clone().into_owned()));
+            returned.push((key.to_owned(), item.clone().into_owned()));
         });
         match progress {
             ReadProgress::More => {}
-            ReadProgress::End => return (shown, None),
-            ReadProgress::Limit(next) => return (shown, Some(next)),
+            ReadProgress::End => return (returned, None),
+            ReadProgress::Limit(next) => return (returned, Some(next)),
         }
     }
 }
@@ -74,12 +74,12 @@ fn expected(
         Selection::Range(range) => range.contains(key),
         Selection::Keys(keys) => keys.iter().any(|wanted| wanted.as_str() == key),
     };
-    let is_shown = |item: &Item<'_>| {
+    let is_returned = |item: &Item<'_>| {
         (filter.with_tombstones || !item.is_tombstone())
             && (!filter.conflicts_only || item.values().len() > 1)
     };
     let mut rows: Vec<_> =
-        merged.into_iter().filter(|(key, item)| is_selected(key) && is_shown(item)).collect();
+        merged.into_iter().filter(|(key, item)| is_selected(key) && is_returned(item)).collect();
     if matches!(selection, Selection::Range(range) if range.descending) {
         rows.reverse();
     }
@@ -116,7 +116,7 @@ fn selection() -> impl Strategy<Value = Selection> {
 
 proptest! {
     #[test]
-    fn pages_of_several_sources_show_what_the_merged_replicas_hold(
+    fn pages_of_several_replicas_equal_their_merged_range(
         sources in sources(),
         selection in selection(),
         with_tombstones: bool,
