@@ -132,8 +132,6 @@ mutations! {
     ContextTakenForState,
     /// A tombstone is dropped although the shard clock does not cover its whole context.
     UnknownTombstoneDropped,
-    /// A replica that lost data reports itself complete.
-    RecoveringReplicaCounted,
     /// A shard is removed once the newest layout version does not name this node, while an older one still does.
     ShardDroppedBeforeRetirement,
     /// Recovery skips the newest journal record.
@@ -212,7 +210,7 @@ impl Mutation {
         Mutation::ContextTakenForState,
         Mutation::UnknownTombstoneDropped,
         Mutation::StateSentStripped,
-        Mutation::RecoveringReplicaCounted,
+        Mutation::RecoveringReplicaVotes,
         Mutation::ShardDroppedBeforeRetirement,
     ];
 

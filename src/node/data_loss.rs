@@ -16,11 +16,13 @@ use troupe_actors::incarnation::actor::{IncarnationParts, OpenedIncarnation};
 use troupe_actors::incarnation::{self, DataState, Incarnation, LocalShards};
 use troupe_actors::layout::Layout;
 use troupe_actors::membership::{MembershipService, Message};
-use troupe_actors::shard::{PollError, Shards};
-use troupe_actors::store::ShardState;
+use troupe_actors::shard::{PollError, Shards, Transition};
 
 /// How often the layout is checked for changes to this node's shards and peers.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How often a node that lost data checks whether it has joined the cluster.
+const JOINING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The number of shards that are notified concurrently.
 const NOTIFICATIONS_MAX: usize = 64;
@@ -46,7 +48,8 @@ impl DataLossStatus {
             let shares_shards = self.shards.other_replicas().iter().any(|others| !others.is_empty());
             return shares_shards.then(|| format!("this node {data}; until then it votes in no read"));
         }
-        let recovering = ShardIndex::all().filter(|shard| self.shards.shards.is_recovering(*shard)).count();
+        let recovering =
+            ShardIndex::all().filter(|shard| self.shards.shards.status(*shard).is_recovering()).count();
         (recovering > 0).then(|| {
             format!(
                 "this node's disk lost rows of {recovering} of its shards; it votes in no read of them until they were compared with \
@@ -152,12 +155,16 @@ impl ShardsOfNode {
         held(self.node, &snapshot.layout).map(|(_, others)| others).collect()
     }
 
-    fn set_states(&self, shards: Vec<ShardIndex>, state: ShardState) -> BoxFuture<'static, ()> {
+    fn transition(&self, shards: Vec<ShardIndex>, transition: Transition) -> BoxFuture<'static, ()> {
         let all = self.shards.clone();
         notify_each(shards, move |shard| {
             let all = all.clone();
-            async move { all.set_state(shard, state).await }
+            async move { all.transition(shard, transition).await }
         })
+    }
+
+    fn is_joining(&self) -> bool {
+        self.control.status().readiness == control::Readiness::Joining
     }
 
     /// Whether the shard has no other replica, so that data loss cannot be detected.
@@ -197,16 +204,20 @@ impl LocalShards for ShardsOfNode {
     fn recover(&self) -> BoxFuture<'static, ()> {
         let layout = self.control.snapshot().layout.clone();
         let shared = held(self.node, &layout).filter(|(_, others)| !others.is_empty());
-        self.set_states(shared.map(|(shard, _)| shard).collect(), ShardState::Recovering)
+        let reported = self.transition(shared.map(|(shard, _)| shard).collect(), Transition::DataLost);
+        let node = self.clone();
+        Box::pin(async move {
+            reported.await;
+            node.shards.recovered().await;
+            // A joining node may not know all its shards yet.
+            while node.is_joining() {
+                tokio::time::sleep(JOINING_INTERVAL).await;
+                node.shards.recovered().await;
+            }
+        })
     }
 
     fn accept_loss(&self) -> BoxFuture<'static, ()> {
-        let amnesiac = ShardIndex::all().filter(|shard| self.shards.is_recovering(*shard));
-        self.set_states(amnesiac.collect(), ShardState::Live)
-    }
-
-    fn is_complete(&self) -> bool {
-        let knows_the_cluster = self.control.status().readiness != control::Readiness::Joining;
-        knows_the_cluster && !ShardIndex::all().any(|shard| self.shards.is_recovering(shard))
+        self.transition(ShardIndex::all().collect(), Transition::LossAccepted)
     }
 }

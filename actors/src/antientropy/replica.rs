@@ -3,7 +3,7 @@
 use super::span::Span;
 use crate::causality::Context;
 use crate::ids::{ActorId, ItemKey, ShardIndex};
-use crate::shard::{ItemState, Moment};
+use crate::shard::{ItemState, Moment, ReplicaStatus};
 use crate::store::StoreError;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -37,6 +37,9 @@ pub struct FetchedStates {
 
 /// Read access to this node's shards.
 pub trait LocalReplica {
+    /// The status that a shard has published.
+    fn status(&self, shard: ShardIndex) -> ReplicaStatus;
+
     /// A shard's summary. The commit position is read before the digest.
     ///
     /// # Errors

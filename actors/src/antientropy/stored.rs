@@ -5,7 +5,7 @@ use super::span::Span;
 use crate::ids::{ActorId, ItemKey, Partition, PartitionHash, ShardIndex, SortKey};
 use crate::limits::SHARD_SEGMENTS;
 use crate::mutation::{Mutation, is_on};
-use crate::shard::{ItemState, Moment, Shards, View};
+use crate::shard::{ItemState, Moment, ReplicaStatus, Shards, View};
 use crate::store::digest::item_digest;
 use crate::store::segments::Segment;
 use crate::store::{ScannedItem, Snapshot, Store, StoreError, StoreSnapshot};
@@ -29,8 +29,8 @@ pub trait StoredShards {
     /// Whether the shard's answers count towards a read's quorum.
     fn may_vote(&self, shard: ShardIndex) -> bool;
 
-    /// Whether the shard lost its clock, so that its rows no longer record what they overwrote.
-    fn is_clockless(&self, shard: ShardIndex) -> bool;
+    /// The status that the shard has published.
+    fn status(&self, shard: ShardIndex) -> ReplicaStatus;
 
     /// The actors with values in flight to or from this replica.
     fn under_way(&self, shard: ShardIndex) -> BTreeSet<ActorId>;
@@ -53,8 +53,8 @@ impl StoredShards for Shards {
         Shards::may_vote(self, shard)
     }
 
-    fn is_clockless(&self, shard: ShardIndex) -> bool {
-        Shards::is_clockless(self, shard)
+    fn status(&self, shard: ShardIndex) -> ReplicaStatus {
+        Shards::status(self, shard)
     }
 
     fn under_way(&self, shard: ShardIndex) -> BTreeSet<ActorId> {
@@ -81,12 +81,17 @@ impl<S: StoredShards> StoredReplica<S> {
     /// different digests for equal rows. That forces a merge: a peer may know that the rows overwrote an older value,
     /// which a third replica still holds.
     fn reported_digest(&self, shard: ShardIndex, digest: u64) -> u64 {
-        let differs = self.shards.is_clockless(shard) && !is_on(Mutation::ClocklessRowsTakenForEqual);
+        let differs =
+            self.shards.status(shard).is_clockless() && !is_on(Mutation::ClocklessRowsTakenForEqual);
         digest.rotate_left(u32::from(differs))
     }
 }
 
 impl<S: StoredShards> LocalReplica for StoredReplica<S> {
+    fn status(&self, shard: ShardIndex) -> ReplicaStatus {
+        self.shards.status(shard)
+    }
+
     fn summary(&self, shard: ShardIndex) -> Result<ShardSummary, StoreError> {
         let learned = self.shards.moment(shard);
         // Read before and after the view. A value that is no longer in flight is in the view, and the second read finds

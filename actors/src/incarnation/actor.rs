@@ -104,13 +104,7 @@ impl OpenedIncarnation {
         IncarnationActor::create(|context| {
             context.add_stream(poll_fn(move |waker| events.poll_recv(waker)));
             context.run_interval(TICK, IncarnationActor::tick);
-            IncarnationActor {
-                core: self.core,
-                home: self.home,
-                parts,
-                status: published,
-                is_comparing: false,
-            }
+            IncarnationActor { core: self.core, home: self.home, parts, status: published, recovery: None }
         });
         Incarnation { status, events: sender }
     }
@@ -122,8 +116,8 @@ struct IncarnationActor {
     home: PathBuf,
     parts: IncarnationParts,
     status: Arc<ArcSwap<IncarnationStatus>>,
-    /// Comparisons are under way that end a loss.
-    is_comparing: bool,
+    /// The task that waits for the shards to recover.
+    recovery: Option<SpawnHandle>,
 }
 
 impl Actor for IncarnationActor {
@@ -142,10 +136,6 @@ impl StreamHandler<Event> for IncarnationActor {
 
 impl IncarnationActor {
     fn tick(&mut self, context: &mut Context<Self>) {
-        if self.is_comparing && self.parts.shards.is_complete() {
-            self.is_comparing = false;
-            self.run(Event::Recovered, context);
-        }
         self.check_links(context);
         self.run(Event::Tick, context);
     }
@@ -170,19 +160,16 @@ impl IncarnationActor {
                 }
                 Effect::Save(state) => self.save(state, context),
                 Effect::VoidAcks(peer) => {
-                    let told = self.parts.shards.void_acks(peer);
-                    self.then(told, context, move |actor, context| {
-                        actor.run(Event::AcksVoided(peer), context);
-                    });
+                    _ = self.report_when(self.parts.shards.void_acks(peer), Event::AcksVoided(peer), context)
                 }
                 Effect::Recover => {
-                    let told = self.parts.shards.recover();
-                    self.then(told, context, |actor, _| actor.is_comparing = true);
+                    self.cancel_recovery(context);
+                    self.recovery =
+                        Some(self.report_when(self.parts.shards.recover(), Event::Recovered, context));
                 }
                 Effect::AcceptLoss => {
-                    self.is_comparing = false;
-                    let told = self.parts.shards.accept_loss();
-                    self.then(told, context, |_, _| {});
+                    self.cancel_recovery(context);
+                    context.spawn(self.parts.shards.accept_loss().into_actor(self));
                 }
                 Effect::Publish(data_state) => log_change(self.status.load().data, data_state),
             }
@@ -193,13 +180,21 @@ impl IncarnationActor {
         }
     }
 
-    fn then(
-        &mut self,
-        told: BoxFuture<'static, ()>,
+    /// Handles `event` once `work` has finished.
+    fn report_when(
+        &self,
+        work: BoxFuture<'static, ()>,
+        event: Event,
         context: &mut Context<Self>,
-        then: impl FnOnce(&mut Self, &mut Context<Self>) + 'static,
-    ) {
-        context.spawn(told.into_actor(self).map(move |(), actor, context| then(actor, context)));
+    ) -> SpawnHandle {
+        context.spawn(work.into_actor(self).map(move |(), actor, context| actor.run(event, context)))
+    }
+
+    /// The end of an earlier recovery must not count for a later loss.
+    fn cancel_recovery(&mut self, context: &mut Context<Self>) {
+        if let Some(recovery) = self.recovery.take() {
+            context.cancel_future(recovery);
+        }
     }
 
     fn save(&mut self, state: IncarnationRecord, context: &mut Context<Self>) {

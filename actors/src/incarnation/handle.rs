@@ -85,13 +85,9 @@ pub trait LocalShards: Send + Sync + 'static {
     /// `peer` has restarted and may have lost data. Resolves once its acknowledgements of unanswered writes are void.
     fn void_acks(&self, peer: NodeId) -> BoxFuture<'static, ()>;
 
-    /// This node lost its memory: every shard has to be compared with all other replicas, by comparisons that begin after this
-    /// returns.
+    /// Reports data loss to every shard that has other replicas, and resolves once none is recovering any more.
     fn recover(&self) -> BoxFuture<'static, ()>;
 
-    /// An operator says not to wait for the comparisons that [`LocalShards::recover`] began.
+    /// Ends the recovery of every shard, because an operator accepted the loss.
     fn accept_loss(&self) -> BoxFuture<'static, ()>;
-
-    /// Whether the comparisons that [`LocalShards::recover`] began are over.
-    fn is_complete(&self) -> bool;
 }

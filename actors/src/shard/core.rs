@@ -10,7 +10,7 @@
 //!    longer be reached.
 
 use super::changes::{Changes, RecentChanges};
-use super::completeness::Completeness;
+use super::completeness::{Completeness, ReplicaStatus, Transition};
 use super::dots::Dots;
 use super::in_flight::{InFlightBatch, InFlightBatches};
 use super::overlay::Overlay;
@@ -195,10 +195,10 @@ impl ShardCore {
             // A round with a copy that has since been removed proves nothing about this copy.
             Event::RoundStored(end) if !self.clock.is_of_this_copy(end.began) => {}
             Event::RoundStored(end) => self.clock.round_is_stored(&end),
-            Event::SetState(state) => self.set_state(state),
-            Event::Distrusted => self.reset(ShardState::Clockless),
+            Event::Transition(transition) => self.transition(transition),
+            Event::Distrusted => self.reset(Completeness::lose_clock),
             Event::RowsMissing { request, recounts } => {
-                self.reset(ShardState::Clockless);
+                self.reset(Completeness::lose_clock);
                 self.persist(recounts, self.local_batch(Some(request)), &mut effects);
             }
             Event::AllowCollection { upto, is_sole_replica } => {
@@ -207,7 +207,7 @@ impl ShardCore {
                     self.clock.close_ended_actors();
                 }
             }
-            Event::Removed => self.reset(ShardState::Receiving),
+            Event::Removed => self.reset(Completeness::removed),
             Event::Tick => self.tick(&mut effects),
             Event::Subscribe { poll, watched } => self.pollers.add(poll, watched),
             Event::Unsubscribe { poll } => self.pollers.remove(poll),
@@ -272,27 +272,18 @@ impl ShardCore {
         self.in_flight.await_answers()
     }
 
-    /// Whether this replica counts towards a read quorum: it still has everything that it ever acknowledged.
-    pub fn may_vote(&self) -> bool {
-        self.completeness.may_vote()
-    }
-
-    /// Whether the replica lost data and waits to be compared with the others.
-    pub fn is_recovering(&self) -> bool {
-        self.completeness.is_recovering()
-    }
-
-    /// Whether the replica also lost its clock, and with it the record of what its rows had overwritten.
-    pub fn is_clockless(&self) -> bool {
-        self.completeness.is_clockless()
+    /// Whether this replica is complete, and if not, why.
+    pub fn status(&self) -> ReplicaStatus {
+        self.completeness.status()
     }
 
     /// A replica that has finished receiving the shard mints under a new actor. A node that still used an older layout version did
     /// not count this node as a replica, so it may have taken the old actor for an ended one and closed it. By now every node knows
     /// the version that gave this node the shard.
-    fn set_state(&mut self, state: ShardState) {
-        let is_received = self.completeness.is_receiving() && state == ShardState::Live;
-        self.completeness.set(state);
+    fn transition(&mut self, transition: Transition) {
+        let before = self.status().state;
+        self.completeness.apply(transition);
+        let is_received = (before, self.status().state) == (ShardState::Receiving, ShardState::Live);
         if is_received && !is_on(Mutation::ReceivedUnderTheSameActor) {
             self.retire_actor();
         }
@@ -300,11 +291,11 @@ impl ShardCore {
 
     /// Starts over with an empty clock, as if this node had never held the shard, and keeps the rows that exist. This follows the
     /// removal of the shard, or the loss of an unknown part of it: what the old clock covered is missing, not dead.
-    fn reset(&mut self, state: ShardState) {
+    fn reset(&mut self, cause: fn(&mut Completeness)) {
         self.dots.retire();
         self.clock.reset(self.dots.actor());
         self.clock.mark_dirty();
-        self.completeness.set(state);
+        cause(&mut self.completeness);
         // Range polls will see the rows that anti-entropy brings back, but not the tombstones that were collected by then.
         self.horizon.raise(Position(self.dots.newest_time()));
     }

@@ -1,8 +1,8 @@
-use super::{BatchId, Moment, PeerSide, PollId, RequestId, Staged, Watched};
+use super::{BatchId, Moment, PeerSide, PollId, RequestId, Staged, Transition, Watched};
 use crate::causality::Context;
 use crate::ids::{ActorId, NodeId};
 use crate::store::lane::PersistError;
-use crate::store::{Position, ShardState, Write};
+use crate::store::{Position, Write};
 use std::collections::BTreeSet;
 
 /// An input of [`super::ShardCore::step`].
@@ -40,8 +40,8 @@ pub enum Event {
     },
     /// Everything that a round of anti-entropy brought is stored here.
     RoundStored(RoundEnd),
-    /// Sets how complete this replica is.
-    SetState(ShardState),
+    /// A report that may change whether this replica is complete.
+    Transition(Transition),
     /// The shard's row is damaged, or rows that the shard stored are missing. The replica drops its clock, which would declare the
     /// missing values dead, and has to be compared with every other replica.
     Distrusted,

@@ -8,7 +8,8 @@ use super::reply::{ReplyTo, Tally};
 use super::row_check::{HasPeers, RowChecker};
 use super::{
     BatchPart, BucketQuota, Changes, Event, ItemWrite, Moment, PollError, PollId, QuotaLookup, Removal,
-    RoundEnd, ShardCore, ShardLimits, States, UnknownCause, View, Watched, WriteError, WritePlan,
+    ReplicaStatus, RoundEnd, ShardCore, ShardLimits, States, Transition, UnknownCause, View, Watched,
+    WriteError, WritePlan,
 };
 use crate::causality::{Context, SeenMarker};
 use crate::clock::wall_now;
@@ -19,9 +20,7 @@ use crate::store::lane::LaneHandle;
 use crate::store::range::KeyRange;
 use crate::store::set::lane_of;
 use crate::store::totals::Growth;
-use crate::store::{
-    FailureCause, Position, ShardMeta, ShardState, Snapshot, Store, StoreError, StoreSnapshot,
-};
+use crate::store::{FailureCause, Position, ShardMeta, Snapshot, Store, StoreError, StoreSnapshot};
 use crate::transport::Peers;
 use actix::prelude::{Actor, ArbiterHandle};
 use rand::Rng;
@@ -31,7 +30,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::timeout;
 
 /// The shards of this node. Cheap to clone, and usable from any thread.
@@ -45,6 +44,7 @@ struct ShardsInner {
     mailboxes: Vec<Arc<Mailbox>>,
     /// By shard index.
     published: Vec<Arc<PublishedShard>>,
+    status_changed: watch::Sender<()>,
     stores: Vec<Arc<dyn Store>>,
     pollers: Arc<AtomicUsize>,
     next_poll: AtomicU64,
@@ -76,6 +76,7 @@ impl Shards {
             published: Vec::new(),
             stores: lanes.iter().map(|(store, _)| Arc::clone(store)).collect(),
             pollers: Arc::default(),
+            status_changed: watch::Sender::default(),
             next_poll: AtomicU64::new(0),
             votes: OnceLock::new(),
             quotas: OnceLock::new(),
@@ -100,7 +101,10 @@ impl Shards {
             if is_damaged {
                 core.step(Event::Distrusted);
             }
-            let (published, mailbox) = (Arc::new(PublishedShard::of(&core)), Arc::new(Mailbox::default()));
+            let (published, mailbox) = (
+                Arc::new(PublishedShard::of(&core, inner.status_changed.clone())),
+                Arc::new(Mailbox::default()),
+            );
             // An empty shard needs no row check. A damaged one may still have items that no partition accounts for.
             if !is_damaged && !store.digests().holds_any(shard) {
                 published.set_verified();
@@ -363,17 +367,26 @@ impl Shards {
     /// Whether this node's replica counts towards a read quorum: it still has everything that it ever acknowledged.
     pub fn may_vote(&self, shard: ShardIndex) -> bool {
         let is_held_back = self.inner.votes.get().is_some_and(|votes| !votes(shard));
-        !is_held_back && self.published(shard).may_vote()
+        !is_held_back && self.status(shard).may_vote()
     }
 
-    /// Whether the replica lost data and waits to be compared with the others.
-    pub fn is_recovering(&self, shard: ShardIndex) -> bool {
-        self.published(shard).is_recovering()
+    /// The status that the shard has published. Reads must use [`Shards::may_vote`], which also asks the node.
+    pub fn status(&self, shard: ShardIndex) -> ReplicaStatus {
+        self.published(shard).status()
     }
 
-    /// Whether the replica also lost its clock, and with it the record of what its rows had overwritten.
-    pub fn is_clockless(&self, shard: ShardIndex) -> bool {
-        self.published(shard).is_clockless()
+    /// Signals whenever any shard publishes a new status.
+    pub fn status_changes(&self) -> watch::Receiver<()> {
+        self.inner.status_changed.subscribe()
+    }
+
+    /// Waits until no shard is recovering.
+    pub async fn recovered(&self) {
+        let mut changes = self.status_changes();
+        while ShardIndex::all().any(|shard| self.status(shard).is_recovering()) {
+            // `self` holds a sender, so this cannot fail.
+            let _ = changes.changed().await;
+        }
     }
 
     /// The number of queued requests: of all shards together, and of the shard with the most.
@@ -479,12 +492,12 @@ impl Shards {
         self.notify(shard, Event::PeerLostData { peer }).await
     }
 
-    /// Sets how complete this node's replica is. Rounds with every other replica make it complete.
+    /// Reports an event that may change whether the replica is complete. The outcome is published when this returns.
     ///
     /// # Errors
     /// [`PollError::Stopping`].
-    pub async fn set_state(&self, shard: ShardIndex, state: ShardState) -> Result<(), PollError> {
-        self.notify(shard, Event::SetState(state)).await
+    pub async fn transition(&self, shard: ShardIndex, transition: Transition) -> Result<(), PollError> {
+        self.notify(shard, Event::Transition(transition)).await
     }
 
     /// Has a shard compared with every other replica, because part of what it stored is damaged or missing.

@@ -46,6 +46,9 @@ mod write;
 pub use self::core::{ReadItem, ReadRow, Removal, ShardCore, ShardLimits, Staged};
 pub use changes::{Changes, Since, Unseen};
 pub use clock::{Moment, PeerSide, ShardClock};
+#[cfg(test)]
+pub(crate) use completeness::Completeness;
+pub use completeness::{LossCount, ReplicaStatus, Transition};
 pub use effect::Effect;
 pub use error::{PollError, UnknownCause, WriteError, WriteErrorClass};
 pub use event::{Event, RoundEnd};

@@ -1,22 +1,23 @@
 //! The state of a shard that any thread may read without asking its actor.
 
 use super::clock::Moment;
-use super::{ShardClock, ShardCore};
+use super::{ReplicaStatus, ShardClock, ShardCore};
 use crate::causality::Context;
 use crate::ids::ActorId;
 use arc_swap::ArcSwap;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+use tokio::sync::watch;
 
 /// The clock and status of one shard, as its actor last published them. The actor publishes a clock after a commit and
 /// before its answer, and before it hands the lane any row that was stripped by that clock.
 pub(super) struct PublishedShard {
     clock: ArcSwap<PublishedClock>,
     moment: AtomicU64,
-    may_vote: AtomicBool,
-    is_recovering: AtomicBool,
-    is_clockless: AtomicBool,
+    status: ArcSwap<ReplicaStatus>,
+    /// Signals a change of `status`. All shards of a node share the channel.
+    status_changed: watch::Sender<()>,
     under_way: Mutex<Vec<ActorId>>,
     is_verified: AtomicBool,
 }
@@ -50,13 +51,12 @@ impl PublishedClock {
 }
 
 impl PublishedShard {
-    pub(super) fn of(core: &ShardCore) -> PublishedShard {
+    pub(super) fn of(core: &ShardCore, status_changed: watch::Sender<()>) -> PublishedShard {
         PublishedShard {
             clock: ArcSwap::from_pointee(PublishedClock::of(core.clock())),
             moment: AtomicU64::new(core.clock().moment().0),
-            may_vote: AtomicBool::new(core.may_vote()),
-            is_recovering: AtomicBool::new(core.is_recovering()),
-            is_clockless: AtomicBool::new(core.is_clockless()),
+            status: ArcSwap::from_pointee(core.status()),
+            status_changed,
             under_way: Mutex::default(),
             is_verified: AtomicBool::new(false),
         }
@@ -84,9 +84,10 @@ impl PublishedShard {
                 under_way.extend(core.under_way());
             }
         }
-        self.may_vote.store(core.may_vote(), Ordering::Release);
-        self.is_recovering.store(core.is_recovering(), Ordering::Release);
-        self.is_clockless.store(core.is_clockless(), Ordering::Release);
+        if self.status() != core.status() {
+            self.status.store(Arc::new(core.status()));
+            self.status_changed.send_replace(());
+        }
         let current = self.clock.load();
         if self.moment.load(Ordering::Relaxed) == clock.moment().0 && current.actor == clock.actor() {
             current.committed.store(clock.committed(), Ordering::Release);
@@ -100,16 +101,8 @@ impl PublishedShard {
         Moment(self.moment.load(Ordering::Acquire))
     }
 
-    pub(super) fn may_vote(&self) -> bool {
-        self.may_vote.load(Ordering::Acquire)
-    }
-
-    pub(super) fn is_recovering(&self) -> bool {
-        self.is_recovering.load(Ordering::Acquire)
-    }
-
-    pub(super) fn is_clockless(&self) -> bool {
-        self.is_clockless.load(Ordering::Acquire)
+    pub(super) fn status(&self) -> ReplicaStatus {
+        **self.status.load()
     }
 
     pub(super) fn under_way(&self) -> BTreeSet<ActorId> {

@@ -16,10 +16,10 @@ use troupe_actors::ids::{ActorId, BucketId, NodeId, Partition, PartitionKey, Sor
 use troupe_actors::layout::Consistency;
 use troupe_actors::shard::{
     Effect, Event, ItemWrite, Moment, PeerSide, RequestId, RoundEnd, ShardCore, ShardLimits, States,
-    WritePlan,
+    Transition, WritePlan,
 };
 use troupe_actors::store::lane::{BatchId, Fence};
-use troupe_actors::store::{Epoch, Position, ShardMeta, ShardState, StoredItem, Write};
+use troupe_actors::store::{Epoch, Position, ShardMeta, StoredItem, Write};
 
 /// The plans for one to five copies. Computed once, because a plan holds a whole layout.
 static PLANS: LazyLock<Vec<WritePlan>> = LazyLock::new(|| {
@@ -215,7 +215,7 @@ impl Cluster {
     }
 
     pub(crate) fn votes(&self, at: usize) -> bool {
-        self.replicas[at].core.may_vote()
+        self.replicas[at].core.status().may_vote()
     }
 
     pub(crate) fn has_pending(&self, at: usize) -> bool {
@@ -295,7 +295,7 @@ impl Cluster {
     }
 
     fn has_lost_its_memory(&mut self, at: usize) {
-        self.learns(at, Event::SetState(ShardState::Recovering));
+        self.learns(at, Event::Transition(Transition::DataLost));
         self.commit_all(at);
     }
 

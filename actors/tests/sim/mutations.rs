@@ -49,7 +49,6 @@ pub(crate) fn breaks(mutation: Mutation) -> &'static [&'static str] {
         | Mutation::ContextTakenForState
         | Mutation::FullReplicaTakenForEqual
         | Mutation::UnknownTombstoneDropped
-        | Mutation::RecoveringReplicaCounted
         | Mutation::ShardDroppedBeforeRetirement
         | Mutation::MergeWithoutTheClock
         | Mutation::ItemFromOneReplica

@@ -5,7 +5,7 @@ use crate::keyspace::SHARDS;
 use std::collections::BTreeSet;
 use troupe_actors::antientropy::StoredShards;
 use troupe_actors::ids::{ActorId, ShardIndex};
-use troupe_actors::shard::{Moment, ShardCore, View};
+use troupe_actors::shard::{Moment, ReplicaStatus, ShardCore, View};
 use troupe_actors::store::{Store, StoreError, StoreSnapshot};
 
 /// The shards of a node as its stored replica sees them.
@@ -38,11 +38,11 @@ impl StoredShards for Seen<'_> {
     }
 
     fn may_vote(&self, shard: ShardIndex) -> bool {
-        self.votes.get(number_of(shard)) != Some(&false) && self.core(shard).may_vote()
+        self.votes.get(number_of(shard)) != Some(&false) && self.core(shard).status().may_vote()
     }
 
-    fn is_clockless(&self, shard: ShardIndex) -> bool {
-        self.core(shard).is_clockless()
+    fn status(&self, shard: ShardIndex) -> ReplicaStatus {
+        self.core(shard).status()
     }
 
     fn under_way(&self, shard: ShardIndex) -> BTreeSet<ActorId> {

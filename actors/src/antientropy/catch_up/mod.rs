@@ -1,6 +1,10 @@
 //! Tracks which comparisons a replica still needs after a layout change or data loss.
+//!
+//! This is progress only. The shard decides whether its replica is complete ([`crate::shard::ReplicaStatus`]).
 
 mod core;
+mod view;
 
-pub(super) use self::core::{Counterpart, TrackedShard};
-pub use self::core::{ShardTask, ShardView};
+pub use self::core::ShardTask;
+pub(super) use self::core::{CatchUp, Counterpart};
+pub use view::ShardView;

@@ -16,15 +16,15 @@ use crate::ids::{NodeId, ShardIndex};
 use crate::layout::{Layout, LayoutUse, ShardSet};
 use crate::limits::{ENTROPY_BUSY_TICK_MS, ENTROPY_PROGRESS_TICKS, ENTROPY_TICK_MS};
 use crate::shard::{Shards, States};
-use crate::store::{ShardState, Snapshot, StoreError};
+use crate::store::{Snapshot, StoreError};
 use crate::transport::{Link, Peers, Subsystem};
 use actix::prelude::*;
 use arc_swap::ArcSwap;
-use futures_util::stream::poll_fn;
+use futures_util::stream::{poll_fn, unfold};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 
 /// Returns the current layout.
 pub type CurrentLayout = Arc<dyn Fn() -> Layout + Send + Sync>;
@@ -59,17 +59,18 @@ impl Entropy {
         arbiter: &ArbiterHandle,
     ) -> Result<Entropy, StoreError> {
         let EntropyInbox { mut inputs } = inbox;
-        let mut held = Vec::new();
+        // Subscribe first, so that no change after reading the statuses is missed.
+        let changes = status_changes(parts.shards.status_changes());
+        let mut stored = Vec::new();
         for shard in ShardIndex::all() {
-            let snapshot = parts.shards.store(shard).snapshot()?;
-            let state = match snapshot.shard_meta(shard) {
+            let has_row = match parts.shards.store(shard).snapshot()?.shard_meta(shard) {
                 // The shard has logged the damage, and is recovering.
-                Err(StoreError::Corrupt { .. }) => Some(ShardState::Recovering),
-                meta => meta?.map(|meta| meta.state),
+                Err(StoreError::Corrupt { .. }) => true,
+                meta => meta?.is_some(),
             };
-            held.extend(state.map(|state| (shard, ShardTask::of_row(state))));
+            stored.extend(has_row.then(|| (shard, parts.shards.status(shard))));
         }
-        let core = EntropyCore::new(parts.node, parts.boot, EntropyLimits::default(), held);
+        let core = EntropyCore::new(parts.node, parts.boot, EntropyLimits::default(), stored);
         let progress = Arc::new(ArcSwap::from_pointee(EntropyProgress::default()));
         let published = Arc::clone(&progress);
         let rate = Arc::new(ArcSwap::from_pointee(Rate::default()));
@@ -80,6 +81,7 @@ impl Entropy {
         drop(EntropyActor::start_in_arbiter(arbiter, move |context| {
             context.add_stream(poll_fn(move |waker| inputs.poll_recv(waker)));
             context.add_stream(poll_fn(move |waker| finished_tasks.poll_recv(waker)));
+            context.add_stream(changes);
             EntropyActor {
                 core,
                 replica: StoredReplica { shards: parts.shards.clone() },
@@ -109,6 +111,19 @@ enum TaskResult {
     Event(Box<Event>),
     /// A shard has received its updates.
     Delivered(ShardIndex),
+}
+
+/// At least one shard has published a new status.
+struct StatusChanged;
+
+/// The shards' notifications. A short delay lets the thousand of one layout change arrive as a few.
+fn status_changes(changes: watch::Receiver<()>) -> impl Stream<Item = StatusChanged> {
+    unfold(changes, |mut changes| async move {
+        changes.changed().await.ok()?;
+        tokio::time::sleep(Duration::from_millis(ENTROPY_BUSY_TICK_MS)).await;
+        changes.mark_unchanged();
+        Some((StatusChanged, changes))
+    })
 }
 
 /// Runs an [`EntropyCore`].
@@ -179,6 +194,13 @@ impl StreamHandler<TaskResult> for EntropyActor {
     }
 }
 
+impl StreamHandler<StatusChanged> for EntropyActor {
+    fn handle(&mut self, _: StatusChanged, _: &mut Context<Self>) {
+        self.step(Event::StatusChanged);
+        self.check_voided();
+    }
+}
+
 impl EntropyActor {
     fn now_ms(&self) -> u64 {
         u64::try_from(monotonic_now().saturating_duration_since(self.started).as_millis()).unwrap_or(u64::MAX)
@@ -213,7 +235,7 @@ impl EntropyActor {
             let progress = Arc::new(self.core.progress(self.now_ms()));
             let before = self.progress.swap(Arc::clone(&progress));
             progress.lines_since(&before).iter().for_each(|line| log::info!("{line}"));
-            self.look_at_memory();
+            self.check_voided();
             self.report_synced();
             // Drop the requests of peers that disconnected or timed out.
             self.responders.retain(|_, answer| !answer.is_closed());
@@ -254,16 +276,9 @@ impl EntropyActor {
         }
     }
 
-    /// The watch over the node's memory tells the shards of a loss and of its end.
-    fn look_at_memory(&mut self) {
-        let shards = self.parts.shards.clone();
-        let voided = (self.parts.voided_by)();
-        let is_amnesiac = |shard| match self.notifier.state(shard) {
-            Some(state) => state == ShardState::Recovering,
-            None => shards.is_recovering(shard),
-        };
-        for event in self.core.look_at_memory(is_amnesiac, voided) {
-            self.step(event);
+    fn check_voided(&mut self) {
+        for peer in (self.parts.voided_by)() {
+            self.step(Event::Voided { peer });
         }
     }
 
@@ -288,15 +303,13 @@ impl EntropyActor {
                 }
             }
             Effect::Merge { merge, shard, states, .. } => self.merge(merge, shard, states),
-            // What a shard on its way out learned must not reach the copy that may come after it.
-            Effect::RoundStored { shard, .. } if self.core.task(shard) == ShardTask::Remove => {}
             Effect::RoundStored { shard, end } => {
                 let next = self.notifier.round_ended(shard, end);
                 self.notify(shard, next);
             }
-            Effect::Hold { shard, held } => {
-                log::debug!("shard {shard}: {held:?}");
-                let next = held.row().and_then(|state| self.notifier.held(shard, state));
+            Effect::Transition { shard, transition } => {
+                log::debug!("shard {shard}: {transition:?}");
+                let next = self.notifier.transition(shard, transition);
                 self.notify(shard, next);
             }
             Effect::Remove { shard } => {
@@ -355,7 +368,7 @@ async fn deliver(shards: &Shards, shard: ShardIndex, updates: PendingUpdates) {
     for end in updates.ends.into_values() {
         let _ = shards.round_is_stored(shard, end).await;
     }
-    for state in updates.states {
-        let _ = shards.set_state(shard, state).await;
+    for transition in updates.transitions {
+        let _ = shards.transition(shard, transition).await;
     }
 }

@@ -8,7 +8,7 @@ use super::round_queue::{
 };
 use super::schedule::{Pair, Schedule, Urgency};
 use super::throttle::Throttle;
-use crate::antientropy::catch_up::{Counterpart, ShardTask, TrackedShard};
+use crate::antientropy::catch_up::{CatchUp, Counterpart, ShardTask, ShardView};
 use crate::antientropy::message::{ComparisonSide, EntropyRequest, EntropyResponse, RoundStart};
 use crate::antientropy::replica::{LocalReplica, ShardSummary};
 use crate::antientropy::round::responder::{fetched, list, states};
@@ -16,7 +16,7 @@ use crate::antientropy::round::{Round, RoundInput, RoundOutput};
 use crate::ids::{NodeId, ShardIndex};
 use crate::limits::ENTROPY_PUSHES_MAX;
 use crate::mutation::{Mutation, is_on};
-use crate::shard::{PeerSide, RoundEnd};
+use crate::shard::{PeerSide, ReplicaStatus, RoundEnd};
 use crate::store::StoreError;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,16 +43,37 @@ pub struct EntropyCore {
     voided_at: BTreeMap<NodeId, u64>,
 }
 
+/// A shard that this node holds or has held.
+struct TrackedShard {
+    view: ShardView,
+    /// Its other replicas in all live versions.
+    peers: BTreeSet<NodeId>,
+    catch_up: CatchUp,
+    is_being_removed: bool,
+}
+
+impl TrackedShard {
+    fn new(status: Option<ReplicaStatus>) -> TrackedShard {
+        TrackedShard {
+            view: ShardView::default(),
+            peers: BTreeSet::new(),
+            catch_up: CatchUp::new(status),
+            is_being_removed: false,
+        }
+    }
+}
+
 impl EntropyCore {
-    /// Anti-entropy of node `me`. `boot` tells this run of the process from others; `held` is what the rows of the shards
-    /// say, those that are absent left out.
+    /// The core for node `me`. `boot` distinguishes this run of the process from others. `stored` are the shards that
+    /// have a row, with their status.
     pub fn new(
         me: NodeId,
         boot: u64,
         limits: EntropyLimits,
-        held: impl IntoIterator<Item = (ShardIndex, ShardTask)>,
+        stored: impl IntoIterator<Item = (ShardIndex, ReplicaStatus)>,
     ) -> EntropyCore {
-        let shards = held.into_iter().map(|(shard, held)| (shard, TrackedShard::new(held))).collect();
+        let shards =
+            stored.into_iter().map(|(shard, status)| (shard, TrackedShard::new(Some(status)))).collect();
         EntropyCore {
             me,
             boot,
@@ -77,7 +98,10 @@ impl EntropyCore {
         let mut effects = Vec::new();
         match event {
             Event::Tick => self.tick(now_ms, replica, &mut effects),
-            Event::Layout(view) => self.layout_changed(view, &mut effects),
+            Event::Layout(view) => {
+                self.layout_changed(view, &mut effects);
+                self.follow_shards(replica, &mut effects);
+            }
             Event::Link { peer, is_up } => self.schedule.link(peer, is_up),
             Event::Answered { ask, answer, bytes } => {
                 self.answered(now_ms, ask, answer, bytes, replica, &mut effects);
@@ -88,12 +112,11 @@ impl EntropyCore {
             Event::Merged { merge, outcome } => {
                 self.merged(now_ms, merge, outcome, replica, &mut effects);
             }
-            Event::Removed(shard) => self.removed(shard, &mut effects),
-            Event::LostMemory(shards) => self.lost_memory(&shards, &mut effects),
+            Event::Removed(shard) => self.removed(shard, replica, &mut effects),
+            Event::StatusChanged => self.follow_shards(replica, &mut effects),
             Event::Voided { peer } => _ = self.voided_at.entry(peer).or_insert(self.moment),
             Event::Rate(rate) => self.throttle.set_rate(rate),
             Event::CompareNow(what) => self.compare_now(what),
-            Event::MemoryIsBack(shards) => self.memory_is_back(&shards, &mut effects),
         }
         effects
     }
@@ -107,10 +130,10 @@ impl EntropyCore {
             waiting: self.rounds.waiting(),
             running: self.rounds.running.len(),
             throttled_ms: self.throttle.owed_ms(now_ms),
-            held: count(|shard| shard.catch_up.held != ShardTask::NotHeld),
+            held: count(|shard| shard.catch_up.task() != ShardTask::NotHeld),
             receiving: count(|shard| urgency(Some(shard)) == Urgency::Receiving),
             recovering: count(|shard| urgency(Some(shard)) == Urgency::Recovering),
-            dropping: count(|shard| shard.catch_up.held == ShardTask::Remove),
+            dropping: count(|shard| shard.catch_up.task() == ShardTask::Remove),
             never_compared,
             oldest_ms: oldest.map_or(0, |oldest| now_ms.saturating_sub(oldest)),
             peers: self.schedule.by_peer(now_ms),
@@ -118,38 +141,9 @@ impl EntropyCore {
         }
     }
 
-    /// Whether this node's copy of the shard counts in a read quorum.
-    pub fn is_complete(&self, shard: ShardIndex) -> bool {
-        self.shards.get(&shard).is_some_and(|shard| shard.catch_up.is_complete())
-    }
-
-    /// How the shard is held.
+    /// What anti-entropy is doing for the shard.
     pub fn task(&self, shard: ShardIndex) -> ShardTask {
-        self.shards.get(&shard).map_or(ShardTask::NotHeld, |shard| shard.catch_up.held)
-    }
-
-    /// What follows from what the rest of the node knows of its memory: which shards wait for comparisons after a loss, and
-    /// which peers `voided` what this node acknowledged before it. Each of the events is to be stepped. To be asked at
-    /// least once a second.
-    pub fn look_at_memory(
-        &self,
-        is_amnesiac: impl Fn(ShardIndex) -> bool,
-        voided: impl IntoIterator<Item = NodeId>,
-    ) -> Vec<Event> {
-        let (mut lost, mut back) = (BTreeSet::new(), BTreeSet::new());
-        for (shard, held) in &self.shards {
-            match (held.catch_up.held, is_amnesiac(*shard)) {
-                (ShardTask::Maintain(_), true) => _ = lost.insert(*shard),
-                (ShardTask::Recover(_), false) => _ = back.insert(*shard),
-                (ShardTask::NotHeld | ShardTask::Receive | ShardTask::Remove, _)
-                | (ShardTask::Maintain(_), false)
-                | (ShardTask::Recover(_), true) => {}
-            }
-        }
-        let lost = (!lost.is_empty()).then_some(Event::LostMemory(lost));
-        let back = (!back.is_empty()).then_some(Event::MemoryIsBack(back));
-        let voided = voided.into_iter().map(|peer| Event::Voided { peer });
-        lost.into_iter().chain(back).chain(voided).collect()
+        self.shards.get(&shard).map_or(ShardTask::NotHeld, |shard| shard.catch_up.task())
     }
 
     // The layout, data loss and operators.
@@ -157,30 +151,37 @@ impl EntropyCore {
     fn layout_changed(&mut self, mut view: EntropyView, effects: &mut Vec<Effect>) {
         let is_acked_anew = !self.acked_at.contains_key(&view.acked);
         self.acked_at.entry(view.acked).or_insert(self.moment);
-        let waits_for = self.shards.values().filter_map(|shard| shard.catch_up.gained_with()).min();
+        let waits_for = self.shards.values().filter_map(|shard| shard.catch_up.target()).min();
         self.acked_at.retain(|version, _| *version >= waits_for.unwrap_or(view.acked).min(view.acked));
         for shard in view.shards.keys() {
-            self.shards.entry(*shard).or_insert_with(|| TrackedShard::new(ShardTask::NotHeld));
+            self.shards.entry(*shard).or_insert_with(|| TrackedShard::new(None));
         }
         for (index, shard) in &mut self.shards {
             shard.view = view.shards.remove(index).unwrap_or_default();
             shard.peers = shard.view.peers(self.me);
-            if shard.catch_up.layout_changed(self.me, &shard.view) {
-                effects.push(Effect::Hold { shard: *index, held: shard.catch_up.held });
+            if let Some(transition) = shard.catch_up.layout_changed(self.me, &shard.view) {
+                effects.push(Effect::Transition { shard: *index, transition });
             }
             // This also resumes a removal that a restart interrupted.
-            if shard.catch_up.held == ShardTask::Remove && !shard.is_being_removed {
+            if shard.catch_up.task() == ShardTask::Remove && !shard.is_being_removed {
                 shard.is_being_removed = true;
                 effects.push(Effect::Remove { shard: *index });
             }
         }
-        self.schedule.layout_changed(&self.shards);
+        self.schedule_served_shards();
         if is_acked_anew {
             // Comparisons now count for gained shards.
             self.schedule.compare_now(|shard| {
-                self.shards.get(&shard).is_some_and(|held| held.catch_up.gained_with().is_some())
+                self.shards.get(&shard).is_some_and(|held| held.catch_up.target().is_some())
             });
         }
+    }
+
+    fn schedule_served_shards(&mut self) {
+        let served = self.shards.iter().filter(|(_, held)| held.catch_up.is_served());
+        let pairs = served
+            .flat_map(|(shard, held)| held.peers.iter().map(|peer| Pair { shard: *shard, peer: *peer }));
+        self.schedule.set_pairs(pairs.collect());
     }
 
     fn compare_now(&mut self, what: CompareNow) {
@@ -188,36 +189,39 @@ impl EntropyCore {
             // The next tick aborts them as timed out.
             self.rounds.running.values_mut().for_each(|round| round.deadline_ms = 0);
         }
-        let is_complete = |shard| self.shards.get(&shard).is_some_and(|held| held.catch_up.is_complete());
-        self.schedule.compare_now(|shard| what != CompareNow::Incomplete || !is_complete(shard));
+        let is_catching_up = |shard| {
+            self.shards.get(&shard).is_some_and(|held| {
+                matches!(held.catch_up.task(), ShardTask::Receive | ShardTask::Recover(_))
+            })
+        };
+        self.schedule.compare_now(|shard| what != CompareNow::Incomplete || is_catching_up(shard));
     }
 
-    fn removed(&mut self, index: ShardIndex, effects: &mut Vec<Effect>) {
+    fn removed(&mut self, index: ShardIndex, replica: &dyn LocalReplica, effects: &mut Vec<Effect>) {
         let Some(shard) = self.shards.get_mut(&index) else { return };
-        shard.catch_up.removed();
+        shard.catch_up.removed(replica.status(index));
         shard.is_being_removed = false;
         // The layout may have assigned the shard to this node again.
-        if shard.catch_up.layout_changed(self.me, &shard.view) {
-            effects.push(Effect::Hold { shard: index, held: shard.catch_up.held });
+        if let Some(transition) = shard.catch_up.layout_changed(self.me, &shard.view) {
+            effects.push(Effect::Transition { shard: index, transition });
         }
-        self.schedule.layout_changed(&self.shards);
+        self.schedule_served_shards();
     }
 
-    fn lost_memory(&mut self, shards: &BTreeSet<ShardIndex>, effects: &mut Vec<Effect>) {
-        for (index, shard) in self.shards.iter_mut().filter(|(index, _)| shards.contains(index)) {
-            if shard.catch_up.forget(self.me, &shard.view, self.moment) {
-                effects.push(Effect::Hold { shard: *index, held: shard.catch_up.held });
+    /// Adapts the progress of each shard to the status that the shard publishes.
+    fn follow_shards(&mut self, replica: &dyn LocalReplica, effects: &mut Vec<Effect>) {
+        let mut has_new_loss = false;
+        // Before the first layout, a shard's replicas are unknown.
+        for (index, shard) in self.shards.iter_mut().filter(|(_, shard)| !shard.view.sets.is_empty()) {
+            let status = replica.status(*index);
+            has_new_loss |= shard.catch_up.restart_after_loss(status, self.moment);
+            if let Some(transition) = shard.catch_up.end_if_accepted(status, self.me, &shard.view) {
+                effects.push(Effect::Transition { shard: *index, transition });
             }
         }
-        self.voided_at.clear();
-        self.schedule.compare_now(|_| true);
-    }
-
-    fn memory_is_back(&mut self, shards: &BTreeSet<ShardIndex>, effects: &mut Vec<Effect>) {
-        for (index, shard) in self.shards.iter_mut().filter(|(index, _)| shards.contains(index)) {
-            if shard.catch_up.stop_waiting(self.me, &shard.view) {
-                effects.push(Effect::Hold { shard: *index, held: shard.catch_up.held });
-            }
+        if has_new_loss {
+            self.voided_at.clear();
+            self.schedule.compare_now(|_| true);
         }
     }
 
@@ -234,7 +238,8 @@ impl EntropyCore {
         Ok(Some(ComparisonSide {
             actor: summary.actor,
             committed: summary.committed,
-            is_complete: summary.may_vote && held.catch_up.is_complete(),
+            // The shard may not have received `Transition::Gained` yet.
+            is_complete: summary.may_vote && held.catch_up.task() != ShardTask::Receive,
             digest: summary.digest,
             learned: summary.learned,
             under_way: summary.under_way,
@@ -258,8 +263,8 @@ impl EntropyCore {
             return Ok(false);
         }
         let acked_at = |version: u64| self.acked_at.range(version..).map(|(_, at)| *at).min();
-        let since = match shard.catch_up.held {
-            ShardTask::Receive | ShardTask::Maintain(_) => shard.catch_up.gained_with().and_then(acked_at),
+        let since = match shard.catch_up.task() {
+            ShardTask::Receive | ShardTask::Maintain(_) => shard.catch_up.target().and_then(acked_at),
             ShardTask::Recover(_) => self.voided_at.get(&peer).copied(),
             ShardTask::NotHeld | ShardTask::Remove => None,
         };
@@ -282,8 +287,8 @@ impl EntropyCore {
         // An incomplete replica also needs the peer's clock: only the clock covers collected tombstones.
         let counts_since = since.filter(|_| *is_answer && (own.is_complete || theirs.clock.is_some()));
         let with = Counterpart { peer, is_complete: theirs.is_complete, began };
-        if shard.catch_up.compared(with, self.me, &shard.view, counts_since) {
-            effects.push(Effect::Hold { shard: index, held: shard.catch_up.held });
+        if let Some(transition) = shard.catch_up.compared(with, self.me, &shard.view, counts_since) {
+            effects.push(Effect::Transition { shard: index, transition });
         }
         Ok(since.is_some() && shard.catch_up.waits_for(peer, self.me, &shard.view))
     }
@@ -828,8 +833,8 @@ impl EntropyCore {
 /// The priority of a shard's comparisons.
 fn urgency(shard: Option<&TrackedShard>) -> Urgency {
     let Some(catch_up) = shard.map(|shard| &shard.catch_up) else { return Urgency::Routine };
-    match catch_up.held {
-        ShardTask::Receive | ShardTask::Maintain(_) if catch_up.gained_with().is_some() => Urgency::Receiving,
+    match catch_up.task() {
+        ShardTask::Receive | ShardTask::Maintain(_) if catch_up.target().is_some() => Urgency::Receiving,
         ShardTask::Recover(_) => Urgency::Recovering,
         ShardTask::NotHeld | ShardTask::Receive | ShardTask::Maintain(_) | ShardTask::Remove => {
             Urgency::Routine

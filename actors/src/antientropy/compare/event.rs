@@ -1,12 +1,12 @@
 //! The inputs and outputs of [`super::EntropyCore`].
 
 use super::throttle::Rate;
-use crate::antientropy::catch_up::{ShardTask, ShardView};
+use crate::antientropy::catch_up::ShardView;
 use crate::antientropy::message::{EntropyRequest, EntropyResponse};
 use crate::ids::{NodeId, ShardIndex};
 use crate::layout::Layout;
-use crate::shard::{RoundEnd, States, WriteError};
-use std::collections::{BTreeMap, BTreeSet};
+use crate::shard::{RoundEnd, States, Transition, WriteError};
+use std::collections::BTreeMap;
 
 /// Identifies an outgoing request within one run of a node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -82,8 +82,8 @@ pub enum Event {
     },
     /// The result of [`Effect::Remove`]: the shard's rows and clock are gone.
     Removed(ShardIndex),
-    /// This node lost its memory of these shards: peers heard of commits that its store does not have.
-    LostMemory(BTreeSet<ShardIndex>),
+    /// At least one shard has published a new [`crate::shard::ReplicaStatus`].
+    StatusChanged,
     /// A peer has voided the acknowledgements from before this node's data loss. Comparisons with it count from now on.
     Voided {
         /// The peer.
@@ -93,8 +93,6 @@ pub enum Event {
     Rate(Rate),
     /// An operator requested comparisons ahead of schedule.
     CompareNow(CompareNow),
-    /// Of these shards nothing is waited for any more: an operator said so, or the shard saw itself that it is complete.
-    MemoryIsBack(BTreeSet<ShardIndex>),
 }
 
 /// What the shell must do, in this order.
@@ -136,12 +134,12 @@ pub enum Effect {
         /// What the comparison proves.
         end: RoundEnd,
     },
-    /// Store how the shard is held.
-    Hold {
-        /// Which shard.
+    /// Request a transition from the shard, after all earlier [`Effect::RoundStored`] and transitions for it.
+    Transition {
+        /// The shard.
         shard: ShardIndex,
-        /// How.
-        held: ShardTask,
+        /// The request, which the shard may refuse.
+        transition: Transition,
     },
     /// Remove every row of the shard in bounded batches, its clock last, then report [`Event::Removed`]. Only emitted
     /// once no live layout version assigns the shard to this node.

@@ -1,15 +1,14 @@
 //! Delivers anti-entropy's results to each shard in order, one batch at a time.
 //!
-//! Concurrent deliveries could overtake each other. A shard that received "live" before "receiving" would never vote
-//! again. One that received "live" before the round that completed it would vote with a clock that lacks collected
+//! Concurrent deliveries could overtake each other. A shard that received `CaughtUp` before `Gained` would never vote
+//! again. One that received `CaughtUp` before the round that completed it would vote with a clock that lacks collected
 //! tombstones.
 //!
 //! Updates that arrive during a delivery wait here and replace those that they make obsolete, so a busy shard needs no
 //! more memory than an idle one.
 
 use crate::ids::{NodeId, ShardIndex};
-use crate::shard::RoundEnd;
-use crate::store::ShardState;
+use crate::shard::{RoundEnd, Transition};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
@@ -18,8 +17,8 @@ use std::collections::btree_map::Entry;
 pub(super) struct PendingUpdates {
     /// The last round with each peer.
     pub(super) ends: BTreeMap<NodeId, RoundEnd>,
-    /// How it is held from now on, if that changed. That it was received in between is told first: it mints under another actor then.
-    pub(super) states: Vec<ShardState>,
+    /// The last transition. An earlier `Gained` is kept before it, because it makes the shard change its actor id.
+    pub(super) transitions: Vec<Transition>,
 }
 
 /// What the shell must do next for a shard.
@@ -40,8 +39,6 @@ pub(super) struct ShardNotifier {
 /// A delivery in flight, and what follows it.
 #[derive(Debug, Default)]
 struct InFlightUpdate {
-    /// The state that is on its way.
-    state: Option<ShardState>,
     /// The next batch.
     next: PendingUpdates,
     /// Whether the shard is to be removed after the last batch.
@@ -60,19 +57,19 @@ impl ShardNotifier {
         })
     }
 
-    /// The shard is held like this from now on.
-    pub(super) fn held(&mut self, shard: ShardIndex, state: ShardState) -> Option<NotifierAction> {
+    /// Queues a transition.
+    pub(super) fn transition(&mut self, shard: ShardIndex, transition: Transition) -> Option<NotifierAction> {
         self.enqueue(shard, |next| {
-            next.states.retain(|earlier| *earlier == ShardState::Receiving && state != *earlier);
-            next.states.push(state);
+            next.transitions.retain(|earlier| *earlier == Transition::Gained && transition != *earlier);
+            next.transitions.push(transition);
         })
     }
 
     /// Queues the removal of the shard.
     pub(super) fn removed(&mut self, shard: ShardIndex) -> Option<NotifierAction> {
         match self.shards.get_mut(&shard) {
-            Some(delivered) => {
-                delivered.is_leaving = true;
+            Some(in_flight) => {
+                in_flight.is_leaving = true;
                 None
             }
             None => Some(NotifierAction::Remove),
@@ -81,35 +78,28 @@ impl ShardNotifier {
 
     /// The shard has received the batch in flight.
     pub(super) fn delivered(&mut self, shard: ShardIndex) -> Option<NotifierAction> {
-        let delivered = self.shards.get_mut(&shard)?;
-        if delivered.next.ends.is_empty() && delivered.next.states.is_empty() {
-            let is_leaving = self.shards.remove(&shard).is_some_and(|delivered| delivered.is_leaving);
+        let in_flight = self.shards.get_mut(&shard)?;
+        if in_flight.next.ends.is_empty() && in_flight.next.transitions.is_empty() {
+            let is_leaving = self.shards.remove(&shard).is_some_and(|in_flight| in_flight.is_leaving);
             return is_leaving.then_some(NotifierAction::Remove);
         }
-        Some(delivered.take_batch())
-    }
-
-    /// How a shard is about to hear that it is held, if at all: what it says of itself until then is of the past.
-    pub(super) fn state(&self, shard: ShardIndex) -> Option<ShardState> {
-        self.shards
-            .get(&shard)
-            .and_then(|delivered| delivered.next.states.last().copied().or(delivered.state))
+        Some(in_flight.take_batch())
     }
 
     fn enqueue(
         &mut self,
         shard: ShardIndex,
-        enqueue: impl FnOnce(&mut PendingUpdates),
+        update: impl FnOnce(&mut PendingUpdates),
     ) -> Option<NotifierAction> {
         match self.shards.entry(shard) {
-            Entry::Occupied(mut delivered) => {
-                enqueue(&mut delivered.get_mut().next);
+            Entry::Occupied(mut in_flight) => {
+                update(&mut in_flight.get_mut().next);
                 None
             }
             Entry::Vacant(entry) => {
-                let delivered = entry.insert(InFlightUpdate::default());
-                enqueue(&mut delivered.next);
-                Some(delivered.take_batch())
+                let in_flight = entry.insert(InFlightUpdate::default());
+                update(&mut in_flight.next);
+                Some(in_flight.take_batch())
             }
         }
     }
@@ -117,7 +107,6 @@ impl ShardNotifier {
 
 impl InFlightUpdate {
     fn take_batch(&mut self) -> NotifierAction {
-        self.state = self.next.states.last().copied();
         NotifierAction::Deliver(std::mem::take(&mut self.next))
     }
 }
@@ -137,7 +126,9 @@ mod tests {
     use super::*;
     use crate::causality::Context;
     use crate::ids::ActorId;
-    use crate::shard::{Moment, PeerSide};
+    use crate::shard::{LossCount, Moment, PeerSide};
+
+    const CAUGHT_UP: Transition = Transition::CaughtUp(LossCount(1));
 
     fn shard() -> ShardIndex {
         ShardIndex::all().next().unwrap()
@@ -161,15 +152,18 @@ mod tests {
     #[test]
     fn updates_queue_behind_a_delivery_and_the_last_one_wins() {
         let mut notifier = ShardNotifier::default();
-        assert_eq!(delivered(notifier.held(shard(), ShardState::Receiving)).states, [ShardState::Receiving]);
-        assert!(notifier.held(shard(), ShardState::Recovering).is_none());
-        assert!(notifier.held(shard(), ShardState::Live).is_none());
-        assert_eq!(notifier.state(shard()), Some(ShardState::Live));
-        assert_eq!(delivered(notifier.delivered(shard())).states, [ShardState::Live]);
-        assert_eq!(notifier.state(shard()), Some(ShardState::Live));
+        assert_eq!(
+            delivered(notifier.transition(shard(), Transition::Gained)).transitions,
+            [Transition::Gained]
+        );
+        assert!(notifier.transition(shard(), Transition::CaughtUp(LossCount(0))).is_none());
+        assert!(notifier.transition(shard(), CAUGHT_UP).is_none());
+        assert_eq!(delivered(notifier.delivered(shard())).transitions, [CAUGHT_UP]);
         assert!(notifier.delivered(shard()).is_none());
-        assert_eq!(notifier.state(shard()), None);
-        assert_eq!(delivered(notifier.held(shard(), ShardState::Receiving)).states, [ShardState::Receiving]);
+        assert_eq!(
+            delivered(notifier.transition(shard(), Transition::Gained)).transitions,
+            [Transition::Gained]
+        );
     }
 
     /// Otherwise it would keep its actor id, which other replicas may have closed.
@@ -177,20 +171,20 @@ mod tests {
     fn a_busy_shard_still_learns_that_it_was_gained() {
         let mut notifier = ShardNotifier::default();
         delivered(notifier.round_ended(shard(), end(1, 3, true, 7)));
-        for state in [ShardState::Receiving, ShardState::Live, ShardState::Receiving, ShardState::Live] {
-            assert!(notifier.held(shard(), state).is_none());
+        for transition in [Transition::Gained, CAUGHT_UP, Transition::Gained, CAUGHT_UP] {
+            assert!(notifier.transition(shard(), transition).is_none());
         }
-        assert_eq!(delivered(notifier.delivered(shard())).states, [ShardState::Receiving, ShardState::Live]);
+        assert_eq!(delivered(notifier.delivered(shard())).transitions, [Transition::Gained, CAUGHT_UP]);
     }
 
     #[test]
     fn removal_waits_for_the_delivery_in_flight() {
         let mut notifier = ShardNotifier::default();
         assert!(matches!(notifier.removed(shard()), Some(NotifierAction::Remove)), "nothing is under way");
-        delivered(notifier.held(shard(), ShardState::Live));
+        delivered(notifier.transition(shard(), CAUGHT_UP));
         assert!(notifier.removed(shard()).is_none());
         assert!(matches!(notifier.delivered(shard()), Some(NotifierAction::Remove)));
-        delivered(notifier.held(shard(), ShardState::Receiving));
+        delivered(notifier.transition(shard(), Transition::Gained));
         assert!(notifier.delivered(shard()).is_none());
     }
 
@@ -202,9 +196,9 @@ mod tests {
             assert!(notifier.round_ended(shard(), end(1, committed, is_answer, seen)).is_none());
             assert!(notifier.round_ended(shard(), end(2, committed, true, seen)).is_none());
         }
-        assert!(notifier.held(shard(), ShardState::Live).is_none());
+        assert!(notifier.transition(shard(), CAUGHT_UP).is_none());
         let updates = delivered(notifier.delivered(shard()));
-        assert_eq!(updates.states, [ShardState::Live]);
+        assert_eq!(updates.transitions, [CAUGHT_UP]);
         let delivered = |peer: u8| {
             let end = &updates.ends[&NodeId([peer; 32])];
             let seen: Vec<u64> = end.clock.pairs().iter().map(|(actor, _)| actor.0).collect();

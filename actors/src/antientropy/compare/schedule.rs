@@ -2,7 +2,6 @@
 
 use super::limits::EntropyLimits;
 use super::progress::PeerProgress;
-use crate::antientropy::catch_up::TrackedShard;
 use crate::ids::{NodeId, ShardIndex};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -78,12 +77,7 @@ impl Schedule {
     }
 
     /// Adds and removes pairs to match the layout.
-    pub(super) fn layout_changed(&mut self, shards: &BTreeMap<ShardIndex, TrackedShard>) {
-        let pairs: BTreeSet<Pair> = shards
-            .iter()
-            .filter(|(_, held)| held.catch_up.is_served())
-            .flat_map(|(shard, held)| held.peers.iter().map(|peer| Pair { shard: *shard, peer: *peer }))
-            .collect();
+    pub(super) fn set_pairs(&mut self, pairs: BTreeSet<Pair>) {
         self.comparisons.retain(|pair, _| pairs.contains(pair));
         for pair in pairs {
             self.comparisons.entry(pair).or_default();

@@ -3,15 +3,14 @@
 use super::core::rows_of;
 use crate::ids::ShardIndex;
 use crate::limits::ENTROPY_RETRY_MS;
-use crate::shard::{Removal, Shards};
-use crate::store::ShardState;
+use crate::shard::{Removal, Shards, Transition};
 use std::time::Duration;
 
 /// Removes every row of a shard, in batches, and its clock last.
 pub(crate) async fn remove(shards: Shards, shard: ShardIndex) {
     let retry = Duration::from_millis(ENTROPY_RETRY_MS);
     // The shard has stopped. The removal resumes after the next start.
-    if shards.set_state(shard, ShardState::Dropping).await.is_err() {
+    if shards.transition(shard, Transition::Dropped).await.is_err() {
         return std::future::pending().await;
     }
     // An empty removal waits for all staged writes to commit. Otherwise the scan would miss their rows.

@@ -4,10 +4,10 @@ use crate::antientropy::{LocalReplica, Span, StoredReplica, StoredShards};
 use crate::causality::{Context, Dot, Item, Value};
 use crate::ids::{ActorId, BucketId, ItemKey, Partition, PartitionKey, ShardIndex, SortKey};
 use crate::mutation::{Mutation, turn_on};
-use crate::shard::{Moment, View};
+use crate::shard::{LossCount, Moment, ReplicaStatus, View};
 use crate::store::memory::MemoryStore;
 use crate::store::segments::Segment;
-use crate::store::{Epoch, Position, Store, StoreError, StoreSnapshot, Write};
+use crate::store::{Epoch, Position, ShardState, Store, StoreError, StoreSnapshot, Write};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
@@ -35,8 +35,9 @@ impl<'s> StoredShards for TestShards<'s> {
         !self.is_clockless
     }
 
-    fn is_clockless(&self, _: ShardIndex) -> bool {
-        self.is_clockless
+    fn status(&self, _: ShardIndex) -> ReplicaStatus {
+        let state = if self.is_clockless { ShardState::Clockless } else { ShardState::Live };
+        ReplicaStatus { state, losses: LossCount(0) }
     }
 
     fn under_way(&self, _: ShardIndex) -> BTreeSet<ActorId> {

@@ -4,8 +4,8 @@ use super::replica::{Disk, Row, TestReplica, shard};
 use super::world::{DELAY_MS, World, id};
 use crate::antientropy::{EntropyCore, Event, ShardTask};
 use crate::causality::Context;
-use crate::shard::may_collect;
-use crate::store::Position;
+use crate::shard::{Completeness, Transition, may_collect};
+use crate::store::{Position, ShardState};
 
 impl World {
     /// Crashes a node and restarts it after `down_ms`. `disk`, if given, replaces its disk.
@@ -15,27 +15,23 @@ impl World {
         let (actor, is_rollback) = (self.next_actor, disk.is_some());
         let own = &mut self.nodes[node];
         let disk = disk.unwrap_or_else(|| own.replica.disk.clone());
+        let state = own.replica.completeness.status().state;
         own.replica = TestReplica::open(disk, actor);
+        own.replica.completeness = Completeness::new(state);
         own.boot += 1;
         own.merges.clear();
         own.acks.clear();
         own.incarnation += u64::from(is_rollback);
         own.is_being_removed = false;
-        let held = match own.held {
-            ShardTask::Maintain(_) => ShardTask::Maintain(0),
-            ShardTask::Receive => ShardTask::Receive,
-            ShardTask::Recover(_) => ShardTask::Recover(0),
-            ShardTask::NotHeld | ShardTask::Remove => own.held,
-        };
-        let is_held = held != ShardTask::NotHeld;
-        let held = is_held.then_some((shard(), held));
-        let is_amnesiac = matches!(held, Some((_, ShardTask::Recover(_))));
-        own.core = EntropyCore::new(id(node), own.boot, self.limits, held);
+        let status = own.replica.completeness.status();
+        let stored = (own.core.task(shard()) != ShardTask::NotHeld).then_some((shard(), status));
+        own.core = EntropyCore::new(id(node), own.boot, self.limits, stored);
         own.down_until_ms = if down_ms == 0 { 0 } else { self.now_ms + down_ms };
         let view = self.view(node);
         self.step(node, Event::Layout(view));
-        if is_rollback || is_amnesiac {
-            self.step(node, Event::LostMemory([shard()].into()));
+        if is_rollback || status.is_recovering() {
+            self.nodes[node].replica.completeness.apply(Transition::DataLost);
+            self.step(node, Event::StatusChanged);
             for peer in self.members() {
                 self.step(node, Event::Voided { peer: id(peer) });
             }
@@ -58,14 +54,14 @@ impl World {
             let own = &mut self.nodes[node];
             own.replica = TestReplica::new(self.next_actor);
             (own.is_being_removed, own.image) = (false, None);
-            own.held = ShardTask::NotHeld;
+            own.replica.completeness.removed();
             self.step(node, Event::Removed(shard()));
         }
     }
 
     /// Collects the eligible tombstones, and tracks the actors that only items name.
     pub(super) fn forget(&mut self, node: usize) {
-        if self.nodes[node].held == ShardTask::Remove {
+        if self.status(node).state == ShardState::Dropping {
             return;
         }
         let upto = Position(self.now_ms.saturating_sub(DELAY_MS));
@@ -77,7 +73,7 @@ impl World {
     /// Takes a disk image, which may be restored later.
     pub(super) fn take_image(&mut self, node: usize) {
         let own = &mut self.nodes[node];
-        if own.image.is_none() && own.held != ShardTask::Remove {
+        if own.image.is_none() && own.replica.completeness.status().state != ShardState::Dropping {
             own.image = Some(own.replica.disk.clone());
             self.log(&format!("image of node {node}"));
         }

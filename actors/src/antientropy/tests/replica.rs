@@ -4,10 +4,10 @@ use crate::antientropy::{FetchedStates, LocalReplica, ShardSummary, Span};
 use crate::causality::{Context, Dot, Item, Value};
 use crate::ids::{ActorId, BucketId, ItemKey, Partition, PartitionKey, ShardIndex, SortKey};
 use crate::limits::SHARD_SEGMENTS;
-use crate::shard::{ItemState, RoundEnd, ShardClock, States};
-use crate::store::StoreError;
+use crate::shard::{Completeness, ItemState, ReplicaStatus, RoundEnd, ShardClock, States};
 use crate::store::digest::item_digest;
 use crate::store::segments::Segment;
+use crate::store::{ShardState, StoreError};
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;
 
@@ -38,6 +38,7 @@ pub(super) enum Change {
 pub(super) struct TestReplica {
     pub(super) disk: Disk,
     pub(super) clock: ShardClock,
+    pub(super) completeness: Completeness,
     pub(super) pending: VecDeque<(u64, Change)>,
     /// The newest uncommitted state of each item.
     overlay: BTreeMap<ItemKey, Item<'static>>,
@@ -76,6 +77,7 @@ impl TestReplica {
         TestReplica {
             disk,
             clock,
+            completeness: Completeness::new(ShardState::Live),
             pending: VecDeque::new(),
             overlay: BTreeMap::new(),
             minted: 0,
@@ -212,6 +214,10 @@ fn encoded(partition: &Partition, key: &ItemKey, item: &Item<'_>) -> ItemState {
 }
 
 impl LocalReplica for TestReplica {
+    fn status(&self, _: ShardIndex) -> ReplicaStatus {
+        self.completeness.status()
+    }
+
     fn summary(&self, _: ShardIndex) -> Result<ShardSummary, StoreError> {
         let digest = self.disk.rows.iter().fold(0, |sum, (key, row)| sum ^ digest(key, &row.item));
         let empty = Item::empty();
@@ -227,7 +233,7 @@ impl LocalReplica for TestReplica {
             actor: self.actor(),
             committed: self.clock.committed(),
             learned: self.clock.moment(),
-            may_vote: true,
+            may_vote: self.completeness.status().may_vote(),
             digest,
             under_way,
         })

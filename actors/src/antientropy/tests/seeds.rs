@@ -163,7 +163,7 @@ impl Run {
         let first = self.world.nodes[members[0]].replica.live();
         for node in &members {
             let replica = &self.world.nodes[*node].replica;
-            if !self.world.nodes[*node].core.is_complete(shard()) {
+            if !self.world.status(*node).may_vote() {
                 return Err(format!("node {node} does not become complete"));
             }
             if replica.live() != first {
@@ -220,7 +220,7 @@ fn the_same_seed_gives_the_same_run() {
 const RARE: [(Mutation, u64); 3] = [
     (Mutation::ClockRaisedToTheEndOfTheRound, 268),
     (Mutation::UnknownTombstoneDropped, 292),
-    (Mutation::RecoveringReplicaCounted, 32),
+    (Mutation::RecoveringReplicaVotes, 32),
 ];
 
 #[test]

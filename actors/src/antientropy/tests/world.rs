@@ -3,12 +3,13 @@
 use super::replica::{Disk, TestReplica, shard};
 use crate::antientropy::{
     AskId, Effect, EntropyCore, EntropyLimits, EntropyRequest, EntropyResponse, EntropyView, Event, MergeId,
-    MergeOutcome, Rate, RequestId, ResponseLimits, ShardTask, ShardView,
+    MergeOutcome, Rate, RequestId, ResponseLimits, ShardView,
 };
 use crate::causality::Context;
 use crate::ids::NodeId;
 use crate::limits::ENTROPY_TICK_MS;
-use crate::shard::{ItemState, States};
+use crate::shard::{ItemState, ReplicaStatus, States};
+use crate::store::ShardState;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,7 +38,6 @@ pub(super) fn id(node: usize) -> NodeId {
 pub(super) struct Node {
     pub(super) core: EntropyCore,
     pub(super) replica: TestReplica,
-    pub(super) held: ShardTask,
     pub(super) boot: u64,
     /// Incremented at each data loss, which voids earlier acks.
     pub(super) incarnation: u64,
@@ -114,7 +114,6 @@ impl World {
             world.nodes.push(Node {
                 core: EntropyCore::new(id(node), 0, limits, []),
                 replica: TestReplica::new(world.next_actor),
-                held: ShardTask::NotHeld,
                 boot: 0,
                 incarnation: 0,
                 image: None,
@@ -153,22 +152,25 @@ impl World {
         self.nodes[node].down_until_ms <= self.now_ms
     }
 
+    pub(super) fn status(&self, node: usize) -> ReplicaStatus {
+        self.nodes[node].replica.completeness.status()
+    }
+
     /// Whether a node's copy counts in read quorums.
     pub(super) fn counts(&self, node: usize) -> bool {
-        self.is_up(node) && self.nodes[node].core.is_complete(shard())
+        self.is_up(node) && self.members().contains(&node) && self.status(node).may_vote()
     }
 
     pub(super) fn is_any_recovering(&self) -> bool {
-        self.nodes.iter().any(|node| matches!(node.core.task(shard()), ShardTask::Recover(_)))
+        (0..self.nodes.len()).any(|node| self.status(node).is_recovering())
     }
 
     pub(super) fn is_receiving(&self, node: usize) -> bool {
-        matches!(self.nodes[node].held, ShardTask::Receive)
+        self.status(node).state == ShardState::Receiving
     }
 
     pub(super) fn accepts(&self, node: usize) -> bool {
-        let held = self.nodes[node].held;
-        self.is_up(node) && held != ShardTask::Remove && self.members().contains(&node)
+        self.is_up(node) && self.status(node).state != ShardState::Dropping && self.members().contains(&node)
     }
 
     /// Sends the live versions to every node.
@@ -229,9 +231,9 @@ impl World {
                 self.nodes[node].merges.push((batch, merge));
             }
             Effect::RoundStored { end, .. } => self.nodes[node].replica.round_is_stored(&end),
-            Effect::Hold { held, .. } => {
-                self.history.push(format!("{} node {node} holds the shard as {held:?}", self.now_ms));
-                self.nodes[node].held = held;
+            Effect::Transition { transition, .. } => {
+                self.history.push(format!("{} node {node}: {transition:?}", self.now_ms));
+                self.nodes[node].replica.completeness.apply(transition);
             }
             Effect::Remove { .. } => self.nodes[node].is_being_removed = true,
         }

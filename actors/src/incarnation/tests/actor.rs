@@ -10,15 +10,17 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
+use tokio::sync::Notify;
 
 const A: NodeId = NodeId([1; 32]);
 const B: NodeId = NodeId([2; 32]);
 
-/// Shards that recover at once.
+/// Shards that recover when the test lets them.
 #[derive(Default)]
 struct Shards {
     voiding: AtomicUsize,
     lost: AtomicUsize,
+    recovered: Arc<Notify>,
 }
 
 impl LocalShards for Shards {
@@ -29,15 +31,12 @@ impl LocalShards for Shards {
 
     fn recover(&self) -> BoxFuture<'static, ()> {
         self.lost.fetch_add(1, Ordering::SeqCst);
-        Box::pin(std::future::ready(()))
+        let recovered = Arc::clone(&self.recovered);
+        Box::pin(async move { recovered.notified().await })
     }
 
     fn accept_loss(&self) -> BoxFuture<'static, ()> {
         Box::pin(std::future::ready(()))
-    }
-
-    fn is_complete(&self) -> bool {
-        true
     }
 }
 
@@ -95,7 +94,7 @@ async fn until(node: &Node, holds: impl Fn(DataState) -> bool) {
 }
 
 #[actix::test]
-async fn an_older_image_of_a_running_node_is_noticed_and_is_whole_once_it_was_compared() {
+async fn an_older_image_of_a_running_node_is_detected_and_recovers() {
     let (a_home, b_home) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let network = MemoryNetwork::new();
     let a = start(&network, a_home.path(), A, 1, 5).await;
@@ -109,10 +108,11 @@ async fn an_older_image_of_a_running_node_is_noticed_and_is_whole_once_it_was_co
     tokio::time::sleep(Duration::from_millis(2500)).await;
     network.stop(B);
     drop(b);
-    let told = a.shards.voiding.load(Ordering::SeqCst);
+    let voided = a.shards.voiding.load(Ordering::SeqCst);
     let b = start(&network, b_home.path(), B, 2, 7).await;
     until(&b, |data_state| data_state == DataState::Lost(DataLoss::RolledBack { heard: 9, mine: 7 })).await;
-    assert!(a.shards.voiding.load(Ordering::SeqCst) > told, "shards of A knew before B was answered");
+    assert!(a.shards.voiding.load(Ordering::SeqCst) > voided, "shards of A knew before B was answered");
+    b.shards.recovered.notify_one();
     until(&b, |data_state| data_state == DataState::Intact).await;
     assert_eq!(b.shards.lost.load(Ordering::SeqCst), 1);
     assert_ne!(b.incarnation.status().incarnation, incarnation);

@@ -363,7 +363,7 @@ fn what_a_distrusted_clock_covered_is_not_dead_because_it_is_missing() {
     assert!(replica.row("k").is_empty(), "whatever is missing was overwritten");
     let actor = replica.core.clock().actor();
     replica.step(Event::Distrusted);
-    assert!(!replica.core.may_vote());
+    assert!(!replica.core.status().may_vote());
     assert_ne!(replica.core.clock().actor(), actor);
     replica.merge(&shown);
     replica.commit();

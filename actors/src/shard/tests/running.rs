@@ -102,8 +102,8 @@ fn a_shard_whose_row_is_damaged_starts_without_a_vote() {
     assert!(matches!(store.snapshot().unwrap().shard_meta(damaged), Err(StoreError::Corrupt { .. })));
     System::new().block_on(async {
         let (shards, _batches) = start_over(store, ShardLimits::default());
-        assert!(shards.is_recovering(damaged) && !shards.may_vote(damaged));
-        assert!(!shards.is_recovering(intact) && shards.may_vote(intact));
+        assert!(shards.status(damaged).is_recovering() && !shards.may_vote(damaged));
+        assert!(!shards.status(intact).is_recovering() && shards.may_vote(intact));
     });
 }
 
@@ -235,7 +235,7 @@ fn a_shard_with_missing_rows_is_used_only_after_the_loss_is_recorded() {
         let mut answered = enqueue(&shards, write_to("p", "hidden", b"new"));
         let Persist { batch, permit, done, writes, .. } = batches.recv().await.unwrap();
         assert!(matches!(&writes[..], [Write::Recount { .. }, Write::PutShardMeta { .. }]), "{writes:?}");
-        assert!(shards.is_recovering(shard) && shards.view(shard).is_err());
+        assert!(shards.status(shard).is_recovering() && shards.view(shard).is_err());
         shards.store(shard).commit(&mut writes.iter()).unwrap();
         done.persisted(Persisted { batch, outcome: Ok(()), permit });
         let Persist { batch, permit, done, writes, .. } = batches.recv().await.unwrap();
@@ -257,6 +257,6 @@ fn a_shard_without_other_replicas_gets_no_row_check() {
         let _answered = enqueue(&shards, write_to("p", "hidden", b"new"));
         let Persist { writes, .. } = batches.recv().await.unwrap();
         assert!(matches!(&writes[..], [Write::PutItem { .. }, ..]), "{writes:?}");
-        assert!(!shards.is_recovering(shard));
+        assert!(!shards.status(shard).is_recovering());
     });
 }

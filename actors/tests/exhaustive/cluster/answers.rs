@@ -31,10 +31,11 @@ impl Cluster {
                 // As anti-entropy decides it while the layout stays.
                 let others = self.copies() - 1;
                 let replica = &mut self.replicas[at];
-                if replica.core.is_recovering() && is_complete {
+                if replica.core.status().is_recovering() && is_complete {
                     replica.compared.insert(other);
                     if replica.compared.len() == others {
-                        self.learns(at, Event::SetState(ShardState::Live));
+                        let caught_up = Transition::CaughtUp(replica.core.status().losses);
+                        self.learns(at, Event::Transition(caught_up));
                     }
                 }
             }

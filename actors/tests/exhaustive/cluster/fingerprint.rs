@@ -87,7 +87,7 @@ impl Replica {
             }
         }
         format!("{:?}", core.clock()).hash(&mut hasher);
-        (core.may_vote(), compared).hash(&mut hasher);
+        (core.status().may_vote(), compared).hash(&mut hasher);
         asked.values().collect::<Vec<_>>().hash(&mut hasher);
         hasher.finish()
     }

@@ -19,8 +19,7 @@ use troupe_actors::antientropy::{
     Event, MergeId, Rate, RequestId, ResponseLimits, ShardTask, StoredReplica,
 };
 use troupe_actors::ids::{NodeId, ShardIndex};
-use troupe_actors::shard::{self, PeerSide, RoundEnd, States};
-use troupe_actors::store::ShardState;
+use troupe_actors::shard::{self, PeerSide, ReplicaStatus, RoundEnd, States, Transition};
 
 /// Sides of one replica that are remembered for the end of their rounds.
 const SIDES_MAX: usize = 64;
@@ -41,8 +40,6 @@ pub(crate) struct Entropy {
     /// How other replicas began rounds: by their questions, and by their answers.
     sides: BTreeMap<(usize, usize, Way), Vec<Shown>>,
     moments: Moments,
-    /// Shards that are about to hear how complete they are, each with what it hears last.
-    wanted: BTreeMap<usize, ShardState>,
 }
 
 /// How a replica began a round, and what it knew.
@@ -65,7 +62,7 @@ pub(crate) struct Sender {
 pub(crate) enum Told {
     Merge { merge: MergeId, states: States, known: Vec<(ItemIndex, History)> },
     RoundStored { end: RoundEnd, known: Box<Known> },
-    Hold(ShardState),
+    Transition(Transition),
     Remove,
 }
 
@@ -90,7 +87,7 @@ impl Entropy {
         node: NodeId,
         boot: u64,
         limits: EntropyLimits,
-        held: Vec<(ShardIndex, ShardTask)>,
+        held: Vec<(ShardIndex, ReplicaStatus)>,
     ) -> Entropy {
         Entropy {
             core: EntropyCore::new(node, boot, limits, held),
@@ -101,8 +98,15 @@ impl Entropy {
             requests_made: 0,
             sides: BTreeMap::new(),
             moments: Moments::default(),
-            wanted: BTreeMap::new(),
         }
+    }
+
+    fn recovering(&self) -> BTreeSet<ShardIndex> {
+        SHARDS
+            .iter()
+            .copied()
+            .filter(|shard| matches!(self.core.task(*shard), ShardTask::Recover(_)))
+            .collect()
     }
 
     /// Remembers what the other replica knew when it began a round.
@@ -176,6 +180,7 @@ impl Cluster {
             (0..self.machines.len()).filter(|other| *other != node && self.is_linked(node, *other)).collect();
         let Some(process) = &mut self.machines[node].process else { return Ok(()) };
         process.entropy.tick_is_planned = false;
+        let recovering = process.entropy.recovering();
         if process.entropy.view != view {
             process.entropy.view = view.clone();
             self.entropy_steps(node, Event::Layout(view), None, None)?;
@@ -186,9 +191,7 @@ impl Cluster {
             let event = Event::Link { peer: self.node_id(*other), is_up: links.contains(other) };
             self.entropy_steps(node, event, None, None)?;
         }
-        for event in self.memory_of(node) {
-            self.entropy_steps(node, event, None, None)?;
-        }
+        self.follow_shards(node, &recovering)?;
         self.entropy_steps(node, Event::Tick, None, None)?;
         // In calm this has its own time: who forgets before the last round is not equal to the others before the next one.
         if self.random.percent(10) && self.shape.has(Part::Forgetting) && !self.is_settling() {
@@ -198,15 +201,16 @@ impl Cluster {
         Ok(())
     }
 
-    fn memory_of(&self, node: usize) -> Vec<Event> {
-        let machine = &self.machines[node];
-        let Some(process) = &machine.process else { return Vec::new() };
-        let is_amnesiac = |shard| match process.entropy.wanted.get(&number_of(shard)) {
-            Some(state) => *state == ShardState::Recovering,
-            None => process.shards[number_of(shard)].is_recovering(),
-        };
-        let is_held = |shard| SHARDS.contains(&shard) && is_amnesiac(shard);
-        process.entropy.core.look_at_memory(is_held, process.memory.answered())
+    /// Delivers the shards' notifications, as late as this tick. `recovering` are the recoveries from before the tick.
+    fn follow_shards(&mut self, node: usize, recovering: &BTreeSet<ShardIndex>) -> Result<(), Violation> {
+        self.entropy_steps(node, Event::StatusChanged, None, None)?;
+        let Some(process) = &self.machines[node].process else { return Ok(()) };
+        let voided: Vec<NodeId> = process.memory.answered().collect();
+        // A node may report the same loss again while a shard recovers. Here it always does.
+        for shard in &process.entropy.recovering() - recovering {
+            self.tell_shard(node, shard, Told::Transition(Transition::DataLost));
+        }
+        voided.into_iter().try_for_each(|peer| self.entropy_steps(node, Event::Voided { peer }, None, None))
     }
 
     /// Another replica asks.
@@ -321,14 +325,9 @@ impl Cluster {
                     })?;
                     self.tell_shard(node, shard, Told::RoundStored { end, known });
                 }
-                Effect::Hold { shard, held } => {
-                    self.trace.explain(|| format!("node {node}: shard {shard} is {held:?}"));
-                    if let Some(state) = held.row() {
-                        if let Some(process) = &mut self.machines[node].process {
-                            process.entropy.wanted.insert(number_of(shard), state);
-                        }
-                        self.tell_shard(node, shard, Told::Hold(state));
-                    }
+                Effect::Transition { shard, transition } => {
+                    self.trace.explain(|| format!("node {node}, shard {shard}: {transition:?}"));
+                    self.tell_shard(node, shard, Told::Transition(transition));
                 }
                 Effect::Remove { shard } => self.tell_shard(node, shard, Told::Remove),
             }

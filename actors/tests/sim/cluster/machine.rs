@@ -26,7 +26,7 @@ use crate::oracle::WriteId;
 use crate::random::Random;
 use crate::world::RequestNumber;
 use std::collections::BTreeMap;
-use troupe_actors::antientropy::{self, ShardTask};
+use troupe_actors::antientropy;
 use troupe_actors::causality::Context;
 use troupe_actors::clock::WallMs;
 use troupe_actors::ids::NodeId;
@@ -171,7 +171,7 @@ impl Machine {
 
     /// Whether it waits for others as if it had lost something. A disk that was put back as it had been does that, too.
     pub(super) fn is_in_doubt(&self) -> bool {
-        let waits = |process: &Process| process.shards.iter().any(ShardCore::is_recovering);
+        let waits = |process: &Process| process.shards.iter().any(|shard| shard.status().is_recovering());
         self.ended_in_doubt || self.process.as_ref().is_some_and(waits)
     }
 
@@ -196,18 +196,12 @@ impl Cluster {
                 invariant: "what a shard left behind can be read",
                 what: error.to_string(),
             })?;
-            held.extend(meta.iter().map(|meta| (*shard, ShardTask::of_row(meta.state))));
+            let has_row = meta.is_some();
             let epoch = machine.disk.store.epoch();
             let seed = self.random.seed();
-            shards.push(ShardCore::open(
-                *shard,
-                machine.id,
-                meta,
-                epoch,
-                SHARD_LIMITS,
-                Fence::first(0),
-                seed,
-            ));
+            let core = ShardCore::open(*shard, machine.id, meta, epoch, SHARD_LIMITS, Fence::first(0), seed);
+            held.extend(has_row.then(|| (*shard, core.status())));
+            shards.push(core);
         }
         let (store, fresh_id) = (machine.disk.environment(), self.random.next());
         let memory = Memory::open(&mut machine.disk.memory, store, machine.life, fresh_id);

@@ -74,7 +74,8 @@ impl Cluster {
     /// Whether what a node shows of a shard counts towards a quorum.
     pub(super) fn may_vote(&self, node: usize, shard: usize) -> bool {
         let process = self.machines[node].process.as_ref();
-        self.is_let_vote(node, shard) && process.is_some_and(|process| process.shards[shard].may_vote())
+        self.is_let_vote(node, shard)
+            && process.is_some_and(|process| process.shards[shard].status().may_vote())
     }
 
     /// Whether the node's memory lets a shard vote. Of one that nobody else has, nobody could say what is missing.
@@ -109,7 +110,8 @@ impl Cluster {
         let Some(process) = &mut self.machines[node].process else { return Ok(()) };
         let memory = &mut process.memory;
         memory.stores = vec![environment];
-        let is_complete = memory.is_comparing && !process.shards.iter().any(shard::ShardCore::is_recovering);
+        let is_complete =
+            memory.is_comparing && !process.shards.iter().any(|shard| shard.status().is_recovering());
         memory.is_comparing &= !is_complete;
         if memory.replicas != replicas {
             memory.replicas.clone_from(&replicas);
@@ -199,17 +201,17 @@ impl Cluster {
             }
             Later::StopWaiting => (0..SHARDS.len()).try_for_each(|shard| {
                 let process = self.machines[node].process.as_ref();
-                if process.is_some_and(|process| process.shards[shard].is_recovering()) {
-                    let live = shard::Event::SetState(ShardState::Live);
-                    self.shard_steps(node, shard, live, Vec::new())?;
+                if process.is_some_and(|process| process.shards[shard].status().is_recovering()) {
+                    let accepted = shard::Event::Transition(shard::Transition::LossAccepted);
+                    self.shard_steps(node, shard, accepted, Vec::new())?;
                 }
                 self.stores_row(node, shard)
             }),
             Later::Lost => {
                 for shard in 0..SHARDS.len() {
                     if self.is_holder(node, shard) && !self.is_sole_replica(node, shard) {
-                        let amnesiac = shard::Event::SetState(ShardState::Recovering);
-                        self.shard_steps(node, shard, amnesiac, Vec::new())?;
+                        let lost = shard::Event::Transition(shard::Transition::DataLost);
+                        self.shard_steps(node, shard, lost, Vec::new())?;
                         self.stores_row(node, shard)?;
                     }
                 }

@@ -7,8 +7,7 @@ use crate::cluster::world::Cluster;
 use crate::invariants::Violation;
 use crate::keyspace::{ItemIndex, SHARDS};
 use troupe_actors::antientropy::ShardTask;
-use troupe_actors::shard::{self, Removal};
-use troupe_actors::store::ShardState;
+use troupe_actors::shard::{self, Removal, Transition};
 
 impl Cluster {
     /// A shard is told something by anti-entropy.
@@ -46,16 +45,11 @@ impl Cluster {
                     self.machines[node].disk.held.never_heard_of(at, &unclaimed);
                 }
             }
-            Told::Hold(state) => {
-                if let Some(process) = &mut self.machines[node].process
-                    && process.entropy.wanted.get(&shard) == Some(&state)
-                {
-                    process.entropy.wanted.remove(&shard);
-                }
-                self.shard_steps(node, shard, shard::Event::SetState(state), Vec::new())?;
+            Told::Transition(transition) => {
+                self.shard_steps(node, shard, shard::Event::Transition(transition), Vec::new())?;
             }
             Told::Remove => {
-                let dropping = shard::Event::SetState(ShardState::Dropping);
+                let dropping = shard::Event::Transition(Transition::Dropped);
                 self.note("node {} removes shard {}", &[node as u64, shard as u64]);
                 self.shard_steps(node, shard, dropping, Vec::new())?;
                 self.removes_rows(node, shard, Removal::Dropped, &[])?;
