@@ -49,7 +49,7 @@ mod world;
 use coverage::Coverage;
 use effort::tried;
 use minimise::minimise;
-use mutations::{OF_A_CLUSTER, RARE_IN_A_CLUSTER, RARE_IN_A_NODE, breaks, shape_of_rare};
+use mutations::{OF_A_CLUSTER, RARE_IN_A_CLUSTER, RARE_IN_A_NODE, SLOW_IN_A_CLUSTER, breaks, shape_of_rare};
 use shape::Shape;
 use simulation::{CLUSTER, NODE, Simulation};
 use std::collections::{BTreeMap, BTreeSet};
@@ -214,12 +214,13 @@ fn every_mutation_is_caught() {
         NODE,
         &of_a_node.filter(|(_, broken)| !broken.is_empty()).collect::<Vec<_>>(),
         RARE_IN_A_NODE,
+        &[],
     );
 }
 
 #[test]
 fn every_mutation_of_replicas_is_caught() {
-    check_all_caught(CLUSTER, OF_A_CLUSTER, RARE_IN_A_CLUSTER);
+    check_all_caught(CLUSTER, OF_A_CLUSTER, RARE_IN_A_CLUSTER, SLOW_IN_A_CLUSTER);
 }
 
 /// A mutation, and the invariants of which one breaks.
@@ -227,7 +228,12 @@ pub(crate) type Caught = (Mutation, &'static [&'static str]);
 
 /// `rare` says where the search for some of them begins. An unoptimised build leaves them out: whenever the simulator changes, another
 /// seed finds them.
-fn check_all_caught(simulation: Simulation, mutations: &[Caught], rare: &[(Mutation, u64)]) {
+fn check_all_caught(
+    simulation: Simulation,
+    mutations: &[Caught],
+    rare: &[(Mutation, u64)],
+    slow: &[(Mutation, u64)],
+) {
     let is_rare = |(mutation, _): &&Caught| rare.iter().any(|(rare, _)| rare == mutation);
     let mutations: Vec<Caught> =
         mutations.iter().filter(|caught| tried(true, !is_rare(caught))).copied().collect();
@@ -235,8 +241,9 @@ fn check_all_caught(simulation: Simulation, mutations: &[Caught], rare: &[(Mutat
     // Which mistake the cores make is a matter of each thread.
     let missed: Vec<String> = std::thread::scope(|scope| {
         let search = |caught: Caught| {
-            let first = rare.iter().find(|(rare, _)| *rare == caught.0).map(|(_, seed)| *seed);
-            let shape = if first.is_some() { shape_of_rare(caught.0) } else { Shape::whole() };
+            let first =
+                rare.iter().chain(slow).find(|(mutation, _)| *mutation == caught.0).map(|(_, seed)| *seed);
+            let shape = if is_rare(&&caught) { shape_of_rare(caught.0) } else { Shape::whole() };
             scope.spawn(move || catch(simulation, caught, first.unwrap_or(0), seeds_max, &shape))
         };
         let searches: Vec<_> = mutations.iter().map(|mutation| search(*mutation)).collect();

@@ -129,6 +129,15 @@ pub(crate) const RARE_IN_A_CLUSTER: &[(Mutation, u64)] = &[
     (Mutation::UnknownTombstoneDropped, 419),
 ];
 
+/// Mutations that take dozens of runs of a cluster to catch, each with a seed that catches it. Unlike the rare ones, they are part of a
+/// short test run: if the seed moves, the next one is near.
+pub(crate) const SLOW_IN_A_CLUSTER: &[(Mutation, u64)] = &[
+    (Mutation::MissingRowsVouchedFor, 85),
+    (Mutation::OwnClockLeftOutOfMerges, 16),
+    (Mutation::RepairedOnAReadQuorum, 52),
+    (Mutation::TokenOfAnotherItemAccepted, 10),
+];
+
 /// The shape of the runs that the seed of a rare mistake belongs to.
 pub(crate) fn shape_of_rare(mutation: Mutation) -> Shape {
     let needs_factors = mutation == Mutation::FewerReplicasReadWithoutComparing;
