@@ -39,6 +39,32 @@ situations! {
         DiskFailsInBackground,
         /// A restore takes back writes while a follower holds a seen marker from before it.
         MarkerFromBeforeRestore,
+        /// A write names a dot of this actor that the shard never minted, so the actor is retired.
+        OwnUnknownDotInToken,
+        /// A shard mints a dot while the wall clock is behind its newest dot by more than a watermark step.
+        DotMintedBehindWallClock,
+        /// A shard has used more actor ids than it remembers, and drops the oldest.
+        OldestActorDropped,
+        /// A seen marker is older than the list of recent changes, so the range is scanned.
+        MarkerOlderThanRecentChanges,
+        /// The lane refuses a batch because it builds on a refused batch.
+        BatchRefusedByFence,
+        /// The lane lets a growing group through to find out whether a full disk has space again.
+        FullDiskProbedAgain,
+        /// A group is too large for the journal, and is committed directly to the tree.
+        GroupBypassesJournal,
+        /// A commit finds the journal full and runs a checkpoint first.
+        CommitForcesCheckpoint,
+        /// A checkpoint replaces the tables while a reader takes a snapshot.
+        SnapshotRacesCheckpoint,
+        /// Recovery finds an intact journal record behind a torn one, and discards it.
+        RecordBehindTornTail,
+        /// A seen marker is refused because tombstones that it has not seen were collected.
+        MarkerExpires,
+        /// A commit is signalled while a poll is reading.
+        SignalDuringPollRead,
+        /// The disk refuses a change of the control plane.
+        ControlChangeNotStored,
     }
     cluster {
         /// A node restarts on an older copy of its disk.
@@ -63,6 +89,44 @@ situations! {
         ReadsMoveUnderWaitingPoll,
         /// An operator withdraws a layout version whose new nodes have died.
         WithdrawalWithDeadNodes,
+        /// A merge leaves nothing of an item, because another replica collected its tombstone first.
+        MergeRemovesLastSibling,
+        /// An ended actor is closed after rounds with every other replica.
+        ActorClosedByRounds,
+        /// A round does not count towards closing an actor, because values of that actor were in flight.
+        ActorKeptOpenByWritesInFlight,
+        /// A read repair fails or is slow, and another replica is repaired instead.
+        ReadRepairUsesAnotherReplica,
+        /// A read fails because its repair reached too few replicas.
+        ReadFailsAfterRepair,
+        /// A read with an even number of replicas is answered although fewer than a write quorum hold the state.
+        ReadAnsweredBelowWriteQuorum,
+        /// The pages of two replicas end at different keys, so the merged page is cut at the earlier key.
+        ReplicaPagesEndAtDifferentKeys,
+        /// The other replica declines or changes its actor id in the middle of a round.
+        PeerChangesActorDuringRound,
+        /// A difference between two replicas is gone when a round checks it again.
+        DifferenceGoneAtRecheck,
+        /// A node restarts before its peers have confirmed that it lost nothing.
+        RestartBeforeLossIsDecided,
+        /// An acceptor refuses a ballot because it promised a higher one.
+        ProposerOutbid,
+        /// A proposer finds a decree that may have been chosen, and proposes it instead of its own.
+        ProposerAdoptsEarlierDecree,
+        /// A node that its peers declared down rejoins under a new identity.
+        MemberRenewsIdentity,
+        /// A merge changes nothing, but must wait for an earlier batch of the same item.
+        MergeAwaitsEarlierBatch,
+        /// A replica restarts while a write waits for its quorum, so its answer does not count.
+        PeerRestartsDuringWrite,
+        /// A replica with a full disk refuses what a round pushes, so the round becomes one-sided.
+        PushRefusedByFullReplica,
+        /// A peer remembers a later commit of this node than its disk holds.
+        PeerRevealsRollback,
+        /// An acceptor that lost its disk votes again, after asking the other voters.
+        AcceptorRecallsPromises,
+        /// Two layout versions retire in one step.
+        TwoVersionsRetireAtOnce,
     }
 }
 

@@ -35,6 +35,7 @@ use super::state::ControlState;
 use super::status::{Readiness, StatusTracker};
 use super::trusted::Trusted;
 use crate::clock::WallMs;
+use crate::coverage::{self, Situation};
 use crate::ids::{ClusterId, NodeId};
 use crate::layout::{Incarnation, Layout, LayoutParameters, LayoutsInUse, ShardSet, Tracker};
 use crate::limits::{
@@ -382,6 +383,7 @@ impl ControlCore {
     }
 
     fn on_persist_failed(&mut self, now: WallMs, error: PersistError) -> Vec<Effect> {
+        coverage::reach(Situation::ControlChangeNotStored);
         if is_on(Mutation::RefusedChangeMade) {
             return self.on_persisted(now);
         }

@@ -2,6 +2,7 @@ use super::data_state::{DataLoss, DataState};
 use super::message::{Message, QueryReply};
 use super::record::{IncarnationRecord, SavedState};
 use super::report::{CommitReport, IncarnationId};
+use crate::coverage::{self, Situation};
 use crate::ids::NodeId;
 use crate::limits::{ANSWERS_AWAITED_TICKS, MEMBERS_MAX, PEER_COMMITS_SAVE_TICKS};
 use crate::mutation::{Mutation, is_on};
@@ -314,6 +315,7 @@ impl IncarnationCore {
             true => rolled_back(heard, &report.stores),
             false => DataLoss::Copied,
         };
+        coverage::reach_if(Situation::PeerRevealsRollback, || matches!(loss, DataLoss::RolledBack { .. }));
         self.next_incarnation(heard.incarnation.number);
         // The peers' reports may be as old as the disk.
         self.state.heard.clear();
@@ -395,6 +397,7 @@ fn resumed(kept: IncarnationRecord, stores: &[Environment]) -> IncarnationRecord
         }
         SavedState::Lost(loss) => SavedState::Lost(loss),
         SavedState::Verifying { since, is_new } if !is_on(Mutation::AskingSinceTheLastStart) => {
+            coverage::reach(Situation::RestartBeforeLossIsDecided);
             let has = |had: &Environment| stores.iter().any(|store| store.id == had.id);
             let is_new = is_new || !since.iter().all(has);
             // A store may have been rolled back since.

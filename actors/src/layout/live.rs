@@ -3,6 +3,7 @@
 use super::progress::ProgressByNode;
 use super::shard_set::ShardSet;
 use super::version::LayoutVersion;
+use crate::coverage::{self, Situation};
 use crate::ids::{NodeId, ShardIndex};
 use crate::limits::SHARD_COUNT;
 use crate::mutation::{Mutation, is_on};
@@ -64,6 +65,7 @@ impl LiveVersions {
             if retired == 0 {
                 return live;
             }
+            coverage::reach_if(Situation::TwoVersionsRetireAtOnce, || retired > 1);
             live = LiveVersions::measure(live.versions[retired..].to_vec(), progress);
         }
     }

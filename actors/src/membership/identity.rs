@@ -4,6 +4,7 @@
 //! node [32] ‖ boot varint u64 ‖ renewal varint u64 ‖ 0, or 1 ‖ length varint ‖ address
 //! ```
 
+use crate::coverage::{self, Situation};
 use crate::ids::NodeId;
 use crate::limits::PEER_ADDR_BYTES_MAX;
 use crate::mutation::{Mutation, is_on};
@@ -103,6 +104,7 @@ impl foca::Identity for MemberId {
     fn renew(&self) -> Option<MemberId> {
         let renewed = self.renewed();
         let is_later = renewed.generation() > self.generation() && !is_on(Mutation::IdentityNotRenewed);
+        coverage::reach_if(Situation::MemberRenewsIdentity, || is_later);
         is_later.then_some(renewed)
     }
 

@@ -1,6 +1,7 @@
 //! What changed in a range since a seen marker.
 
 use crate::causality::{Dot, SeenMarker};
+use crate::coverage::{self, Situation};
 use crate::ids::{ActorId, ItemKey, PartitionHash, SortKey};
 use crate::mutation::{Mutation, is_on};
 use crate::store::Position;
@@ -117,6 +118,7 @@ impl RecentChanges {
         let since = if self.floor <= after {
             Since::Recent(self.recent(after, partition, range))
         } else {
+            coverage::reach(Situation::MarkerOlderThanRecentChanges);
             Since::Unseen
         };
         Changes { marker: reach, since, unseen: Some(Unseen { after: Position(after) }) }

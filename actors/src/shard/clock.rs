@@ -21,6 +21,7 @@
 
 use super::RoundEnd;
 use crate::causality::{CLOSED, Context};
+use crate::coverage::{self, Situation};
 use crate::ids::{ActorId, NodeId};
 use crate::limits::OPEN_ACTORS_MAX;
 use crate::mutation::{Mutation, is_on};
@@ -202,6 +203,9 @@ impl ShardClock {
         if !is_answer && !closes_early {
             return;
         }
+        coverage::reach_if(Situation::ActorKeptOpenByWritesInFlight, || {
+            self.open.keys().any(|actor| *actor != side.actor && under_way.contains(actor))
+        });
         let mut closed = Vec::new();
         let is_at_rest =
             |actor: &ActorId| *actor != side.actor && (!under_way.contains(actor) || closes_early);
@@ -214,6 +218,7 @@ impl ShardClock {
                 open.end(now);
             }
             if open.ended.is_some() && open.has_all(others) {
+                coverage::reach(Situation::ActorClosedByRounds);
                 closed.push(actor);
             }
         }

@@ -24,6 +24,7 @@ use super::{
 };
 use crate::causality::{Context, Dot, Item, SeenMarker};
 use crate::clock::WallMs;
+use crate::coverage::{self, Situation};
 use crate::ids::{ActorId, ItemKey, NodeId, Partition, PartitionHash, ShardIndex, SortKey};
 use crate::layout::Layout;
 use crate::limits::{
@@ -241,6 +242,7 @@ impl ShardCore {
     ) -> Result<Changes, PollError> {
         let mut changes = self.recent.since(self.dots.actors(), partition, range, marker);
         if self.horizon.expires(now, marker, &changes) {
+            coverage::reach(Situation::MarkerExpires);
             return Err(PollError::MarkerExpired);
         }
         if is_on(Mutation::MarkerOfWhatWasMinted) {
@@ -577,6 +579,7 @@ impl ShardCore {
             }
             if new == old.item {
                 staged.after = staged.after.max(self.overlay.batch_of(&key));
+                coverage::reach_if(Situation::MergeAwaitsEarlierBatch, || staged.after.is_some());
             } else {
                 self.put_merged(now, state, key, &old, &new, &mut staged)?;
             }
@@ -606,6 +609,7 @@ impl ShardCore {
         let changed = self.dots.mint_position(now);
         staged.batch.actors.extend(new.actors_of_other_values(&old.item));
         if new.sibling_count() == 0 && old.item.sibling_count() > 0 {
+            coverage::reach(Situation::MergeRemovesLastSibling);
             // A range poll that has seen a tombstone's row has seen the deletion.
             let deleted_at = if old.item.is_tombstone() { old.changed } else { Position(changed.time) };
             staged.collected_upto = staged.collected_upto.max(deleted_at);

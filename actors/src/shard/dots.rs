@@ -3,6 +3,7 @@
 use super::ShardLimits;
 use crate::causality::{Context, Dot, Item};
 use crate::clock::WallMs;
+use crate::coverage::{self, Situation};
 use crate::ids::{ActorId, ShardIndex};
 use crate::limits::WATERMARK_STEP_MS;
 use crate::mutation::{Mutation, is_on};
@@ -98,8 +99,14 @@ impl Dots {
         let actor = match self.actors.last().copied() {
             Some(actor) if self.newest >= newest_known_time(actor, context, item) => actor,
             Some(actor) if is_on(Mutation::UnknownDotOfMineTaken) => actor,
-            Some(_) | None => self.draw_actor(),
+            Some(_) | None => {
+                coverage::reach(Situation::OwnUnknownDotInToken);
+                self.draw_actor()
+            }
         };
+        coverage::reach_if(Situation::DotMintedBehindWallClock, || {
+            self.newest > now.0.saturating_add(WATERMARK_STEP_MS)
+        });
         self.newest = self.newest.saturating_add(1).max(now.0);
         Dot { actor, time: self.newest }
     }
@@ -156,6 +163,7 @@ impl Dots {
     fn begin_actor(&mut self, actor: ActorId) {
         self.actors.push(actor);
         let surplus = self.actors.len().saturating_sub(self.actors_max);
+        coverage::reach_if(Situation::OldestActorDropped, || surplus > 0);
         self.actors.drain(..surplus);
         self.watermark = 0;
     }

@@ -1,5 +1,6 @@
 //! When a batch may be acknowledged.
 
+use crate::coverage::{self, Situation};
 use crate::ids::{NodeId, ShardIndex};
 use crate::layout::{Layout, ReplicaSet};
 use crate::mutation::{Mutation, is_on};
@@ -90,6 +91,9 @@ impl Quorum {
 
     /// Voids the peer's acknowledgement, which came from a disk that may no longer exist. No later one counts either.
     pub(super) fn peer_lost_data(&mut self, peer: NodeId) {
+        coverage::reach_if(Situation::PeerRestartsDuringWrite, || {
+            self.peers.iter().any(|(node, _)| *node == peer)
+        });
         let counts = |ack| ack == PeerAck::Durable && is_on(Mutation::AckOfAnEarlierIncarnationCounted);
         if let Some((_, ack)) = self.peers.iter_mut().find(|(node, ack)| *node == peer && !counts(*ack)) {
             *ack = PeerAck::Failed;

@@ -15,6 +15,7 @@ use super::responder::{ResponseLimits, states};
 use crate::antientropy::message::{EntropyRequest, EntropyResponse};
 use crate::antientropy::replica::{FetchedStates, LocalReplica};
 use crate::antientropy::span::Span;
+use crate::coverage::{self, Situation};
 use crate::ids::{ActorId, ItemKey, ShardIndex};
 use crate::limits::{ENTROPY_KEYS_MAX, ENTROPY_SPANS_MAX, SHARD_SEGMENTS};
 use crate::shard::States;
@@ -135,6 +136,7 @@ impl Round {
         match (input, phase) {
             (RoundInput::Answered(answer), phase) => {
                 if answer.actor().is_none_or(|actor| actor != self.theirs) {
+                    coverage::reach(Situation::PeerChangesActorDuringRound);
                     return Ok(RoundOutput::Abort);
                 }
                 self.answered(answer, phase, replica)
@@ -185,7 +187,10 @@ impl Round {
                 return self.fetched(FetchedStates { clock, states }, suspects, replica);
             }
             (EntropyResponse::Pushed(_), RoundPhase::Push) => self.page = ENTROPY_KEYS_MAX,
-            (EntropyResponse::DiskFull(_), RoundPhase::Push) => self.stop_pushing(),
+            (EntropyResponse::DiskFull(_), RoundPhase::Push) => {
+                coverage::reach(Situation::PushRefusedByFullReplica);
+                self.stop_pushing();
+            }
             (
                 EntropyResponse::Compared(..)
                 | EntropyResponse::Segments(..)
@@ -219,6 +224,7 @@ impl Round {
         let keys: Vec<ItemKey> = suspects.iter().map(|suspect| suspect.key.clone()).collect();
         let own = replica.digests(self.shard, &keys)?;
         for ((suspect, theirs), own) in suspects.into_iter().zip(theirs).zip(own) {
+            coverage::reach_if(Situation::DifferenceGoneAtRecheck, || own == theirs);
             if own != theirs {
                 self.differing.push_back(Suspect { theirs, ..suspect });
             }

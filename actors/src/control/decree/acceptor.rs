@@ -1,4 +1,5 @@
 use super::{Ballot, Decree, DecreeMessage, RecoveredPromise};
+use crate::coverage::{self, Situation};
 use crate::mutation::{Mutation, is_on};
 use serde::{Deserialize, Serialize};
 
@@ -65,6 +66,7 @@ impl Acceptor {
 
     /// Restores the state for one decree number from a finished recovery.
     pub fn restore(&mut self, recovered: RecoveredPromise) {
+        coverage::reach(Situation::AcceptorRecallsPromises);
         let RecoveredPromise { number, ballot, accepted } = recovered;
         self.advance_to(number);
         if number < self.number {

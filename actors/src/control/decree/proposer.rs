@@ -1,4 +1,5 @@
 use super::{Accepted, Ballot, Decree, DecreeMessage};
+use crate::coverage::{self, Situation};
 use crate::ids::NodeId;
 use crate::mutation::{Mutation, is_on};
 use std::collections::{BTreeMap, BTreeSet};
@@ -127,6 +128,7 @@ impl Proposer {
                 self.choose_if_enough()
             }
             DecreeMessage::Refused { number, ballot, promised } if self.is_current(number, ballot) => {
+                coverage::reach(Situation::ProposerOutbid);
                 self.try_above(promised.round)
             }
             DecreeMessage::Promise { .. }
@@ -165,6 +167,7 @@ impl Proposer {
             self.asked.extend(unasked);
             return self.try_above(0);
         }
+        coverage::reach_if(Situation::ProposerAdoptsEarlierDecree, || self.mine.as_deref() != Some(&decree));
         self.proposed = Some(Box::new(decree));
         self.has_proposed = true;
         true

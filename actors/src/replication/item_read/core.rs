@@ -24,6 +24,7 @@
 //! required ([`crate::layout::Layout::other_sets`]), so the death of new nodes takes no data offline.
 
 use crate::causality::Item;
+use crate::coverage::{self, Situation};
 use crate::ids::NodeId;
 use crate::layout::ReplicaSet;
 use crate::mutation::{Mutation, is_on};
@@ -165,6 +166,7 @@ impl ItemRead {
         };
         let another = if needs_another { self.stand_in(&mut repairing) } else { None };
         if repairing.awaited.is_empty() {
+            coverage::reach_if(Situation::ReadFailsAfterRepair, || !self.is_readable(&repairing.holders));
             let is_returned = self.is_readable(&repairing.holders);
             return vec![if is_returned { Effect::Answer(repairing.merged) } else { Effect::Unavailable }];
         }
@@ -181,6 +183,7 @@ impl ItemRead {
         let is_free = |node: &&NodeId| !repairing.asked.contains(node) && !repairing.holders.contains(node);
         let node = self.replicas.keys().find(is_free).copied().or_else(|| self.candidates.pop_front())?;
         self.replicas.entry(node).or_insert(Known::Asked);
+        coverage::reach(Situation::ReadRepairUsesAnotherReplica);
         repairing.asked.insert(node);
         repairing.awaited.insert(node);
         Some(node)
@@ -238,6 +241,7 @@ impl ItemRead {
         if !behind.is_empty() {
             effects.push(Effect::RepairLater(behind, merged.clone()));
         }
+        coverage::reach_if(Situation::ReadAnsweredBelowWriteQuorum, || self.holding(&holders) < self.wanted);
         effects.push(Effect::Answer(merged));
     }
 

@@ -4,6 +4,7 @@
 //! A poll subscribes at a read quorum, because every acknowledged write is committed at one of those replicas. If a
 //! subscription is lost, the poll subscribes and reads again.
 
+use crate::coverage::{self, Situation};
 use crate::mutation::{Mutation, is_on};
 
 /// What the shell reports.
@@ -86,6 +87,7 @@ impl PollCore {
             Event::ReadDone { has_changes: false } if self.is_signalled => Some(self.read()),
             Event::ReadDone { has_changes: false } => Some(self.wait()),
             Event::Signalled => {
+                coverage::reach_if(Situation::SignalDuringPollRead, || self.is_busy);
                 self.is_signalled = !is_on(Mutation::SignalDuringReadIgnored);
                 self.read_if_waiting()
             }

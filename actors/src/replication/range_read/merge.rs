@@ -1,6 +1,7 @@
 //! Merges the pages of several replicas.
 
 use crate::causality::{Context, Item};
+use crate::coverage::{self, Situation};
 use crate::ids::SortKey;
 use crate::mutation::{Mutation, is_on};
 use crate::replication::item_read::state::filled;
@@ -109,6 +110,9 @@ pub fn merge_pages<'a>(
 ) -> SourcePage<'a> {
     let mut merger = Merger { sources: Vec::new(), upto: None, is_descending };
     for ReplicaPage { clock, page } in pages {
+        coverage::reach_if(Situation::ReplicaPagesEndAtDifferentKeys, || {
+            merger.upto.is_some() && page.upto.is_some() && merger.upto != page.upto
+        });
         if let Some(upto) = page.upto
             && merger.upto.as_ref().is_none_or(|least| order(&upto, least, is_descending).is_lt())
         {

@@ -7,6 +7,7 @@
 use super::header::HEADER_BYTES;
 use super::record::{self, RecordHead};
 use super::{JournalFile, RecordStamp, SECTOR_BYTES};
+use crate::coverage::{self, Situation};
 use std::io;
 
 /// The size of each read during the scan.
@@ -122,6 +123,9 @@ pub(crate) fn follow(
         }
     }
     let missing = last.sequence + 1;
+    coverage::reach_if(Situation::RecordBehindTornTail, || {
+        found.iter().any(|record| record.head.stamp.sequence > missing)
+    });
     let proof = found
         .iter()
         .find(|record| record.head.durable >= missing && record.head.stamp.opening >= last.opening);

@@ -8,6 +8,7 @@
 
 use super::memtables::Memtables;
 use super::merge::{MergedRows, RowLayer};
+use crate::coverage::{self, Situation};
 use crate::mutation::{Mutation, is_on};
 use crate::store::StoreError;
 use crate::store::lmdb::LmdbSnapshot;
@@ -36,6 +37,7 @@ impl<V: RowView> JournalledSnapshot<V> {
             if now.generation == taken.generation || is_on(Mutation::OldTableHidesNewerTree) {
                 return Ok(JournalledSnapshot { tables: taken, tree: view });
             }
+            coverage::reach(Situation::SnapshotRacesCheckpoint);
             taken = Arc::clone(&now);
         }
     }

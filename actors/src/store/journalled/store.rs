@@ -7,6 +7,7 @@ use super::pace::{StepRows, rest, write_delay};
 use super::snapshot::JournalledSnapshot;
 use super::stats::{Commits, JournalStats};
 use crate::clock::monotonic_now;
+use crate::coverage::{self, Situation};
 use crate::limits::{
     CHECKPOINT_INTERVAL_MS, CHECKPOINT_JOURNAL_PARTS, CHECKPOINT_STEP_BYTES_MAX, FREE_SPACE_PROBE_BYTES,
     FULL_PROBE_INTERVAL_MS, RELAXED_SYNC_INTERVAL_MS,
@@ -258,6 +259,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         }
         let rows_bytes = rows.iter().map(|row| row_bytes(&row)).sum();
         if record::padded_bytes(rows_bytes) as u64 > self.writer().journal.capacity() / 2 {
+            coverage::reach(Situation::GroupBypassesJournal);
             self.commit_to_tree(&rows)?;
             self.digests.committed(&group, rows.listings());
             return Ok(());
@@ -348,6 +350,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
                 self.to_checkpointer.notify_one();
                 writer = self.to_writer.wait(writer).unwrap_or_else(PoisonError::into_inner);
             } else {
+                coverage::reach(Situation::CommitForcesCheckpoint);
                 drop(writer);
                 self.checkpoint()?;
                 writer = self.writer();

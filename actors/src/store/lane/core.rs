@@ -6,6 +6,7 @@ mod tests;
 use super::batch::Batch;
 use super::queue::BatchQueue;
 use super::{Fence, Owner, PersistError};
+use crate::coverage::{self, Situation};
 use crate::limits::FULL_PROBE_INTERVAL_MS;
 use crate::mutation::{Mutation, is_on};
 use crate::store::{CommitError, Failure};
@@ -180,6 +181,7 @@ impl<B> LaneCore<B> {
             StoreHealth::Full { probe_at_ms, .. }
                 if now_ms >= *probe_at_ms && group.iter().any(|b| b.grows) =>
             {
+                coverage::reach(Situation::FullDiskProbedAgain);
                 *probe_at_ms = now_ms.saturating_add(FULL_PROBE_INTERVAL_MS);
                 None
             }
@@ -193,7 +195,10 @@ impl<B> LaneCore<B> {
         let mut admitted = Vec::with_capacity(group.len());
         for batch in group {
             match &refuses_growth {
-                _ if self.is_fenced(&batch) => self.refusals.push((batch, PersistError::Fenced)),
+                _ if self.is_fenced(&batch) => {
+                    coverage::reach(Situation::BatchRefusedByFence);
+                    self.refusals.push((batch, PersistError::Fenced));
+                }
                 Some(error) if batch.grows => self.refuse(batch, error.clone()),
                 Some(_) | None => admitted.push(batch),
             }
