@@ -49,12 +49,12 @@ struct Disk {
     meta: Option<ShardMeta>,
 }
 
-/// Who waits for a shard's answer.
+/// The requester that waits for a shard's answer.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 enum Asked {
-    /// A client who wrote.
+    /// A writing client.
     Client { write: usize },
-    /// The coordinator of a write, in one of its lives.
+    /// The coordinator of a write, in one of its incarnations.
     Coordinator { at: usize, life: u64, batch: u64 },
     /// A round.
     Round {
@@ -76,7 +76,7 @@ struct Replica {
     asked: BTreeMap<u64, Asked>,
     requests: u64,
     life: u64,
-    /// Complete replicas that this one was compared with since it lost its memory.
+    /// The complete replicas that this one was compared with since it lost data.
     compared: BTreeSet<usize>,
 }
 
@@ -90,7 +90,7 @@ struct Message {
     states: Rc<States>,
 }
 
-/// What one side of a round is going to get.
+/// The states that one side of a round will receive.
 #[derive(Clone)]
 struct Half {
     to: usize,
@@ -99,7 +99,7 @@ struct Half {
     states: Rc<States>,
 }
 
-/// What is promised of a write.
+/// The oracle's record of a write.
 #[derive(Clone, Default)]
 pub(crate) struct Promise {
     pub(crate) is_acknowledged: bool,
@@ -108,7 +108,7 @@ pub(crate) struct Promise {
     dot: Option<Dot>,
 }
 
-/// What a replica shows to others at one moment.
+/// The state that a replica returns to its peers at one moment.
 #[derive(Clone)]
 pub(crate) struct View {
     item: Item<'static>,
@@ -121,7 +121,7 @@ impl View {
     }
 }
 
-/// How much has happened.
+/// The number of steps of each kind so far.
 #[derive(Clone, Copy, Default, Hash)]
 pub(crate) struct Spent {
     pub(crate) writes: usize,
@@ -139,19 +139,19 @@ pub(crate) struct Cluster {
     messages: Vec<Message>,
     halves: Vec<Half>,
     writes: Vec<Promise>,
-    /// At which replica a read began, what it showed, and which writes were acknowledged.
+    /// The replica at which a read began, its state then, and the writes that were acknowledged then.
     read: Option<(usize, View, Vec<bool>)>,
     spent: Spent,
     lives: u64,
-    /// What coordinators were told, and no longer believe.
+    /// The acknowledgements that coordinators received, and those that they voided.
     heard: BTreeSet<Heard>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Heard {
-    /// In this life, that this batch is durable at this replica.
+    /// The coordinator's incarnation, its batch, and the replica that stored it.
     Stored(u64, u64, usize),
-    /// In this life, that this replica was reborn, after so many rounds.
+    /// The coordinator's incarnation, the replica that restarted, and the number of rounds until then.
     Reborn(u64, usize, usize),
 }
 
@@ -161,7 +161,7 @@ fn open(at: usize, meta: Option<ShardMeta>, life: u64) -> ShardCore {
 }
 
 impl Cluster {
-    /// So many replicas of one item.
+    /// Creates `copies` replicas of one item.
     pub(crate) fn new(copies: usize) -> Cluster {
         let replica = |at: usize| {
             let life = at as u64 + 1;
@@ -192,13 +192,14 @@ impl Cluster {
         self.replicas.len()
     }
 
-    /// Every two replicas.
+    /// Every pair of replicas.
     pub(crate) fn pairs(&self) -> Vec<(usize, usize)> {
         let copies = self.copies();
         (0..copies).flat_map(|a| (a + 1..copies).map(move |b| (a, b))).collect()
     }
 
-    /// Every read quorum: of three and four replicas two, and of two one, which stands here for both sides of the pair.
+    /// Every read quorum. With three or four replicas it is a pair. With two it is one replica, which is written as
+    /// both sides of a pair.
     pub(crate) fn read_quorums(&self) -> Vec<(usize, usize)> {
         match Consistency::Consistent.read_quorum(self.copies()) {
             1 => (0..self.copies()).map(|at| (at, at)).collect(),
@@ -230,7 +231,7 @@ impl Cluster {
         self.halves.len()
     }
 
-    /// Each of them, unless it is being merged, or the receiver has to wait for its disk first.
+    /// Every message, unless it is being merged or its receiver must wait for its disk first.
     pub(crate) fn messages_that_may_arrive(&self) -> Vec<usize> {
         let may_arrive = |number: &usize| {
             let Message { to, from, life, batch, .. } = self.messages[*number];
@@ -328,7 +329,7 @@ impl Cluster {
 
     fn merge(&mut self, at: usize, states: &States, asked: Asked) {
         let row = self.replicas[at].disk.row.clone();
-        // No follower asks when it changed.
+        // No follower reads the position.
         let row = row.map(|item| StoredItem { changed: Position(0), item });
         let staged = self.replicas[at].core.stage_merge(NOW, states, &mut |_| Ok(row.clone()));
         let staged = staged.expect("nothing refuses it");
@@ -359,7 +360,7 @@ impl Cluster {
         self.feed(at, Event::Persisted { batch, outcome: Ok(()) });
     }
 
-    /// As the shell does: what was learned of other replicas is stored by itself.
+    /// Feeds the event and stores the shard's row if it changed, as the shell does.
     fn learns(&mut self, at: usize, event: Event) {
         self.feed(at, event);
         if self.replicas[at].core.has_row_to_store() {

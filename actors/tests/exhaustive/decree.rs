@@ -1,9 +1,10 @@
-//! The next decree of the control plane, in every interleaving: three nodes that vote, operators who change something at two of them.
+//! Every interleaving of the next decree of the control plane: three nodes vote, and operators propose changes at two
+//! of them.
 //!
-//! The acceptors and proposers are the production cores. A message that was sent may arrive at any time from then on, any
-//! number of times, or never. A node that crashes keeps what its acceptor stored and forgets what it proposed; one whose disk is
-//! lost, or put back to an older state, forgets what it promised, too. That a node stores and answers is one step: between the
-//! two nobody can tell what it did, and a crash there is an answer that never arrives.
+//! The acceptors and proposers are the production cores. A message may arrive at any time after it was sent, any number
+//! of times, or never. A node that crashes keeps what its acceptor stored and forgets what it proposed. A node whose
+//! disk is lost or rolled back also forgets its promises. Storing and answering are one step: no other node can observe
+//! the state in between, and a crash there equals a lost answer.
 
 mod cluster;
 
@@ -26,9 +27,9 @@ fn first_has_passed() -> Vec<Happening> {
     until(ProposerPhase::Chosen)
 }
 
-/// The third node promised something to a second proposer, and its answer is on its way. It has lost its disk since, and the
-/// others told it all that they know. Then it and the first node hear of what the first proposer proposes, and the second
-/// proposer's own acceptor of its question.
+/// The third node made a promise to a second proposer, and that answer is in flight. It then lost its disk and recalled
+/// its state from the others. Finally it and the first node receive the first proposal, and the second proposer's own
+/// acceptor receives its prepare message.
 fn third_has_recalled() -> Vec<Happening> {
     let mut way = until(ProposerPhase::Proposed);
     let mut cluster = Cluster::default();
@@ -37,7 +38,7 @@ fn third_has_recalled() -> Vec<Happening> {
         cluster.happens(happening);
         way.push(happening);
     };
-    // What was sent last are the questions of the first proposer and then those of the second, to all three.
+    // The last messages are the first proposer's and then the second proposer's, each to all three nodes.
     let accepts = cluster.messages.len() - NODES;
     let prepares = cluster.messages.len();
     go(&mut cluster, Happening::Apply { at: 1 });
@@ -52,7 +53,7 @@ fn third_has_recalled() -> Vec<Happening> {
     way
 }
 
-/// The first node applies, and what it and the second one say to each other arrives, until it stands so.
+/// The first node proposes and exchanges messages with the second node until it reaches `stage`.
 fn until(stage: ProposerPhase) -> Vec<Happening> {
     let mut way = vec![Happening::Apply { at: 0 }];
     let mut cluster = Cluster::default();
@@ -70,13 +71,13 @@ fn until(stage: ProposerPhase) -> Vec<Happening> {
 
 struct Found {
     states: usize,
-    /// In how many of them a decree was chosen.
+    /// The number of states in which a decree was chosen.
     chosen: usize,
-    /// What broke, and a shortest way to it.
+    /// The broken invariant, and a shortest path to it.
     broken: Option<String>,
 }
 
-/// Breadth first: every state is reached by a shortest way.
+/// Searches breadth first, so that every state is reached by a shortest path.
 fn search(story: &Story, mistake: Option<Mutation>) -> Found {
     turn_on(mistake);
     let way = (story.before)();
@@ -120,10 +121,10 @@ fn way_to(ways: &HashMap<u64, Option<(u64, Happening)>>, state: u64) -> Vec<Happ
     way
 }
 
-/// What a search is about, and the mistakes that it has to find.
+/// The start and bounds of a search, and the mutations that it must catch.
 struct Story {
     name: &'static str,
-    /// What has happened before.
+    /// The steps before the search begins.
     before: fn() -> Vec<Happening>,
     bounds: Bounds,
     mistakes: &'static [Mutation],
@@ -176,7 +177,7 @@ fn no_interleaving_of_two_proposals_makes_two_decrees() {
 
 #[test]
 fn every_mistake_of_a_decree_is_found() {
-    // The mistakes about lost disks lie a hundred thousand states deep.
+    // The mutations about lost disks take a hundred thousand states to catch.
     for story in STORIES.iter().filter(|story| tried(true, story.bounds.losses == 0)) {
         for mistake in story.mistakes {
             let found = search(story, Some(*mistake));

@@ -1,9 +1,9 @@
-//! What can happen next.
+//! The steps that are possible in a state.
 
 use crate::cluster::Cluster;
 use crate::effort::tried;
 
-/// Each of them makes a search about three times as long.
+/// The steps that a short test run leaves out. Each step makes a search about three times as long.
 pub(crate) const STEPS_LEFT_OUT: usize = 2;
 
 /// One step.
@@ -11,15 +11,15 @@ pub(crate) const STEPS_LEFT_OUT: usize = 2;
 pub(crate) enum Happening {
     /// A client writes at a node, with the token of a read of these replicas or without one.
     Write { at: usize, read_at: Option<(usize, usize)>, deletes: bool },
-    /// The disk of a node takes the oldest batch.
+    /// A node commits its oldest batch.
     Commit { at: usize },
     /// A message arrives. It may arrive again.
     Arrive { message: usize },
-    /// A round of anti-entropy begins: each of both sees what the other has committed.
+    /// A round of anti-entropy begins. Each side reads what the other has committed.
     RoundBegins { a: usize, b: usize },
-    /// One side of a round gets what the other one showed.
+    /// One side of a round receives the other side's state.
     RoundArrives { half: usize },
-    /// A read begins at one replica. The second one is read in every state from then on.
+    /// A read begins at one replica. It is completed at a second replica in every later state.
     ReadBegins { at: usize },
     /// A node loses what it has not committed, and starts again.
     Crash { at: usize },
@@ -27,15 +27,15 @@ pub(crate) enum Happening {
     Wipe { at: usize },
     /// A node keeps a copy of its disk.
     Image { at: usize },
-    /// The copy is put back, and the node starts again.
+    /// The copy is restored, and the node restarts.
     Restore { at: usize },
 }
 
-/// How much may happen in one run.
+/// The most steps of each kind on one path.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Bounds {
     pub(crate) writes: usize,
-    /// Of the writes.
+    /// How many of the writes may be deletions.
     pub(crate) deletions: usize,
     pub(crate) rounds: usize,
     pub(crate) crashes: usize,
@@ -49,8 +49,7 @@ pub(crate) struct Bounds {
 }
 
 impl Bounds {
-    /// The bounds of a longer search, if the environment asks for one: `EXHAUSTIVE_STEPS=n` takes n more steps. An unoptimised
-    /// build takes some less.
+    /// Adjusts the depth: `EXHAUSTIVE_STEPS=n` adds n steps, and a short test run leaves some out.
     pub(crate) fn scaled(self) -> Bounds {
         let more: Option<usize> = std::env::var("EXHAUSTIVE_STEPS").ok().and_then(|steps| steps.parse().ok());
         Bounds { steps: self.steps + more.unwrap_or(0) - tried(0, STEPS_LEFT_OUT), ..self }
@@ -72,7 +71,7 @@ pub(crate) fn happenings(cluster: &Cluster, bounds: Bounds) -> Vec<Happening> {
         next.push(Happening::RoundArrives { half });
     }
     if spent.writes < bounds.writes {
-        // The nodes are alike: the first write is at the first one.
+        // The nodes are symmetric, so the first write is at node 0.
         let at_most = if spent.writes == 0 { 1 } else { cluster.copies() };
         for at in 0..at_most {
             let quorums = cluster.read_quorums().into_iter();
@@ -101,7 +100,7 @@ pub(crate) fn happenings(cluster: &Cluster, bounds: Bounds) -> Vec<Happening> {
     }
     let all_vote = nodes().all(|at| cluster.votes(at));
     if spent.wipes < bounds.wipes && all_vote {
-        // As long as only the first node has written, the others are alike.
+        // While only node 0 has written, the other nodes are symmetric.
         let at_most = if bounds.writes == 1 { 2 } else { cluster.copies() };
         next.extend((0..at_most).map(|at| Happening::Wipe { at }));
     }

@@ -1,8 +1,9 @@
-//! Two to four replicas of one item, and every interleaving of what can happen to them within some bounds.
+//! Two to four replicas of one item, and every interleaving of their steps within some bounds.
 //!
-//! A search through all states that the production cores can reach: every order of commits, deliveries and rounds, with
-//! messages that are lost, come late or come again, and replicas that crash, lose their disk or go back to an older image
-//! of it. In each state, every read quorum of replicas that vote is read: any two of three and four, and each of two. What no bound of a search reaches is the simulator's.
+//! The search visits all states that the production cores can reach: every order of commits, deliveries and rounds,
+//! with messages that are lost, late or duplicated, and with replicas that crash, lose their disk or restore an older
+//! image. In each state it reads every read quorum of voting replicas: any two of three or four, and each one of two.
+//! The simulator covers what lies beyond the bounds.
 
 #[path = "../effort/mod.rs"]
 mod effort;
@@ -18,14 +19,14 @@ use happening::{Bounds, Happening};
 use search::search;
 use troupe_actors::mutation::Mutation;
 
-/// What a search is about, and the mistakes that it has to find.
+/// The start and bounds of a search, and the mutations that it must catch.
 struct Story {
     name: &'static str,
     copies: usize,
-    /// What has happened before.
+    /// The steps before the search begins.
     before: &'static [Happening],
     bounds: Bounds,
-    /// The one that is found soonest comes first: an unoptimised build looks for no other.
+    /// The one that is caught soonest comes first. A short test run tries only that one.
     mistakes: &'static [Mutation],
 }
 
@@ -47,8 +48,8 @@ const NONE: Bounds = Bounds {
     steps: 0,
 };
 
-/// The first node has written, the second one has stored it, and has compared itself with the first: its clock covers the
-/// write, and is stored. The third node has heard of nothing.
+/// The first node has written. The second node has stored the write and finished a round with the first, so its stored
+/// clock covers the write. The third node has received nothing.
 const COMPARED: &[Happening] = &[
     Happening::Write { at: 0, read_at: None, deletes: false },
     Happening::Commit { at: 0 },

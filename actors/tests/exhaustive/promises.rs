@@ -1,9 +1,9 @@
-//! What every read quorum of replicas that vote has to show.
+//! The invariants of every read quorum of voting replicas.
 
 use crate::cluster::{Cluster, View};
 
 impl Cluster {
-    /// Reads every quorum of replicas that vote, and finishes the read that is under way at each of them.
+    /// Reads every quorum of voting replicas, and completes the open read at each replica.
     pub(crate) fn keeps_its_promises(&self) -> Result<(), String> {
         let acknowledged: Vec<bool> = self.writes().iter().map(|write| write.is_acknowledged).collect();
         for (a, b) in self.read_quorums().into_iter().filter(|(a, b)| self.votes(*a) && self.votes(*b)) {
@@ -18,7 +18,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Once everything has come to rest, all replicas vote, and hold the same values.
+    /// Checks that all replicas vote and hold the same values once the cluster is at rest.
     pub(crate) fn becomes_equal(&self) -> Result<(), String> {
         let mut rested = self.clone();
         rested.comes_to_rest();
@@ -30,7 +30,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// `acknowledged` are the writes that were when the read began.
+    /// `acknowledged` marks the writes that were acknowledged when the read began.
     fn check(&self, a: &View, b: &View, acknowledged: &[bool]) -> Result<(), String> {
         let shown = self.shown_by(a, b);
         for (number, write) in self.writes().iter().enumerate() {

@@ -1,29 +1,29 @@
-//! The search: depth first, and each state once, unless it is found again after fewer steps.
+//! A depth-first search. It visits each state once, unless it reaches the state again in fewer steps.
 
 use crate::cluster::Cluster;
 use crate::happening::{Bounds, Happening, happenings};
 use std::collections::hash_map::{Entry, HashMap};
 use troupe_actors::mutation::{Mutation, turn_on};
 
-/// One state in this many is left to come to rest.
+/// One state in this many is also run to rest, to check convergence.
 const RESTS_EACH: u64 = 64;
 
 /// How a search ended.
 pub(crate) struct Found {
     /// How many different states there are.
     pub(crate) states: usize,
-    /// The promise that broke, and what led to it.
+    /// The broken invariant, and the path to it.
     pub(crate) broken: Option<String>,
 }
 
 struct Search {
     bounds: Bounds,
-    /// Of each state, how many steps were left when it was looked into.
+    /// For each visited state, the number of steps that were left.
     seen: HashMap<u64, usize>,
     broken: Option<String>,
 }
 
-/// Goes through every state within the bounds, from the one that `before` leads to.
+/// Visits every state within the bounds, starting from the state that `before` leads to.
 pub(crate) fn search(
     copies: usize,
     before: &[Happening],

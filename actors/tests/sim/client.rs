@@ -1,4 +1,4 @@
-//! Clients: they write with fresh, stale and no tokens, read, list, poll and follow.
+//! Clients of one node. They write with fresh, stale or no tokens, read, list, poll and follow ranges.
 
 use crate::control::any_command;
 use crate::follower::Follower;
@@ -31,7 +31,7 @@ pub(crate) enum Ask {
         range: KeyRange,
         limit: Option<u64>,
     },
-    /// Deletes whatever a range of a partition holds.
+    /// Deletes every item in a range of a partition.
     DeleteRange {
         partition: usize,
         range: KeyRange,
@@ -44,27 +44,27 @@ pub(crate) enum Ask {
 
 /// An answer.
 pub(crate) enum Reply {
-    /// What became of the writes the oracle knows already.
+    /// The oracle has already recorded the outcome of the writes.
     Written,
     Item(ItemIndex, Token),
     Listed,
     /// The items, each with its history so far, and the timeline in which they were read.
     Range(Vec<(ItemIndex, History)>, SeenMarker, u64),
     NotModified,
-    /// The client is to poll without its marker.
+    /// The client must poll again without its marker.
     MarkerExpired,
-    /// There is no node, or none that takes requests.
+    /// The node is down or stopping.
     NotServed,
-    /// The node died first.
+    /// The node crashed before it answered.
     ConnectionLost,
 }
 
-/// What the clients of one run have in common: runs that differ find more than one long run does.
+/// Parameters that all clients of one run share. Many different runs find more bugs than one long run.
 pub(crate) struct Habits {
-    /// How many of the items they fight over.
+    /// The number of items that the clients use.
     items_in_use: usize,
     delete_percent: u64,
-    /// The longest of the usual times between two requests of a client.
+    /// The longest usual pause between two requests of a client.
     think_us_max: u64,
 }
 
@@ -78,7 +78,7 @@ impl Habits {
     }
 }
 
-/// What a client is there for.
+/// The kind of requests that a client sends.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Role {
     Writer,
@@ -149,7 +149,7 @@ impl World {
                 let narrows = self.random.percent(5);
                 let Some(follower) = &mut self.clients[at].follower else { return Ok(()) };
                 if narrows {
-                    // The marker goes on to serve.
+                    // The marker stays valid for the narrower range.
                     follower.range = KeyRange::prefix("a");
                 }
                 Ask::PollRange(follower.partition, follower.range.clone(), follower.marker.clone())
@@ -215,7 +215,7 @@ impl World {
             let item = self.any_item();
             let token = self.any_token(at, item);
             let is_delete = self.random.percent(self.habits.delete_percent);
-            // A token of another item is going to be refused.
+            // The node will refuse a token of another item.
             let own = token.as_ref().filter(|(issued_for, _)| *issued_for == item);
             let seen = own.map_or(Writes::default(), |(_, token)| token.seen);
             let id = self.oracle.try_write(item, is_delete, seen);
@@ -279,7 +279,7 @@ impl World {
                 let Some(follower) = &mut client.follower else { return Ok(()) };
                 let was_first = follower.marker.is_none();
                 follower.marker = Some(marker);
-                // A shard that has not heard of a commit yet cannot say that it was shown.
+                // Until a shard is notified of a commit, its markers cannot cover that commit.
                 let repeats = !was_first && follower.answered_at == now && self.unheard == 0;
                 follower.repeats = if repeats { follower.repeats + 1 } else { 0 };
                 follower.answered_at = now;
@@ -287,7 +287,7 @@ impl World {
                 for (item, history) in items {
                     follower.view[item.0] = history.live();
                     follower.seen[item.0].extend(&history.known);
-                    // An answer may outlive the state that it tells of.
+                    // The disk may have been rolled back since the answer was read.
                     follower.excused[item.0] = timeline != self.timeline;
                 }
             }
@@ -307,7 +307,7 @@ impl World {
         Ok(())
     }
 
-    /// A client has gone away and come back: mostly a moment, sometimes long enough for clocks to matter.
+    /// The pause before a client's next request: mostly short, sometimes long enough for clocks to matter.
     fn think_us(&mut self) -> u64 {
         match self.random.below(100) {
             0..2 => self.random.between(1_000_000, 200_000_000),
@@ -316,7 +316,7 @@ impl World {
         }
     }
 
-    /// A disk took a write to the item: whoever follows it is to hear of its state.
+    /// The disk stored a write to the item, so its followers must receive its state again.
     pub(crate) fn forget_excuses(&mut self, item: ItemIndex) {
         for follower in self.clients.iter_mut().filter_map(|client| client.follower.as_mut()) {
             follower.excuse(item, false);

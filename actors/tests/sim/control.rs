@@ -1,5 +1,5 @@
-//! The control plane of a node: its production core, whose rows go through the same lane as everything else, and an
-//! operator who changes it.
+//! The control plane of one node, and an operator who changes it. The production core stores its rows through the same
+//! lane as the shards.
 
 use crate::client::Reply;
 use crate::invariants::{Violation, control};
@@ -20,7 +20,7 @@ use troupe_actors::store::{Snapshot, Write};
 
 const NODE: NodeId = NodeId([0xaa; 32]);
 
-/// The control plane of one life of a node.
+/// The control plane of one process.
 pub(crate) struct Control {
     core: ControlCore,
     asked: BTreeMap<RequestId, Asked>,
@@ -35,7 +35,7 @@ struct Asked {
 }
 
 impl Control {
-    /// Takes up what is stored.
+    /// Loads the stored rows.
     pub(crate) fn load(rows: &[Row]) -> Result<Control, Violation> {
         let core = ControlCore::load(NODE, LayoutParameters::replicated(1), rows)
             .map_err(|error| control::unreadable(&error))?;
@@ -43,7 +43,7 @@ impl Control {
     }
 }
 
-/// One of a few changes to a few buckets and keys: most of them can be made.
+/// Draws one of a few changes to a few buckets and keys. Most of them are valid.
 pub(crate) fn any_command(random: &mut Random) -> Command {
     let key = KeyId([random.below(3) as u8; 12]);
     let id = BucketId([random.below(3) as u8; 32]);
@@ -74,7 +74,7 @@ impl World {
     pub(crate) fn start_control(&mut self) -> Result<(), Violation> {
         let token_key = self.random.seed();
         self.control_steps(Event::Start { token_key, incarnation: Incarnation(1), has_peers: false })?;
-        // Nothing can be kept before there is a layout. Nobody waits for the answers.
+        // Nothing can be stored before there is a layout. The answers are ignored.
         let role = NodeRole { zone: "here".to_owned(), capacity_bytes: Some(1_000_000), tags: Vec::new() };
         let roles = vec![(NODE, StagedRole::Assign(role))];
         let stage = Command::StageLayout { roles, parameters: None };
@@ -111,7 +111,7 @@ impl World {
                     self.note("the control plane shows {} keys", &[snapshot.keys().len() as u64]);
                     control::check_published(&snapshot, &self.control_rows())?;
                 }
-                // There is nobody else.
+                // A single node has no peers.
                 Effect::Send { .. } | Effect::Report(_) => {}
                 Effect::Answer { request, result } => {
                     let asked = self.node.as_mut().and_then(|node| node.control.asked.remove(&request));

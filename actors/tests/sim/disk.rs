@@ -1,6 +1,5 @@
-//! The folder under a node: an environment with its journal and its tree, the witness of its last clean close, copies
-//! that somebody made, and what the oracle says each of them holds. Nobody tells the node that a copy was put back: it
-//! has to notice.
+//! A node's data directory: an environment with its journal and tree, the witness of its last clean close, backup
+//! copies, and the oracle's view of each. The node is not notified when a copy is restored. It must detect that itself.
 
 mod copy;
 
@@ -31,26 +30,26 @@ use troupe_actors::store::tree::Tree;
 use troupe_actors::store::{CommitError, Epoch, Store, Write};
 use troupe_actors::transport;
 
-/// Copies that are kept around.
+/// The number of copies that are kept.
 const COPIES_MAX: usize = 6;
 
 pub(crate) type DiskStore = JournalledStore<DiskTree, DiskJournal>;
 pub(crate) type DiskSnapshot = JournalledSnapshot<MemorySnapshot>;
 
-/// What happened to the folder while no node had it open.
+/// What happened to the directory while the node was down.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Fate {
     /// Nothing: it holds what was committed.
     Kept,
-    /// Somebody put an older environment back, into the file that is there or as a new one.
+    /// An older environment was restored, into the existing file or as a new file.
     EnvironmentRestored { in_place: bool },
-    /// Somebody put the whole folder back.
+    /// The whole directory was restored.
     FolderRestored,
-    /// A bit flipped on a page of the tree: rows of items are there, and nobody finds them.
+    /// A bit flipped on a page of the tree, so lookups miss some item rows.
     RowsHidden,
-    /// The machine went back to a snapshot of its disk: not even the files' inodes and times tell.
+    /// The machine went back to a snapshot of its disk. Inodes and change times do not reveal it.
     MachineRestored,
-    /// It is gone, and an empty one is made.
+    /// The directory is lost, and the node creates an empty one.
     Vanished,
 }
 
@@ -82,17 +81,17 @@ impl Environment {
     }
 }
 
-/// How an environment was found.
+/// The result of opening an environment.
 pub(crate) struct Opened {
-    /// Whether the node goes on in the old epoch.
+    /// Whether the node resumes the old epoch.
     pub(crate) goes_on: bool,
-    /// What the last group wrote that is there.
+    /// The writes of the last group that was recovered.
     pub(crate) last: Vec<WriteId>,
 }
 
 pub(crate) struct Disk {
     pub(crate) store: Arc<DiskStore>,
-    /// What the store holds.
+    /// The oracle's view of the store's contents.
     pub(crate) held: Held,
     journal: DiskJournal,
     header: JournalHeader,
@@ -103,7 +102,7 @@ pub(crate) struct Disk {
     mark: Option<u64>,
     witness: Option<CloseWitness>,
     file: FileIdentity,
-    /// The file beside the store in which the node of a cluster keeps what it knows of its own memory and of its peers'.
+    /// The file in which a cluster node keeps its own incarnation and its peers' commit positions.
     pub(crate) memory: Option<IncarnationRecord>,
     copies: Vec<Copy>,
 }
@@ -145,7 +144,7 @@ impl Disk {
         self.store.tree().set_space(self.space.clone());
     }
 
-    /// Somebody copies the folder.
+    /// Takes a backup copy of the directory.
     pub(crate) fn copy(&mut self) {
         if self.copies.len() == COPIES_MAX {
             self.copies.remove(0);
@@ -174,7 +173,7 @@ impl Disk {
         }
     }
 
-    /// The store as its node tells others of it.
+    /// The store's id and commit position, as the node reports them to its peers.
     pub(crate) fn environment(&self) -> transport::Environment {
         transport::Environment { id: self.header.environment, sequence: self.store.last_commit().sequence }
     }
@@ -200,12 +199,12 @@ impl Disk {
         true
     }
 
-    /// The power fails. How many sectors of the journal are lost.
+    /// Cuts the power. Returns the number of journal sectors that are lost.
     pub(crate) fn cut_power(&mut self, random: &mut Random) -> u64 {
         self.journal.cut_power(random)
     }
 
-    /// A node opens the environment after `fate`, and decides which epoch it is in.
+    /// Applies `fate`, opens the environment as a node does, and decides its epoch.
     pub(crate) fn reopen(&mut self, fate: Fate, which: usize, fresh: Epoch) -> Result<Opened, Violation> {
         let copy = self.any_copy(which).cloned().unwrap_or_else(|| self.nothing(fresh));
         let mut found = self.found();
@@ -232,7 +231,7 @@ impl Disk {
         let last = entry.ids.clone();
         (self.store, self.journal) = (Arc::new(store), journal);
         (self.header, self.ledger) = (environment.header, environment.ledger);
-        // What was shown once must stay.
+        // Recovered groups are visible to readers, so they must survive from now on.
         self.ledger.promise(self.store.last_commit().sequence);
         (self.file, self.mark, self.witness, self.memory) = (file, None, None, memory);
         self.change_file();
@@ -242,7 +241,7 @@ impl Disk {
         Ok(Opened { goes_on: epoch != fresh, last })
     }
 
-    /// A value that nothing overwrote has a row.
+    /// Removes the items whose rows are missing from the oracle's view. An item with a live value must have a row.
     fn forget_what_is_hidden(&mut self) {
         for at in ItemIndex::all() {
             if !self.held.of(at).live().is_empty() && stored_item(self, at.key()).is_none() {
@@ -257,20 +256,20 @@ impl Disk {
         Copy { environment, epoch: None, mark: None, witness: None, file, memory: None, sequence: 0 }
     }
 
-    /// A file that somebody wrote just now.
+    /// The metadata of a file that was just written.
     fn other_file(&mut self, in_place: bool) -> FileIdentity {
         self.change_file();
         let inode = if in_place { self.file.inode } else { self.file.inode + 1 };
         FileIdentity { inode, ..self.file }
     }
 
-    /// No two changes are at the same time, whatever is restored in between.
+    /// Advances the file's change time. No two changes have the same time, even across restores.
     fn change_file(&mut self) {
         let latest = self.copies.iter().map(|copy| copy.file.changed_ns).max();
         self.file.changed_ns = latest.unwrap_or(0).max(self.file.changed_ns) + 1;
     }
 
-    /// One group, if there is room for it; `after` is then held.
+    /// Commits one group, if there is space for it. The disk then holds `after`.
     pub(crate) fn commit(
         &mut self,
         after: Held,
@@ -282,7 +281,7 @@ impl Disk {
         self.end_group(group, outcome)
     }
 
-    /// One group, which is stored, with steps of a checkpoint behind it, while a reader takes a snapshot.
+    /// Commits one group and runs checkpoint steps while a reader takes a snapshot.
     pub(crate) fn commit_under_a_reader(
         &mut self,
         after: Held,
@@ -320,13 +319,13 @@ impl Disk {
                 }
             }
             Err(CommitError::MapFull | CommitError::DiskFull) => self.ledger.refuse(group),
-            // Whether the group made it is then anybody's guess.
+            // The group may or may not be durable.
             Err(CommitError::Broken(_)) => {}
         }
         outcome
     }
 
-    /// One transaction of a checkpoint; of a single row if more of them find no room.
+    /// Runs one transaction of a checkpoint. Retries with a single row if there is no space for more.
     pub(crate) fn checkpoint_step(&mut self, rows_max: usize) -> Result<CheckpointStep, CommitError> {
         let step = match self.store.checkpoint_step(rows_max) {
             Err(CommitError::MapFull | CommitError::DiskFull) => self.store.checkpoint_step(1),
@@ -336,7 +335,7 @@ impl Disk {
         step
     }
 
-    /// What a relaxed journal does now and then.
+    /// Syncs the journal, as a relaxed journal does periodically.
     pub(crate) fn sync(&mut self) -> Result<(), CommitError> {
         let synced = self.store.sync_journal();
         self.promise_what_is_synced();
@@ -349,7 +348,7 @@ impl Disk {
         }
     }
 
-    /// Brings everything into the tree.
+    /// Runs a whole checkpoint.
     pub(crate) fn checkpoint(&mut self) -> Result<(), CommitError> {
         self.store.checkpoint()
     }
@@ -359,7 +358,7 @@ impl Disk {
         self.fuse.light(random.between(1, operations_max), random.next());
     }
 
-    /// The disk goes on, if it did not fail already.
+    /// Cancels a planned failure that has not happened yet.
     pub(crate) fn fail_no_more(&mut self) {
         self.fuse.put_out();
     }
@@ -385,7 +384,7 @@ impl Disk {
     }
 }
 
-/// The rows of a tree without one to three that follow each other.
+/// Removes one to three consecutive item rows from a tree.
 fn without_some_items(tree: &Image, which: usize) -> Image {
     let tree = MemoryTree::from_image(tree.clone(), Epoch(0));
     let view = tree.view().expect("a store in memory can be read");

@@ -1,4 +1,5 @@
-//! How a run ends: everybody else is done, nothing is broken any more, and a last client tries what must be possible.
+//! The end of a run: all clients are done, all faults are repaired, and a last client tries what must always be
+//! possible.
 
 use crate::client::Ask;
 use crate::invariants::{Violation, rest};
@@ -11,7 +12,7 @@ use troupe_actors::causality::Item;
 use troupe_actors::limits::FULL_PROBE_INTERVAL_MS;
 
 impl World {
-    /// Whatever is tried on a full disk, what holds a value can be deleted.
+    /// Checks that every item with a value can be deleted on a full disk.
     pub(crate) fn delete_on_a_full_disk(&mut self) -> Result<(), Violation> {
         rest::check_stored(&self.disk.checkpoint())?;
         let full = Space::of(self.disk.used_bytes(), 0, self.random.percent(50));
@@ -24,7 +25,7 @@ impl World {
         self.check_rest()
     }
 
-    /// One more write to each shard, with a token of what is there, some time after everything else.
+    /// Writes once more to each shard, with a current token, after a pause.
     pub(crate) fn write_once_more(&mut self) -> Result<Vec<WriteId>, Violation> {
         let mut writes = Vec::new();
         for partition in [0, PARTITION_COUNT - 1] {
@@ -40,7 +41,7 @@ impl World {
         Ok(ids)
     }
 
-    /// Deletes of the items what `is_meant`, in a request each, some time after everything else.
+    /// Deletes the items that `is_meant` selects, one request each, after a pause.
     fn delete_one_by_one(&mut self, is_meant: fn(&Item<'static>) -> bool) -> Result<Vec<WriteId>, Violation> {
         let mut ids = Vec::new();
         for item in ItemIndex::all() {

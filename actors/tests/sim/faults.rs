@@ -1,4 +1,4 @@
-//! What goes wrong, and how it ends.
+//! Faults of one node, and the restarts that follow them.
 
 use crate::client::Reply;
 use crate::control::Control;
@@ -79,7 +79,7 @@ impl World {
         Ok(())
     }
 
-    /// Somebody else takes the room, most of it or all.
+    /// Another program takes most or all of the free space.
     fn fill_disk(&mut self) {
         let used = self.disk.used_bytes();
         let left = if self.random.percent(50) { 0 } else { self.random.between(0, 300) };
@@ -94,7 +94,7 @@ impl World {
         if !self.shape.has(Part::Clocks) {
             return;
         }
-        // By a step that is noticed, or by one that is taken for none.
+        // The step is either large enough to be detected, or too small for that.
         self.clock_skew_ms = match self.random.percent(50) {
             true => self.random.between(1_000_000, 2_000_000),
             false => self.clock_skew_ms.saturating_sub(self.random.between(1, 100)),
@@ -102,8 +102,8 @@ impl World {
         self.note("somebody sets the clock: it is {} ms ahead", &[self.clock_skew_ms]);
     }
 
-    /// The process dies, alone or with its machine. What was not committed is lost, and so is every connection; with the
-    /// machine, what was not synced may go as well.
+    /// Kills the process, or cuts the machine's power. Uncommitted writes and all connections are lost. A power cut may
+    /// also lose what was not synced.
     pub(crate) fn crash(&mut self) -> Result<(), Violation> {
         self.cut_off_commit()?;
         if self.node.take().is_some() {
@@ -120,7 +120,7 @@ impl World {
         Ok(())
     }
 
-    /// The node is asked to stop: it takes no more requests, finishes what it has, and closes its environment.
+    /// Stops the node gracefully: it takes no more requests, finishes the open ones, and closes its environment.
     fn stop(&mut self) {
         if let Some(node) = &mut self.node
             && !node.is_stopping
@@ -211,7 +211,7 @@ impl World {
         self.clients_return(returning)
     }
 
-    /// Clients make no more trouble, and neither does anything else.
+    /// Ends all faults. Clients have sent their last request.
     pub(crate) fn settle(&mut self) {
         self.disk.set_space(Space::plenty());
         self.note("nothing goes wrong from now on", &[]);
@@ -225,7 +225,7 @@ impl World {
         Ok(())
     }
 
-    /// Nothing is under way any more.
+    /// Checks the invariants that hold when no message is in flight.
     pub(crate) fn check_rest(&mut self) -> Result<(), Violation> {
         self.check_disk()?;
         let Some(node) = &self.node else {

@@ -1,4 +1,4 @@
-//! Clients that follow a range: what they were shown, and what they may not have been shown.
+//! Clients that follow a range with polls, and what they have received.
 
 use crate::keyspace::{ITEM_COUNT, ItemIndex, PARTITION_COUNT};
 use crate::oracle::Writes;
@@ -11,15 +11,14 @@ pub(crate) struct Follower {
     pub(crate) partition: usize,
     pub(crate) range: KeyRange,
     pub(crate) marker: Option<SeenMarker>,
-    /// Of each item, what it was last shown to hold.
+    /// For each item, the last state that the follower received.
     pub(crate) view: [Writes; ITEM_COUNT],
-    /// Everything that was ever shown.
+    /// For each item, every write that the follower ever received.
     pub(crate) seen: [Writes; ITEM_COUNT],
-    /// Items that went back to an older state under the follower's feet, as no write did: they may differ until the
-    /// next one.
+    /// Items that a restore rolled back. The follower's copy of such an item may differ until the next write to it.
     pub(crate) excused: [bool; ITEM_COUNT],
     pub(crate) repeats: u32,
-    /// Commits and lives of the node when it was last answered.
+    /// The node's counts of commits and starts at the last answer.
     pub(crate) answered_at: (u64, u64),
 }
 
@@ -38,7 +37,7 @@ impl Follower {
         }
     }
 
-    /// What was forgotten meanwhile cannot be told: whatever it knows it drops.
+    /// Drops the marker and the copy, because the node has collected tombstones that the follower did not see.
     pub(crate) fn begin_again(&mut self) {
         (self.marker, self.view, self.seen) = (None, Default::default(), Default::default());
     }

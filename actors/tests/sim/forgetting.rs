@@ -1,4 +1,4 @@
-//! A pass that forgets deletions, as the actor makes it: what went through the pass before goes now.
+//! A tombstone collection pass, as the actor runs it. It removes the tombstones that the previous pass marked.
 
 use crate::disk::DiskStore;
 use crate::invariants::Violation;
@@ -13,7 +13,7 @@ use troupe_actors::ids::{ItemKey, Partition, SortKey};
 use troupe_actors::shard::{Event, Removal, RequestId, ShardCore};
 use troupe_actors::store::{Position, StoreError};
 
-/// What a pass finds in a shard: rows that go now, and up to which position more may go after the next one.
+/// Scans a shard. Returns the rows to remove now, and the position up to which the next pass may remove rows.
 pub(crate) fn sweep(
     store: &DiskStore,
     shards: &[ShardCore],
@@ -46,7 +46,7 @@ impl World {
                 let mut read = |key: &ItemKey| Ok(stored_row(&self.disk, key));
                 let why = Removal::Collected;
                 let staged = node.shards[shard].stage_removal(now, why, &rows, &mut read);
-                // A shard that has too much to do is asked again by the next pass.
+                // The next pass retries an overloaded shard.
                 let Ok(staged) = staged else { continue };
                 node.requests_to_shards += 1;
                 let request = RequestId(node.requests_to_shards);

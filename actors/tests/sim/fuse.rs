@@ -1,5 +1,5 @@
-//! When the disk fails in the middle of its work: after so many operations one is done in part, and no other one ever
-//! again.
+//! Disk failures in the middle of a commit. After a given number of operations one is done in part, and all later ones
+//! fail.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
@@ -9,11 +9,11 @@ const NEVER: u32 = u32::MAX;
 #[derive(Debug)]
 pub(crate) struct Fuse {
     left: AtomicU32,
-    /// Says which parts of the last operation are done.
+    /// A bit mask of the parts of the failing operation that are done.
     parts: AtomicU64,
 }
 
-/// What becomes of an operation.
+/// The outcome of an operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Done {
     Whole,
@@ -29,13 +29,13 @@ impl Default for Fuse {
 }
 
 impl Fuse {
-    /// The disk fails after so many operations.
+    /// Makes the disk fail after `operations` more operations.
     pub(crate) fn light(&self, operations: u64, parts: u64) {
         self.left.store(operations as u32, Ordering::Relaxed);
         self.parts.store(parts, Ordering::Relaxed);
     }
 
-    /// The disk does not fail after all, unless it did.
+    /// Cancels a failure that has not happened yet.
     pub(crate) fn put_out(&self) {
         if self.left.load(Ordering::Relaxed) > 0 {
             self.left.store(NEVER, Ordering::Relaxed);
@@ -55,7 +55,7 @@ impl Fuse {
     }
 }
 
-/// What the system says of an operation that failed.
+/// The I/O error of a failed operation.
 pub(crate) fn failed() -> std::io::Error {
     std::io::Error::other("input/output error")
 }

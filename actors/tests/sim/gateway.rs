@@ -1,5 +1,5 @@
-//! What a gateway does with a request: it opens tokens, asks shards to write, reads snapshots itself, and begins polls
-//! and answers of several pages.
+//! The gateway of one node. It opens tokens, sends writes to shards, reads snapshots, and starts polls and paged
+//! answers.
 
 use crate::client::{Ask, Reply};
 use crate::invariants::pages::Watch;
@@ -20,7 +20,7 @@ use troupe_actors::replication::range_read::delete::deletion;
 use troupe_actors::shard::ItemWrite;
 
 impl World {
-    /// A request reaches the node, or finds none.
+    /// Handles a client's request, or rejects it if the node is down.
     pub(crate) fn ask(&mut self, client: usize, request: RequestNumber, ask: Ask) -> Result<(), Violation> {
         let is_accepting = self.node.as_ref().is_some_and(|node| !node.is_stopping);
         if !is_accepting {
@@ -114,7 +114,7 @@ impl World {
         }
     }
 
-    /// Reads one item, and holds it against what the disk should show.
+    /// Reads one item and checks it against the oracle.
     pub(crate) fn look_at(&mut self, at: ItemIndex) -> Result<(Item<'static>, Token), Violation> {
         let item = stored_item(&self.disk, at.key()).unwrap_or_default();
         readable::check(&self.oracle, &self.disk.held, at, &item)?;

@@ -1,4 +1,4 @@
-//! The journal's file: what is durable, and what a power cut may take back, sector by sector.
+//! The journal's file, with the sectors that are durable and those that a power cut may lose.
 
 use crate::fuse::{Done, Fuse, failed};
 use crate::random::Random;
@@ -9,12 +9,12 @@ use troupe_actors::store::journal::{HEADER_BYTES, JournalFile, JournalHeader, SE
 
 type Sector = [u8; SECTOR_BYTES];
 
-/// What the file holds behind its first page.
+/// The contents of the file after its header page.
 #[derive(Clone, Debug)]
 pub(crate) struct Records {
     /// What a reader sees.
     written: Vec<Sector>,
-    /// What the sectors hold on the disk that were written since the last sync.
+    /// The durable contents of the sectors that were written since the last sync.
     unsynced: BTreeMap<usize, Sector>,
 }
 
@@ -37,12 +37,12 @@ impl DiskJournal {
         DiskJournal { records: Arc::new(Mutex::new(records)), fuse }
     }
 
-    /// What somebody reads who copies the file.
+    /// The contents that a backup of the file reads.
     pub(crate) fn read(&self) -> Records {
         Records { written: self.lock().written.clone(), unsynced: BTreeMap::new() }
     }
 
-    /// What is there and what is under way, as the system goes on to hold it when the process is killed.
+    /// The synced and unsynced contents, which the operating system keeps when the process is killed.
     pub(crate) fn left(&self) -> Records {
         self.lock().clone()
     }
@@ -51,7 +51,7 @@ impl DiskJournal {
         self.lock().unsynced.is_empty()
     }
 
-    /// The power fails: of the sectors under way some arrive, whichever they are. How many do not.
+    /// Cuts the power: a random subset of the unsynced sectors is lost. Returns how many.
     pub(crate) fn cut_power(&self, random: &mut Random) -> u64 {
         let mut records = self.lock();
         let lost_percent = *random.pick(&[0, 25, 50, 75, 100]);

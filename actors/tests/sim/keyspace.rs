@@ -1,4 +1,4 @@
-//! The few items that everybody fights over.
+//! The few items that all clients contend for.
 
 use std::sync::LazyLock;
 use troupe_actors::ids::{BucketId, ItemKey, NodeId, Partition, PartitionKey, ShardIndex, SortKey};

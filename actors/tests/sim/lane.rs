@@ -1,4 +1,4 @@
-//! The shell of the lane: what its thread is told, and what becomes of its commits.
+//! The simulated shell of the lane: its mailbox and its commits.
 
 use crate::disk::Disk;
 use crate::invariants::{Violation, refused, snapshots};
@@ -12,17 +12,17 @@ use troupe_actors::store::lane::core::{Effect, Event};
 use troupe_actors::store::lane::{Batch, BatchId, Fence, Owner};
 use troupe_actors::store::{CommitError, Store, Write};
 
-/// The operations of a commit, and a few more, after which a disk may fail in the middle of it.
+/// A disk fails after at most this many operations, slightly more than one commit takes.
 const FAILING_OPERATIONS_MAX: u64 = 4;
 
-/// Who hands a batch to the lane.
+/// The owner of a batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Sender {
     Shard(usize),
     Control,
 }
 
-/// What a batch is for.
+/// The payload of a batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct LaneBatch {
     pub(crate) from: Sender,
@@ -60,7 +60,7 @@ impl World {
         }
     }
 
-    /// The lane's thread takes what is in the mailbox, then what it scheduled for itself, until a commit blocks it.
+    /// Runs the lane's thread: first the mailbox, then the scheduled flush, until a commit blocks it.
     pub(crate) fn lane_turn(&mut self) {
         if let Some(node) = &mut self.node {
             node.lane.turns();
@@ -132,7 +132,7 @@ impl World {
         self.inside(delay_us, Inside::Committed);
     }
 
-    /// The moment at which the transaction is durable and visible, both at once; or at which it fails.
+    /// Makes the transaction durable and visible in one step, or fails it.
     pub(crate) fn committed(&mut self) -> Result<(), Violation> {
         let breaks = !self.is_settling() && self.random.percent(1) && self.shape.has(Part::BrokenDisks);
         let Some(node) = &mut self.node else { return Ok(()) };
@@ -161,7 +161,7 @@ impl World {
         Ok(())
     }
 
-    /// A commit, and a checkpoint behind it, between the two looks of a reader who takes a snapshot.
+    /// Runs a commit and a checkpoint between the two steps in which a reader takes a snapshot.
     fn commit_under_a_reader(
         &mut self,
         group: &[Batch<LaneBatch>],
@@ -175,7 +175,7 @@ impl World {
         Ok(outcome)
     }
 
-    /// What the disk holds once it took these batches.
+    /// The oracle's view of the disk after these batches.
     fn held_after(&self, group: &[Batch<LaneBatch>]) -> Held {
         let mut held = self.disk.held;
         for LaneBatch { ids, writes, .. } in group.iter().map(|batch| &batch.payload) {
@@ -197,7 +197,7 @@ impl World {
         self.check_counters()
     }
 
-    /// A disk took these writes.
+    /// Records that the disk stored these writes.
     pub(crate) fn note_stored(&mut self, ids: &[WriteId]) -> Result<(), Violation> {
         for id in ids {
             refused::check_commit(&self.oracle, *id)?;
@@ -207,8 +207,8 @@ impl World {
         Ok(())
     }
 
-    /// The process dies while a commit is under way, at any of the steps that it consists of: whether it made it is seen
-    /// when the environment is opened again.
+    /// Interrupts a running commit at a random step, because the process dies. The next opening reveals whether the
+    /// commit is durable.
     pub(crate) fn cut_off_commit(&mut self) -> Result<(), Violation> {
         let Some(node) = &mut self.node else { return Ok(()) };
         if node.lane.is_decided() {

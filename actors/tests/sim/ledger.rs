@@ -1,4 +1,4 @@
-//! What the oracle says a journal holds: after each group, and how many groups no crash may take back.
+//! The oracle's view of a journal: its contents after each group, and the groups that must survive a crash.
 
 use crate::oracle::{Held, WriteId};
 use std::collections::BTreeMap;
@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 /// The groups of one environment.
 #[derive(Clone)]
 pub(crate) struct Ledger {
-    /// The last group that must be there.
+    /// The last group that must survive.
     promised: u64,
-    /// From there on, what is held after each group.
+    /// The contents after that group and after each later one.
     after: BTreeMap<u64, Entry>,
 }
 
@@ -21,23 +21,23 @@ pub(crate) struct Entry {
 }
 
 impl Ledger {
-    /// Of an environment that is new.
+    /// The ledger of a new environment.
     pub(crate) fn new() -> Ledger {
         let nothing = Entry { held: Held::default(), ids: Vec::new() };
         Ledger { promised: 0, after: BTreeMap::from([(0, nothing)]) }
     }
 
-    /// A group is on its way to the disk, after which `held` is.
+    /// Records a group that is being committed. The disk holds `held` after it.
     pub(crate) fn begin(&mut self, group: u64, held: Held, ids: &[WriteId]) {
         self.after.insert(group, Entry { held, ids: ids.to_vec() });
     }
 
-    /// A group was refused: it is nowhere.
+    /// Removes a group that was refused.
     pub(crate) fn refuse(&mut self, group: u64) {
         self.after.remove(&group);
     }
 
-    /// From now on a group must be there, and all before it.
+    /// Requires this group and all earlier ones to survive from now on.
     pub(crate) fn promise(&mut self, group: u64) {
         self.promised = group;
         self.after = self.after.split_off(&group);
@@ -47,7 +47,7 @@ impl Ledger {
         self.promised
     }
 
-    /// What is held after a group; `None` if there never was one, or if later ones must be there.
+    /// The contents after a group. `None` if the group never existed, or if a later one must survive.
     pub(crate) fn after(&self, group: u64) -> Option<&Entry> {
         self.after.get(&group)
     }

@@ -1,4 +1,4 @@
-//! The bounds of a simulated node: so low that every run meets them.
+//! The limits of a simulated node. They are so low that every run reaches them.
 
 use crate::random::Random;
 use troupe_actors::replication::range_read::cursor::PageLimits;
@@ -12,10 +12,10 @@ pub(crate) const SHARD_LIMITS: ShardLimits = ShardLimits {
     tombstone_delay_ms: 100,
 };
 
-/// Milliseconds between two passes that forget deletions: more than a reader takes from its first page to its last.
+/// Milliseconds between two tombstone collection passes. A reader takes less from its first page to its last.
 pub(crate) const TOMBSTONE_PASS_INTERVAL_MS: [u64; 2] = [200, 2_000];
 
-/// Journals that go round every few groups. Half of the shortest one is less than some groups take.
+/// Journal sizes that wrap around every few groups. Some groups are larger than half of the smallest one.
 pub(crate) const JOURNAL_BYTES: [u64; 3] = [2 << 10, 4 << 10, 12 << 10];
 
 /// Pages of two or three items, or of fewer where their values fill it.

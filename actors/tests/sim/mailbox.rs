@@ -1,4 +1,4 @@
-//! A lane without its surroundings: a mailbox, one thread, and the commit that blocks it.
+//! A model of the lane's thread: a mailbox, and the commit that blocks the thread.
 
 use std::collections::VecDeque;
 use troupe_actors::store::lane::Batch;
@@ -13,7 +13,7 @@ pub(crate) struct Lane<P> {
     wants_flush: bool,
     /// The group whose commit blocks the lane's thread; empty if none does.
     committing: Vec<Batch<P>>,
-    /// Whether that commit has done, on the disk, what it will do.
+    /// Whether that commit has already taken effect on the disk, or failed.
     is_decided: bool,
 }
 
@@ -46,19 +46,19 @@ impl<P> Lane<P> {
         self.mailbox.push_back(Batch { order: self.arrived, ..batch });
     }
 
-    /// Whether the thread is to be given a turn; it is then taken for given.
+    /// Returns whether the thread needs to be scheduled, and marks it as scheduled.
     pub(crate) fn wakes(&mut self) -> bool {
         let wakes = !self.is_idle() && !self.is_blocked() && !self.turn_is_scheduled;
         self.turn_is_scheduled |= wakes;
         wakes
     }
 
-    /// The thread has its turn.
+    /// Marks the thread as running.
     pub(crate) fn turns(&mut self) {
         self.turn_is_scheduled = false;
     }
 
-    /// What the thread does next.
+    /// The next event that the thread handles.
     pub(crate) fn next(&mut self) -> Option<Event<P>> {
         if self.is_blocked() {
             return None;
@@ -90,7 +90,7 @@ impl<P> Lane<P> {
         std::mem::take(&mut self.committing)
     }
 
-    /// The commit has done what it will do; the thread has not heard of it.
+    /// Records that the commit has taken effect or failed. The thread has not resumed yet.
     pub(crate) fn decides(&mut self, group: Vec<Batch<P>>) {
         (self.committing, self.is_decided) = (group, true);
     }

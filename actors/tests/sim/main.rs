@@ -62,53 +62,59 @@ use world::Outcome;
 const FIXED_SEEDS: [u64; 2] = [1_000, 50];
 const FIXED_SEEDS_OF_A_CLUSTER: [u64; 2] = [200, 10];
 
-/// Seeds of one node that found a bug, each with what it was.
+/// Seeds of one node that found a bug.
 const KEPT_SEEDS: [u64; 3] = [
-    // A tree that had failed was written to once more before the process ended. Its sums were wrong then, and the next start took the shard
-    // for damaged.
+    // A failed tree was written to once more before the process ended. Its sums were then wrong, and the next start
+    // treated the shard as damaged.
     2_329_083_987_829_596_575,
-    // A follower asked when nothing had been stored yet, and was shown the first write all the same. Later the disk was lost, a deletion came
-    // and was forgotten: its marker told no time, and it went on.
+    // A follower polled before anything was stored, and still received the first write. Later the disk was lost, and a
+    // deletion was written and collected. The follower's marker held no time, so it was not refused.
     4_239_242_642_928_208_423,
-    // An older image brought values back whose deletion was forgotten before a follower began. The oracle wanted it to be told.
+    // A restore brought back values whose tombstone was collected before a follower began. The oracle expected the
+    // follower to receive that deletion.
     183_043_483_158_490_821,
 ];
 
-/// Seeds of clusters that found a bug, each with what it was.
+/// Seeds of clusters that found a bug.
 const KEPT_SEEDS_OF_A_CLUSTER: [u64; 16] = [
     // An actor was closed while another replica was about to store a value of it, which a reader then saw vanish.
     13_139_743_546_631_617_986,
-    // The oracle had a deletion forgotten a second time when its shard heard late of the commit, and a newer one with it.
+    // The oracle collected a tombstone a second time when its shard was notified of the commit late, and a newer
+    // tombstone with it.
     504_095_576_791_078_190,
-    // A group too large for the journal held a shard's row twice: the next start took the shard for damaged.
+    // A group too large for the journal held a shard's row twice. The next start treated the shard as damaged.
     21,
-    // A node with an empty disk, which had not heard of a layout yet, took itself for the only replica of everything, and voted.
+    // A node with an empty disk and no layout yet considered itself the sole replica of every shard, and voted.
     4_347_204_961_648_739_119,
-    // Peers heard of a commit whose sync had failed. The next start took it for lost, and another node, whose disk was older in truth,
-    // waited for this one, which waited for it.
+    // Peers were notified of a commit whose sync had failed. The next start treated that commit as lost. Another node
+    // had really lost data, and the two waited for each other.
     17_096_709_399_566_266_024,
-    // A disk that was put back as it had been had its node wait for others. The simulator took that for no loss, and had another node lose
-    // rows meanwhile: each waited for the other.
+    // A disk was restored to an identical state, and its node waited for its peers. The simulator did not count that as
+    // a loss and let another node lose rows, so the two waited for each other.
     13_075_280_183_051_942_410,
-    // A replica that had not heard of a new layout version took the actor of a node that gained the shard by it for ended, closed it, and took
-    // its next value for dead.
+    // A node gained a shard in a new layout version. A replica that had not received that version closed the node's
+    // actor, and treated its next value as overwritten.
     3_520_361_673_507_915_953,
-    // A node said that it had left a layout version, while a write that was planned by it lay in the queue of a busy shard.
+    // A node acked a newer layout version while a write planned by the older one was queued at a busy shard.
     5_519_270_683_101_161_867,
-    // Two nodes started while a third one heard nothing of them. It took them for down, and nobody asked anybody in any more.
+    // Two nodes started while a third was cut off from them. It marked them as down, and no node announced itself
+    // again.
     8_659_975_250_410_216_959,
-    // A node that had hung for minutes read what others had said before, took it for news, and served by a key that was deleted meanwhile.
+    // A node that had hung for minutes treated old queued messages as current, and accepted a key that had been
+    // deleted.
     17_162_022_443_974_364_126,
-    // A shard's clock found no room on a full disk, and the process died. The oracle took what it had told for known.
+    // A full disk refused a shard's clock, and the process died. The oracle still counted what that clock covered as
+    // known.
     8_826_645_530_566_763_432,
-    // A node wrote under the actor under which it had received the shard. A replica that had not heard of the new layout version yet had closed it.
+    // A node minted dots under the actor that had received the shard. A replica without the new layout version had
+    // already closed that actor.
     183_043_483_158_420_556,
-    // Rows that had lost their clock were taken for equal to those of a replica that knew what they had overwritten, and a third replica brought
-    // an older value back.
+    // Rows that had lost their clock compared equal to those of a replica that knew what they had overwritten. A third
+    // replica then brought an older value back.
     15_886_443_211_655_745_827,
     4_688_170_708_676_009_220,
     796_341_721_974_463_569,
-    // A replica forgot a deletion while the others were compared for the last time, and the oracle wanted all of them to be equal.
+    // A replica collected a tombstone during the last comparison, and the oracle expected all replicas to be equal.
     18_425_312_626_010_115_313,
 ];
 
@@ -118,13 +124,13 @@ const RECORDED_SEEDS: [u64; 2] = [20, 5];
 /// Seeds within which each mutation must be caught.
 const MUTATION_SEEDS_MAX: u64 = 100_000;
 
-/// A search that takes more of them is told to begin where it ends.
+/// A search that takes more seeds than this prints a hint to record its seed in `mutations.rs`.
 const SEARCH_SEEDS: u64 = 200;
 
-/// How long fresh seeds are tried if nobody says.
+/// The default time budget for fresh seeds.
 const FRESH_SECONDS_DEFAULT: u64 = 2;
 
-/// Lines of a failed run that are shown.
+/// The number of trace lines that a failure prints.
 const LINES_SHOWN: usize = 80;
 
 /// Runs one seed, and panics with the end of its trace if it breaks an invariant.
@@ -223,11 +229,11 @@ fn every_mutation_of_replicas_is_caught() {
     check_all_caught(CLUSTER, OF_A_CLUSTER, RARE_IN_A_CLUSTER, SLOW_IN_A_CLUSTER);
 }
 
-/// A mutation, and the invariants of which one breaks.
+/// A mutation, and the invariants of which it must break one.
 pub(crate) type Caught = (Mutation, &'static [&'static str]);
 
-/// `rare` says where the search for some of them begins. An unoptimised build leaves them out: whenever the simulator changes, another
-/// seed finds them.
+/// `rare` and `slow` hold the first seed to try for some mutations. A short test run skips the rare ones, because any
+/// change of the simulator may move the seed far away.
 fn check_all_caught(
     simulation: Simulation,
     mutations: &[Caught],
@@ -238,7 +244,7 @@ fn check_all_caught(
     let mutations: Vec<Caught> =
         mutations.iter().filter(|caught| tried(true, !is_rare(caught))).copied().collect();
     let seeds_max = setting("TROUPE_SIM_MUTATION_SEEDS").unwrap_or(MUTATION_SEEDS_MAX);
-    // Which mistake the cores make is a matter of each thread.
+    // A mutation is switched on per thread.
     let missed: Vec<String> = std::thread::scope(|scope| {
         let search = |caught: Caught| {
             let first =
@@ -252,7 +258,7 @@ fn check_all_caught(
     assert!(missed.is_empty(), "not caught within {seeds_max} seeds: {missed:#?}");
 }
 
-/// Looks for a seed that catches the mistake; what was found instead if there is none.
+/// Searches for a seed that catches the mutation. If there is none, returns the invariants that broke instead.
 fn catch(
     simulation: Simulation,
     (mutation, broken): Caught,
@@ -260,7 +266,7 @@ fn catch(
     seeds_max: u64,
     shape: &Shape,
 ) -> Option<String> {
-    // Other promises may break along with the one that the mistake is about.
+    // The mutation may also break invariants other than the expected ones.
     let mut others = BTreeMap::new();
     for seed in first..first + seeds_max {
         let Some(violation) = (simulation.run)(seed, Some(mutation), shape, false).violation else {

@@ -1,15 +1,15 @@
-//! Shrinking a run that breaks an invariant, until little is left but what breaks it.
+//! Shrinks a run that breaks an invariant.
 
 use crate::effort::tried;
 use crate::shape::Shape;
 use crate::simulation::Simulation;
 use troupe_actors::mutation::Mutation;
 
-/// Seeds that are tried for each smaller shape: without a part, the same seed is another run. An
-/// unoptimised build gives up sooner.
+/// The number of seeds to try for each smaller shape, in a whole and in a short test run. Without a part, the same seed
+/// gives another run.
 const SEEDS_PER_SHAPE: [u64; 2] = [300, 50];
 
-/// A run: it breaks an invariant, and is shorter than the one that it was shrunk from.
+/// A run that breaks an invariant.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Failing {
     pub(crate) seed: u64,

@@ -1,5 +1,4 @@
-//! Which promises break when a known mistake is put back into the cores: a simulator that does not find it finds
-//! nothing.
+//! The invariants that each mutation must break. A simulator that misses a known bug would miss unknown ones too.
 
 use crate::cluster::invariants as of_a_cluster;
 use crate::invariants::{
@@ -9,7 +8,7 @@ use crate::invariants::{
 use crate::shape::Shape;
 use troupe_actors::mutation::Mutation;
 
-/// The invariants of one node of which one breaks; none if the mistake is looked for elsewhere.
+/// The invariants of one node of which the mutation must break one. Empty if another test covers the mutation.
 pub(crate) fn breaks(mutation: Mutation) -> &'static [&'static str] {
     match mutation {
         Mutation::ActorIdReusedAfterDataLoss
@@ -106,7 +105,8 @@ pub(crate) fn breaks(mutation: Mutation) -> &'static [&'static str] {
     }
 }
 
-/// Mistakes that take hundreds of runs of one node, each with a seed that finds it: the search begins there.
+/// Mutations that take hundreds of runs of one node to catch, each with a seed that catches it. The search begins at
+/// that seed.
 pub(crate) const RARE_IN_A_NODE: &[(Mutation, u64)] = &[
     (Mutation::EndEpochSkipped, 1_283),
     (Mutation::SignalDuringReadIgnored, 721),
@@ -114,7 +114,7 @@ pub(crate) const RARE_IN_A_NODE: &[(Mutation, u64)] = &[
     (Mutation::UnknownDotOfMineTaken, 6_438),
 ];
 
-/// The same, of a cluster.
+/// The same for a cluster.
 pub(crate) const RARE_IN_A_CLUSTER: &[(Mutation, u64)] = &[
     (Mutation::AckOfAnEarlierIncarnationCounted, 3_368),
     (Mutation::RecoveringReplicaVotes, 440),
@@ -138,13 +138,13 @@ pub(crate) const SLOW_IN_A_CLUSTER: &[(Mutation, u64)] = &[
     (Mutation::TokenOfAnotherItemAccepted, 10),
 ];
 
-/// The shape of the runs that the seed of a rare mistake belongs to.
+/// The shape of the runs that the seed of a rare mutation belongs to.
 pub(crate) fn shape_of_rare(mutation: Mutation) -> Shape {
     let needs_factors = mutation == Mutation::FewerReplicasReadWithoutComparing;
     if needs_factors { Shape::whole() } else { Shape::of_kept_runs() }
 }
 
-/// What followers and pollers of a cluster miss, or saw and nobody else can see.
+/// The invariants that break when a poller misses a change, or receives one that later reads do not return.
 const FOLLOWED: &[&str] = &[
     of_a_cluster::acknowledged::READ,
     polls::CURRENT,
@@ -154,7 +154,7 @@ const FOLLOWED: &[&str] = &[
     of_a_cluster::readable::DEAD,
 ];
 
-/// What replicas have to have that vote.
+/// The invariants that break when a replica votes although it lacks acknowledged writes.
 const REMEMBERED: &[&str] = &[
     of_a_cluster::readable::READABLE,
     of_a_cluster::readable::DEAD,
@@ -163,10 +163,10 @@ const REMEMBERED: &[&str] = &[
     of_a_cluster::converged::GAINED,
 ];
 
-/// Mistakes that a cluster finds, each with the invariants of which one breaks. `AnsweredWithoutTheRepair`, `ClosedOverWhatIsUnderWay`,
-/// `ClocklessRowsTakenForEqual`, `DecreeWithoutMajority`, `DroppedWithoutTheClock`,
+/// Mutations that a cluster catches, each with the invariants of which it must break one. `AnsweredWithoutTheRepair`,
+/// `ClosedOverWhatIsUnderWay`, `ClocklessRowsTakenForEqual`, `DecreeWithoutMajority`, `DroppedWithoutTheClock`,
 /// `IncompleteReplicaClosesActors`, `NewIncarnationNotAnnounced`, `ReceivingReplicaCoordinates` and
-/// `ReceivedUnderTheSameActor` are too rare for it: other tests hold those rules.
+/// `ReceivedUnderTheSameActor` are too rare for it. Other tests cover them.
 pub(crate) const OF_A_CLUSTER: &[(Mutation, &[&str])] = &[
     (
         Mutation::ActorIdReusedAfterDataLoss,

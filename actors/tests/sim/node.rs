@@ -1,5 +1,4 @@
-//! The shells of one node: they feed the shard cores and the lane's core as the actors do, and carry out what the
-//! cores want done.
+//! The simulated shells of one node. They feed events to the shard cores and the lane's core, and run the effects.
 
 use crate::control::Control;
 use crate::disk::Disk;
@@ -26,15 +25,15 @@ use troupe_actors::store::{CommitError, Snapshot, StoredItem, Write};
 /// Computed once, because a plan holds a whole layout.
 static PLAN: LazyLock<WritePlan> = LazyLock::new(|| WritePlan::sole_replica(NODE));
 
-/// One life of the node, from one start to the next stop or crash.
+/// One process of the node, from a start to the next stop or crash.
 pub(crate) struct Node {
     pub(crate) shards: Vec<ShardCore>,
     pub(crate) lane: Lane<LaneBatch>,
     pub(crate) control: Control,
-    /// What each shard was asked to write.
+    /// The open write requests of each shard.
     pub(crate) writing: BTreeMap<(usize, RequestId), GroupOfWrites>,
     pub(crate) requests_to_shards: u64,
-    /// What forgetting asked of each shard.
+    /// The open tombstone collection requests of each shard.
     pub(crate) forgetting: BTreeSet<(usize, RequestId)>,
     /// Parts of client requests that shards have not answered yet.
     pub(crate) open_parts: BTreeMap<RequestNumber, usize>,
@@ -42,7 +41,7 @@ pub(crate) struct Node {
     pub(crate) polls_made: u64,
     /// Answers that are being read page by page.
     pub(crate) streams: BTreeMap<RequestNumber, Stream>,
-    /// Messages inside this node that are under way.
+    /// The number of messages in flight inside this node.
     pub(crate) under_way: u64,
     pub(crate) is_stopping: bool,
 }
@@ -54,13 +53,13 @@ pub(crate) struct GroupOfWrites {
     pub(crate) ids: Vec<WriteId>,
 }
 
-/// What goes on inside a node.
+/// A message between the parts of one node.
 pub(crate) enum Inside {
     /// A shard gets writes.
     Write { shard: usize, group: GroupOfWrites, writes: Vec<ItemWrite> },
-    /// A shard hears of a commit.
+    /// A shard is notified of a commit.
     Persisted { shard: usize, batch: BatchId, outcome: Result<(), PersistError> },
-    /// The control plane hears of a commit.
+    /// The control plane is notified of a commit.
     ControlPersisted(Result<(), PersistError>),
     /// A shard gets a poller.
     Subscribe { shard: usize, poll: PollId, watched: Watched },
@@ -70,21 +69,21 @@ pub(crate) enum Inside {
     ChangesSince { shard: usize, poll: PollId, marker: SeenMarker },
     /// The lane gets a batch.
     Persist(Batch<LaneBatch>),
-    /// The lane works off its mailbox.
+    /// The lane processes its mailbox.
     LaneTurn,
     /// The items of a lane's transaction are on disk. Only a store with a mutation stops here.
     ItemsCommitted,
     /// The transaction of a lane is on disk, or will never be.
     Committed,
-    /// The lane's thread goes on.
+    /// The lane's thread resumes after a commit.
     CommitReturned(Result<(), CommitError>),
-    /// The process gives up on its environment.
+    /// The process exits because its environment failed.
     Exit,
     /// A read takes its snapshot.
     Read { client: usize, request: RequestNumber, item: ItemIndex },
     /// An answer of several pages takes its next snapshot.
     Page(RequestNumber),
-    /// A poll goes on.
+    /// The next step of a poll.
     Poll(PollId, PollStep),
 }
 
@@ -187,7 +186,7 @@ impl World {
         }
     }
 
-    /// Feeds a shard's core and carries out what it wants done. `ids` are the writes that the event brought.
+    /// Feeds an event to a shard's core and runs the effects. `ids` are the writes in the event.
     pub(crate) fn shard_steps(
         &mut self,
         shard: usize,
@@ -281,7 +280,7 @@ impl World {
 }
 
 impl Node {
-    /// Whether everything that was asked of the node is done.
+    /// Whether the node has finished all its requests.
     pub(crate) fn is_drained(&self) -> bool {
         self.under_way == 0 && self.lane.is_idle()
     }

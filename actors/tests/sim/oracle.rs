@@ -1,17 +1,17 @@
-//! What clients were promised: causal histories as plain sets, with no vectors and no clocks in them.
+//! The oracle: causal histories as plain sets, without vectors or clocks.
 //!
-//! Every write that a client tries has a number and the set of writes that its token covered. What a store should show
-//! of an item follows from the writes that it applied: those that are in no other one's set.
+//! Every write that a client tries has a number and the set of writes that its token covered. A store must return those
+//! of an item's applied writes that no other applied write covers.
 
 use crate::keyspace::{ITEM_COUNT, ItemIndex};
 use std::collections::BTreeMap;
 use troupe_actors::causality::{CLOSED, Context, Dot};
 use troupe_actors::ids::ActorId;
 
-/// No run tries more writes.
+/// The most writes that one run tries.
 pub(crate) const WRITES_MAX: usize = 512;
 
-/// Room for the writes that end a run.
+/// Write numbers reserved for the end of a run.
 const LAST_WRITES: usize = 2 + 2 * ITEM_COUNT;
 
 /// One write that a client tried.
@@ -81,14 +81,14 @@ impl std::fmt::Debug for Writes {
     }
 }
 
-/// What the client was told of its write.
+/// The outcome that the client received for its write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Fate {
-    /// Nothing yet, or that nobody knows.
+    /// No answer yet, or an unknown outcome.
     Open,
     /// It is durable.
     Acknowledged,
-    /// Nothing happened.
+    /// It was not applied.
     Refused,
 }
 
@@ -104,7 +104,7 @@ pub(crate) struct Tried {
     pub(crate) fate: Fate,
 }
 
-/// What became of one item on one disk.
+/// The history of one item on one disk.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) struct History {
     /// Every write that was applied, or covered by one that was: what a reader has seen.
@@ -114,18 +114,18 @@ pub(crate) struct History {
 }
 
 impl History {
-    /// What a reader should be shown.
+    /// The writes that a read must return.
     pub(crate) fn live(&self) -> Writes {
         self.known.without(&self.covered)
     }
 
-    /// What two replicas know together.
+    /// Adds the history of another replica.
     pub(crate) fn join(&mut self, other: &History) {
         self.known.extend(&other.known);
         self.covered.extend(&other.covered);
     }
 
-    /// What somebody does not know who has closed its actor, is dead.
+    /// Marks as overwritten the writes that another replica does not know although it has closed their actor.
     pub(crate) fn bury(&mut self, oracle: &Oracle, known_there: &Writes, closed_there: &Context) {
         for id in self.known.without(known_there).iter() {
             let dot = oracle.tried(id).dot;
@@ -142,7 +142,7 @@ impl History {
     }
 }
 
-/// What a disk holds.
+/// The histories of all items on one disk.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Held([History; ITEM_COUNT]);
 
@@ -151,18 +151,18 @@ impl Held {
         &self.0[item.0]
     }
 
-    /// The item is removed, and with it whatever was known of it.
+    /// Removes the item and its history.
     pub(crate) fn forget(&mut self, item: ItemIndex) {
         self.0[item.0] = History::default();
     }
 
-    /// The deletion that is left of an item is forgotten: everything that is known of it is dead.
+    /// Collects the item's tombstone: every known write of the item is now overwritten.
     pub(crate) fn forget_deletion(&mut self, item: ItemIndex) {
         self.0[item.0].covered = self.0[item.0].known;
     }
 
-    /// Of these writes, which some replicas have and others know to be dead, this one shows `shown`. When it hears of their end is a
-    /// matter of time.
+    /// Accepts `shown` as the live ones among these writes. Some replicas still hold them and others know that they are
+    /// overwritten, so either answer is valid until the replicas converge.
     pub(crate) fn take_as_shown(&mut self, item: ItemIndex, unsure: &Writes, shown: &Writes) {
         let history = &mut self.0[item.0];
         let unsure = history.known.both(unsure);
@@ -170,29 +170,31 @@ impl Held {
         history.covered.extend(&unsure.without(shown));
     }
 
-    /// What is known of these writes is known elsewhere.
+    /// Removes these writes from the item's history. Other replicas still know them.
     pub(crate) fn never_heard_of(&mut self, item: ItemIndex, writes: &Writes) {
         let history = &mut self.0[item.0];
         *history = History { known: history.known.without(writes), covered: history.covered.without(writes) };
     }
 
-    /// Takes in what another replica knows of an item.
+    /// Merges another replica's history of an item.
     pub(crate) fn join(&mut self, item: ItemIndex, other: &History) {
         self.0[item.0].join(other);
     }
 }
 
-/// Everything that was ever tried.
+/// Every write that was ever tried.
 #[derive(Default)]
 pub(crate) struct Oracle {
     tried: Vec<Tried>,
     by_dot: BTreeMap<Dot, WriteId>,
-    /// What some disk held at some time.
+    /// The writes that some disk held at some time.
     pub(crate) ever_held: Writes,
     pub(crate) acknowledged: Writes,
-    /// Deletions that some replica forgot, and what they had covered: dead for ever, and every replica may say so.
+    /// Tombstones that some replica collected, and the writes that they covered. Every replica may treat them as
+    /// overwritten.
     pub(crate) buried: Writes,
-    /// Writes that nobody was promised, on a disk that lost what it knew beside its rows: what they overwrote may show beside them.
+    /// Writes that were promised to no client, on a disk that lost its shard clock. The values that they overwrote may
+    /// reappear beside them.
     pub(crate) torn: Writes,
 }
 
@@ -203,7 +205,7 @@ impl Oracle {
 
     pub(crate) fn try_write(&mut self, item: ItemIndex, is_delete: bool, past: Writes) -> WriteId {
         let id = WriteId(self.tried.len());
-        // Of different lengths, so that a counter of bytes that went astray shows.
+        // Values differ in length, so that a wrong byte counter is detected.
         let value = format!("{:0width$}", id.0, width = 4 + id.0 % 5).into_bytes();
         let value = (!is_delete).then_some(value);
         self.tried.push(Tried { item, value, past, dot: None, fate: Fate::Open });
@@ -218,7 +220,7 @@ impl Oracle {
         &self.tried[id.0]
     }
 
-    /// Everything of an item that the token of some write covered which may have happened.
+    /// The writes of an item that are covered by the token of a write that may have been applied.
     pub(crate) fn covered(&self, item: ItemIndex) -> Writes {
         let mut covered = Writes::default();
         let tried = self.tried.iter().filter(|tried| tried.item == item && tried.fate != Fate::Refused);
@@ -252,13 +254,13 @@ impl Oracle {
         }
     }
 
-    /// What is held once the write is.
+    /// Applies the write to a disk's histories.
     pub(crate) fn apply(&self, held: &mut Held, id: WriteId) {
         let Tried { item, past, .. } = &self.tried[id.0];
         held.0[item.0].apply(id, past);
     }
 
-    /// A disk took the write.
+    /// Records that a disk stored the write.
     pub(crate) fn stored(&mut self, id: WriteId) {
         self.ever_held.insert(id);
     }

@@ -1,4 +1,4 @@
-//! Polls: the production core says when to subscribe, look and wait; here is what it says that to.
+//! The simulated shell of a poll. The production core decides when to subscribe, read and wait.
 
 use crate::client::Reply;
 use crate::invariants::pages::Watch;
@@ -16,26 +16,26 @@ use troupe_actors::replication::range_poll::sole::ChangesReader;
 use troupe_actors::shard::{Changes, PollId, Watched};
 use troupe_actors::store::range::KeyRange;
 
-/// A poll that a node carries.
+/// An open poll.
 pub(crate) struct Poll {
     pub(crate) client: usize,
     request: RequestNumber,
     shard: usize,
     pub(crate) wants: Wants,
     core: PollCore,
-    /// What the last look found.
+    /// The changes that the last read found.
     news: Option<Reply>,
     is_subscribed: bool,
-    /// What had been acknowledged when the poll last began to look.
+    /// The writes that were acknowledged when the poll's last read began.
     acknowledged: Writes,
 }
 
 /// What a poll waits for.
 #[derive(Clone)]
 pub(crate) enum Wants {
-    /// News of one item.
+    /// A change of one item.
     Item { item: ItemIndex, token: Token },
-    /// News of a range.
+    /// A change in a range.
     Range { partition: usize, range: KeyRange, marker: Option<SeenMarker> },
 }
 
@@ -57,15 +57,15 @@ impl Wants {
     }
 }
 
-/// How a poll goes on.
+/// An event of a poll.
 pub(crate) enum PollStep {
-    /// The shard knows of it.
+    /// The shard has registered the poll.
     Subscribed,
     /// A commit was signalled.
     Signalled,
-    /// The shard has said what changed.
+    /// The shard has reported what changed.
     Told(Changes),
-    /// The shard has forgotten deletions since the client's marker.
+    /// The shard has collected tombstones since the client's marker.
     Expired,
     /// Its time is up.
     TimeIsUp,
@@ -108,7 +108,7 @@ impl World {
         match step {
             PollStep::Subscribed => self.poll_hears(id, Event::Subscribed),
             PollStep::Signalled => self.poll_hears(id, Event::Signalled),
-            // Everything comes to rest with its polls still waiting.
+            // Polls keep waiting at the end of a run, so that missed wake-ups are detected.
             PollStep::TimeIsUp if self.is_settling() => Ok(()),
             PollStep::TimeIsUp => self.poll_hears(id, Event::TimeIsUp),
             PollStep::Told(changes) => {
@@ -126,7 +126,7 @@ impl World {
         }
     }
 
-    /// A look is done.
+    /// A read has finished.
     pub(crate) fn looked(&mut self, id: PollId, has_changes: bool) -> Result<(), Violation> {
         self.poll_hears(id, Event::ReadDone { has_changes })
     }
@@ -155,7 +155,7 @@ impl World {
             Effect::AnswerChanges => {
                 match poll.news.take() {
                     Some(news) => self.end_poll(id, news),
-                    // The pages of the answer go on, and end with the reply.
+                    // The answer continues page by page, and ends with the reply.
                     None => self.forget_poll(id),
                 }
                 Ok(())

@@ -1,4 +1,4 @@
-//! The one source of chance of a run.
+//! The only source of randomness in a run.
 
 /// SplitMix64 (Steele, Lea and Flood, "Fast Splittable Pseudorandom Number Generators", 2014).
 pub(crate) struct Random(u64);
@@ -33,7 +33,7 @@ impl Random {
         &from[self.below(from.len())]
     }
 
-    /// For what wants a seed of its own.
+    /// A seed for a core that has its own generator.
     pub(crate) fn seed(&mut self) -> [u8; 32] {
         let mut seed = [0; 32];
         for chunk in seed.chunks_exact_mut(8) {

@@ -1,5 +1,5 @@
-//! Clients who come back to a machine that was rolled back under a stopped node. The node cannot know; what it has is
-//! the last net: a token that shows dots which it never minted. So the first who writes to a shard brings one.
+//! Clients that return to a machine whose whole disk was rolled back while the node was stopped. The node can detect
+//! that only from a token with dots that it never minted. So the first write to each shard carries such a token.
 
 use crate::client::Client;
 use crate::disk::Copy;
@@ -18,15 +18,15 @@ use troupe_actors::store::lane::Fence;
 use troupe_actors::store::range::KeyRange;
 
 impl World {
-    /// A copy of a stopped node's disk that the machine may go back to, and who comes back to it: rather one that the
-    /// node has minted dots since.
+    /// Picks a copy of a stopped node's disk to roll back to, and the tokens of the returning clients. Prefers a copy
+    /// since which the node has minted dots.
     pub(crate) fn machine_copy(&self) -> Option<(usize, Vec<(ItemIndex, Token)>)> {
         let all = (0..self.disk.copies()).filter_map(|which| Some((which, self.returning_tokens(which)?)));
         all.max_by_key(|(which, tokens)| (tokens.len(), *which))
     }
 
-    /// For each shard that minted since the copy was made, a client's token that says so; `None` if some shard has
-    /// none, or if the copy is not of a stopped node.
+    /// For each shard that minted dots since the copy, a client's token that contains one. `None` if a shard has no
+    /// such token, or if the node was not stopped when the copy was made.
     fn returning_tokens(&self, which: usize) -> Option<Vec<(ItemIndex, Token)>> {
         let copy = self.disk.any_copy(which).filter(|copy| copy.is_closed())?;
         let store = copy.open()?;
@@ -40,7 +40,7 @@ impl World {
             }
             let known = self.clients.iter().flat_map(Client::tokens).find(|(item, token)| {
                 let stored = snapshot.item(item.key()).ok().flatten().unwrap_or_default();
-                // What the token covers all of is never refused.
+                // A write whose token covers every sibling is never refused.
                 let is_taken = stored.siblings().all(|(dot, _)| token.context.covers(dot));
                 item.shard() == at && is_taken && is_unknown(token.context.time_of(actor))
             });
@@ -49,7 +49,7 @@ impl World {
         Some(tokens)
     }
 
-    /// They write before anybody else does.
+    /// Sends the returning clients' writes before any other request.
     pub(crate) fn clients_return(&mut self, tokens: Vec<(ItemIndex, Token)>) -> Result<(), Violation> {
         for (item, token) in tokens {
             if !self.oracle.has_room(1) {
@@ -71,7 +71,7 @@ impl World {
     }
 }
 
-/// The actor that a shard would go on with, and the time above which it never minted.
+/// The actor that a shard would resume, and the time above which it never minted.
 fn newest(copy: &Copy, snapshot: &impl Snapshot, at: usize) -> Option<(ActorId, u64)> {
     let epoch = copy.epoch()?;
     let meta = snapshot.shard_meta(SHARDS[at]).ok()?;

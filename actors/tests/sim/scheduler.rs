@@ -1,9 +1,9 @@
-//! Virtual time: what happens when, and in which order.
+//! Virtual time, and the order of events.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BinaryHeap};
 
-/// Deliveries that keep their order, as between two actors. What has no channel may overtake.
+/// A channel keeps its messages in order, as between two actors. Messages without a channel may overtake each other.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Channel {
     /// From a shard to the lane.
@@ -25,7 +25,7 @@ struct Delivery<M> {
     message: M,
 }
 
-/// The queue of everything that is under way: messages, and the channels on which some of them keep their order.
+/// The queue of all messages in flight.
 pub(crate) struct Scheduler<M, C = Channel> {
     now_us: u64,
     sent: u64,
@@ -62,7 +62,7 @@ impl<M, C: Ord> Scheduler<M, C> {
         Some(delivery.message)
     }
 
-    /// Takes the next message if it comes by then. If none does, time moves on to then.
+    /// Takes the next message if it is due by `at_us`. Otherwise advances time to `at_us`.
     pub(crate) fn next_until(&mut self, at_us: u64) -> Option<M> {
         if self.queue.peek().is_some_and(|delivery| delivery.at_us <= at_us) {
             return self.next();

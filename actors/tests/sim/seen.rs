@@ -1,4 +1,4 @@
-//! The shards of a node as passes over them read them.
+//! A node's shards as anti-entropy and tombstone collection read them.
 
 use crate::disk::DiskStore;
 use crate::keyspace::SHARDS;
@@ -8,11 +8,11 @@ use troupe_actors::ids::{ActorId, ShardIndex};
 use troupe_actors::shard::{Moment, ReplicaStatus, ShardCore, View};
 use troupe_actors::store::{Store, StoreError, StoreSnapshot};
 
-/// The shards of a node as its stored replica sees them.
+/// The store and the shard cores of one node.
 pub(crate) struct Seen<'n> {
     pub(crate) store: &'n DiskStore,
     pub(crate) shards: &'n [ShardCore],
-    /// Whether the node's memory lets each of them vote.
+    /// For each shard, whether the node's data loss check lets it vote.
     pub(crate) votes: &'n [bool],
 }
 

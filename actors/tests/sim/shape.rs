@@ -1,7 +1,7 @@
-//! What a run is made of beside its seed: everything, unless somebody shrinks it.
+//! The faults and clients that a run includes. It includes all of them unless it is being shrunk.
 
-/// A kind of trouble or client that a run can do without. Its choices are drawn all the same, so that the rest of the
-/// run stays much as it is.
+/// A kind of fault or client that a run can leave out. Its random choices are still drawn, so that the rest of the run
+/// changes little.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Part {
     Crashes,
@@ -26,16 +26,16 @@ pub(crate) enum Part {
     Layouts,
     Forgetting,
     Hangs,
-    /// Other numbers of copies than three, or one or two now and then.
+    /// Any replication factor. Without this part it is three, and occasionally one or two.
     Factors,
-    /// Layout versions that are taken back, some because their new nodes died.
+    /// Layout versions that are withdrawn, some because their new nodes died.
     Withdrawals,
     /// Layout changes that begin while a node is recovering lost data.
     LayoutsDuringRecovery,
 }
 
 impl Part {
-    /// What a run of one node is made of.
+    /// The parts of a run of one node.
     pub(crate) const OF_A_NODE: &[Part] = &[
         Part::Crashes,
         Part::PowerCuts,
@@ -55,7 +55,7 @@ impl Part {
         Part::Forgetting,
     ];
 
-    /// What a run of a cluster is made of.
+    /// The parts of a run of a cluster.
     pub(crate) const OF_A_CLUSTER: &[Part] = &[
         Part::Crashes,
         Part::PowerCuts,
@@ -84,7 +84,7 @@ impl Part {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Shape {
-    /// Requests that clients make, if they are not done before.
+    /// The most requests that clients make.
     pub(crate) requests_max: u32,
     pub(crate) without: Vec<Part>,
 }
@@ -94,7 +94,7 @@ impl Shape {
         Shape { requests_max: u32::MAX, without: Vec::new() }
     }
 
-    /// Everything but other numbers of copies and withdrawals, which runs that were kept did not have.
+    /// The shape of the recorded seeds: without the parts that were added after those seeds were found.
     pub(crate) fn of_kept_runs() -> Shape {
         Shape {
             without: vec![Part::Factors, Part::Withdrawals, Part::LayoutsDuringRecovery],

@@ -1,15 +1,15 @@
-//! Room on the disk: what grows has to leave a reserve, so that what shrinks always finds room.
+//! Free space on the disk. Growing writes must leave a reserve, so that deletions always fit.
 
 use troupe_actors::store::CommitError;
 
-/// Bytes that only what does not grow may use: more than one deletion writes.
+/// Bytes that only writes that do not grow may use. One deletion writes less.
 pub(crate) const RESERVE_BYTES: u64 = 256;
 
-/// How long the environment may become.
+/// How large the environment may become.
 #[derive(Clone, Debug)]
 pub(crate) struct Space {
     bytes_max: u64,
-    /// What a commit that finds no room is told.
+    /// The error of a commit that does not fit.
     shortage: CommitError,
 }
 
@@ -29,8 +29,8 @@ impl Space {
         Space { bytes_max: 0, shortage: CommitError::DiskFull }
     }
 
-    /// Whether an environment of `used` bytes has room for a commit that writes rows of `written` bytes: what they
-    /// replace is free only afterwards.
+    /// Checks that an environment of `used` bytes has space for a commit of `written` bytes. The rows that the commit
+    /// replaces are freed only afterwards.
     pub(crate) fn take(&self, used: u64, written: u64, grows: bool) -> Result<(), CommitError> {
         let reserve = if grows { RESERVE_BYTES } else { 0 };
         let needed = used.saturating_add(written).saturating_add(reserve);

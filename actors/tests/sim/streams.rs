@@ -1,5 +1,5 @@
-//! Answers that are read page by page, each page from a snapshot of its own: ranges, the index, what changed, and what
-//! a deletion overwrites. The production cores say what to read and what to show.
+//! Answers that are read page by page, each page from its own snapshot: ranges, the index, range changes, and range
+//! deletions. The production cores decide what to read and what to return.
 
 use crate::client::Reply;
 use crate::disk::Disk;
@@ -25,7 +25,7 @@ use troupe_actors::store::counters::PartitionCounters;
 pub(crate) struct Stream {
     pub(crate) client: usize,
     pub(crate) source: Source,
-    /// Of the items: the partition that they lie in.
+    /// The partition of the items.
     pub(crate) partition: usize,
     pub(crate) watch: Watch,
 }
@@ -34,7 +34,7 @@ pub(crate) struct Stream {
 pub(crate) enum Source {
     Items(ItemsReader),
     Index(LaneIndexReader),
-    /// The poll goes on if nothing has changed; `None` once it is answered.
+    /// The poll keeps waiting if nothing has changed. `None` once it is answered.
     Changes {
         reader: ChangesReader,
         is_first: bool,
@@ -45,7 +45,7 @@ pub(crate) enum Source {
     Deletion(ItemsReader),
 }
 
-/// What one page showed.
+/// The contents of one page.
 enum Shown {
     Items(Vec<(ItemIndex, Item<'static>)>, ReadProgress),
     Partitions(Vec<(String, PartitionCounters)>, ReadProgress),
@@ -70,7 +70,7 @@ impl World {
         self.inside(delay_us, Inside::Page(request));
     }
 
-    /// Reads a page, holds it against what the disk should show at this moment, and goes on.
+    /// Reads a page, checks it against the oracle, and continues.
     pub(crate) fn page(&mut self, request: RequestNumber) -> Result<(), Violation> {
         let limits = self.page_limits;
         let stream = self.node.as_mut().and_then(|node| node.streams.remove(&request));
@@ -138,7 +138,7 @@ impl World {
         }
     }
 
-    /// Reads on, or closes the answer.
+    /// Reads the next page, or ends the answer.
     fn go_on(&mut self, request: RequestNumber, stream: Stream, progress: &ReadProgress) {
         if *progress == ReadProgress::More {
             return self.open_stream(request, stream);

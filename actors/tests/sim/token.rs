@@ -1,4 +1,4 @@
-//! Causality tokens: what they stand for at a client, and what a node makes of them.
+//! Causality tokens: the writes that they cover at a client, and how a node opens them.
 
 use crate::invariants::{Violation, tokens};
 use crate::keyspace::ItemIndex;
@@ -18,7 +18,7 @@ pub(crate) struct Token {
 }
 
 impl Token {
-    /// The token of a read that showed `item`, of which the reader knows `known`.
+    /// The token of a read that returned `item`. `known` is what the reader then knows.
     pub(crate) fn of(item: &Item<'_>, oracle: &Oracle, known: &Writes) -> Token {
         let context = item.token_context();
         let is_covered = |id: &WriteId| oracle.tried(*id).dot.is_some_and(|dot| context.covers(dot));
@@ -29,7 +29,7 @@ impl Token {
 
 /// A causality token on its way to a node.
 pub(crate) struct SentToken {
-    /// The item whose read it came with.
+    /// The item whose read issued the token.
     issued_for: ItemIndex,
     text: String,
 }

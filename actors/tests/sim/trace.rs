@@ -1,6 +1,6 @@
-//! What happened, as a hash that is always taken and as text that is written only on request.
+//! The trace of a run. Its hash is always computed, and its text only on request.
 
-/// A run's record. Two runs of one seed have the same.
+/// A run's trace. Two runs of one seed have the same trace.
 #[derive(Default)]
 pub(crate) struct Trace {
     hash: u64,
@@ -12,8 +12,8 @@ impl Trace {
         Trace { hash: 0xcbf2_9ce4_8422_2325, lines: is_recorded.then(Vec::new) }
     }
 
-    /// Notes that something happened, with the numbers that tell it apart: `what` has a place for each of them, `{}` for
-    /// the number itself and `{?one|other}` for the words that it stands for.
+    /// Records an event. `what` has a placeholder for each number: `{}` prints the number, and `{?one|other}` prints
+    /// the word with that index.
     pub(crate) fn note(&mut self, at_us: u64, what: &'static str, numbers: &[u64]) {
         for byte in what.bytes() {
             self.mix(u64::from(byte));
@@ -27,7 +27,7 @@ impl Trace {
         }
     }
 
-    /// Adds detail to the text alone.
+    /// Adds detail to the text, but not to the hash.
     pub(crate) fn explain(&mut self, text: impl FnOnce() -> String) {
         if let Some(lines) = &mut self.lines {
             lines.push(format!("{:>20}{}", "", text()));
@@ -47,7 +47,7 @@ impl Trace {
     }
 }
 
-/// Puts the numbers in their places.
+/// Fills in the placeholders.
 fn sentence(what: &str, numbers: &[u64]) -> String {
     let mut numbers = numbers.iter();
     let mut parts = what.split('{');

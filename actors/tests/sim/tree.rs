@@ -1,4 +1,4 @@
-//! The tree behind the journal: it fills up, it fails, and something may happen while somebody takes a view of it.
+//! The tree behind the journal. It can fill up, fail, and run a hook just before a reader takes a view.
 
 use crate::fuse::{Done, Fuse, failed};
 use crate::space::Space;
@@ -39,7 +39,7 @@ impl DiskTree {
         *lock(&self.space) = space;
     }
 
-    /// Has something happen just before the next view is taken.
+    /// Runs `meanwhile` just before the next view is taken.
     pub(crate) fn interrupt(&self, meanwhile: Meanwhile) {
         *lock(&self.meanwhile) = Some(meanwhile);
     }
@@ -58,7 +58,7 @@ impl Tree for DiskTree {
 
     fn apply(&self, rows: &mut dyn Iterator<Item = RowChange<'_>>) -> Result<(), CommitError> {
         let rows: Vec<RowChange<'_>> = rows.collect();
-        // What the environment knows of itself is changed where it stands.
+        // The environment's own rows are updated in place and need no space.
         let taking = rows.iter().filter(|row| row.keyspace != Keyspace::Environment);
         let written = taking.map(|row| (row.key.len() + row.value.map_or(0, <[u8]>::len)) as u64).sum();
         if written > 0 {

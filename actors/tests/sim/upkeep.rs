@@ -1,5 +1,5 @@
-//! What a store does beside its writers, a step at a time: checkpoints, the syncs of a relaxed journal, and passes that forget
-//! deletions.
+//! A store's background work, one step at a time: checkpoints, the syncs of a relaxed journal, and tombstone
+//! collection.
 
 use crate::disk::Durability;
 use crate::invariants::Violation;
@@ -21,7 +21,7 @@ pub(crate) enum Upkeep {
     Forget,
 }
 
-/// How a node of this run goes about it.
+/// The pace of background work in this run.
 pub(crate) struct Pace {
     /// The longest time between two steps of a checkpoint.
     step_us_max: u64,
@@ -43,14 +43,14 @@ impl Pace {
         }
     }
 
-    /// A new process plans anew.
+    /// Resets the plans for a new process.
     pub(crate) fn begin(&mut self) {
         (self.checkpoint_is_planned, self.sync_is_planned, self.pass_is_planned) = (false, false, false);
     }
 }
 
 impl World {
-    /// Something is in the tables and the journal.
+    /// Schedules background work, because the tables and the journal hold new rows.
     pub(crate) fn plan_upkeep(&mut self) {
         if !self.pace.checkpoint_is_planned {
             self.pace.checkpoint_is_planned = true;
@@ -114,7 +114,7 @@ impl World {
                 );
                 self.plan_checkpoint_step();
             }
-            // Whatever is stored next has it tried again.
+            // The next commit schedules another attempt.
             Ok(CheckpointStep::Idle) | Err(_) => self.pace.checkpoint_is_planned = false,
         }
         outcome.map(|_| ())

@@ -21,21 +21,21 @@ use troupe_actors::replication::range_read::cursor::PageLimits;
 use troupe_actors::store::Epoch;
 use troupe_actors::store::lane::PersistError;
 
-/// Names what a client waits for.
+/// Identifies a client's request.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct RequestNumber(pub(crate) u64);
 
-/// Everything that can be under way. What belongs to a node carries the node's life: after a crash it arrives nowhere.
+/// A scheduled event. An event inside the node carries the number of its process, and is dropped after a crash.
 pub(crate) enum Message {
-    /// A client has thought about what to do next.
+    /// A client sends its next request.
     ClientActs(usize),
     /// An answer reaches its client.
     Reply(usize, RequestNumber, crate::client::Reply),
-    /// Something inside a node.
+    /// A message inside the node.
     Inside(u64, crate::node::Inside),
-    /// A store does something beside its writers.
+    /// A step of the store's background work.
     Upkeep(u64, Upkeep),
-    /// The environment fails, or heals.
+    /// A fault begins or ends.
     Fault,
     /// A node that is down comes up again.
     Start,
@@ -63,7 +63,7 @@ pub(crate) struct World {
     pub(crate) page_limits: PageLimits,
     pub(crate) pace: Pace,
     pub(crate) clients: Vec<Client>,
-    /// How many nodes there were.
+    /// The number of times that the node has started.
     pub(crate) lives: u64,
     /// How far the wall clock is off.
     pub(crate) clock_skew_ms: u64,
@@ -74,7 +74,7 @@ pub(crate) struct World {
     pub(crate) timeline: u64,
     /// Commits so far.
     pub(crate) commits: u64,
-    /// Batches on disk of which their shard has not heard yet.
+    /// The number of committed batches whose shard has not been notified yet.
     pub(crate) unheard: usize,
 }
 
@@ -155,7 +155,7 @@ impl World {
         }
     }
 
-    /// Whether clients have stopped making trouble and everything may come to rest.
+    /// Whether clients have sent their last request, so that faults end and the run can come to rest.
     pub(crate) fn is_settling(&self) -> bool {
         self.requests_left == 0
     }
@@ -168,7 +168,7 @@ impl World {
         self.trace.note(self.scheduler.now_us(), what, numbers);
     }
 
-    /// How long a message between two actors takes: mostly next to nothing, now and then longer than a commit.
+    /// The delay of a message between two actors: mostly tiny, sometimes longer than a commit.
     pub(crate) fn hop_us(&mut self) -> u64 {
         let hop_us = match self.random.below(10) {
             0 => self.random.between(0, 5_000),

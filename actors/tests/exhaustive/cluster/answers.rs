@@ -1,4 +1,4 @@
-//! What follows once a shard has stored what it was asked for.
+//! Handles a shard's answer once it has stored a request.
 
 use super::*;
 
@@ -23,12 +23,12 @@ impl Cluster {
                         side,
                         others,
                         under_way,
-                        // Both saw each other in one moment.
+                        // Both sides were read at the same moment.
                         is_answer: true,
                         clock: Context::empty(),
                     }),
                 );
-                // As anti-entropy decides it while the layout stays.
+                // Anti-entropy decides the same way while the layout does not change.
                 let others = self.copies() - 1;
                 let replica = &mut self.replicas[at];
                 if replica.core.status().is_recovering() && is_complete {

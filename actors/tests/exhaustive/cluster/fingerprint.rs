@@ -1,4 +1,4 @@
-//! What tells states apart.
+//! The fingerprint that identifies a state.
 
 use super::{Cluster, Disk, Half, Message, Replica};
 use std::cell::OnceCell;
@@ -10,8 +10,8 @@ use troupe_actors::ids::ActorId;
 use troupe_actors::store::Write;
 
 impl Cluster {
-    /// Two states with the same fingerprint go on alike. What is not in it follows from what is: the overlay from what is
-    /// on its way to the disk, a quorum from what was answered. Positions tell nothing apart here.
+    /// Two states with the same fingerprint behave alike. The fields left out follow from the others: the overlay from
+    /// the pending batches, and a quorum from the answers. Positions make no difference here.
     pub(crate) fn fingerprint(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
         for replica in &self.replicas {

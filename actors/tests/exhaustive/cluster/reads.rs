@@ -1,4 +1,4 @@
-//! What a read shows.
+//! Reads of the item.
 
 use super::{Cluster, View};
 use std::collections::BTreeSet;
@@ -9,12 +9,12 @@ impl Cluster {
         self.read.as_ref().map(|(at, view, acknowledged)| (*at, view, acknowledged.as_slice()))
     }
 
-    /// Whether a read of these replicas shows a value or a tombstone.
+    /// Whether a read of these replicas returns a value or a tombstone.
     pub(crate) fn shows_something(&self, (a, b): (usize, usize)) -> bool {
         self.votes(a) && self.votes(b) && self.merged(&self.view(a), &self.view(b)).sibling_count() > 0
     }
 
-    /// What a replica has committed, as it leaves for another node.
+    /// A replica's committed state, as it is sent to another node.
     pub(crate) fn view(&self, at: usize) -> View {
         let replica = &self.replicas[at];
         let mut item = replica.disk.row.clone().unwrap_or_default();
@@ -28,7 +28,7 @@ impl Cluster {
         item
     }
 
-    /// The writes that a read of both shows.
+    /// The writes that a read of both returns.
     pub(crate) fn shown_by(&self, a: &View, b: &View) -> BTreeSet<usize> {
         let merged = self.merged(a, b);
         let number = |dot: Dot| self.writes.iter().position(|write| write.dot == Some(dot));

@@ -1,4 +1,4 @@
-//! Rounds of anti-entropy, and what a cluster is like after enough of them.
+//! Rounds of anti-entropy, and the state of a cluster after enough of them.
 
 use super::{Asked, Cluster, Half, Heard, node, partition, sort_key};
 use crate::happening::Happening;
@@ -33,7 +33,7 @@ impl Cluster {
         }
     }
 
-    /// Whatever is under way arrives, everything is committed, and every two replicas are compared, again and again.
+    /// Delivers every message, commits every batch, and compares every pair of replicas, several times.
     pub(crate) fn comes_to_rest(&mut self) {
         for message in 0..self.messages.len() {
             self.happens(Happening::Arrive { message });

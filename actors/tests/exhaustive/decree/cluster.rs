@@ -12,31 +12,31 @@ pub(super) const NODES: usize = 3;
 /// The number that is decided.
 const NUMBER: u64 = 2;
 
-/// How much may happen.
+/// The most steps of each kind.
 #[derive(Clone, Copy)]
 pub(super) struct Bounds {
     pub(super) applies: u8,
     pub(super) crashes: usize,
-    /// Disks that are lost, or put back to an older state.
+    /// Disks that are lost or rolled back.
     pub(super) losses: usize,
     pub(super) steps: usize,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Happening {
-    /// An operator applies changes that nobody else makes. What this node proposed before is given up.
+    /// An operator applies a unique change. The node abandons its earlier proposal.
     Apply { at: usize },
     /// A message arrives, for the first time or again.
     Arrive { message: usize },
-    /// A question is answered, and the node crashes before its disk has what it answered. Only with a mistake put back.
+    /// An acceptor answers and crashes before its answer is durable. Only a mutation allows this.
     ArriveUnstored { message: usize },
     /// A node starts again.
     Crash { at: usize },
-    /// A node starts again with an older state of its disk, the first of which is an empty one. It is told so before it answers
-    /// anybody.
+    /// A node restarts with an older state of its disk, where state 0 is an empty disk. It learns of the loss before it
+    /// answers any message.
     Lose { at: usize, state: usize },
-    /// A node that forgot what it promised asks another one and hears its answer. It is one step, as the first of the two does
-    /// nothing else in between.
+    /// A node that forgot its promises asks another node and receives the answer. This is one step, because the first
+    /// node does nothing else in between.
     Recall { at: usize, of: usize },
 }
 
@@ -51,7 +51,7 @@ pub(super) struct Message {
 pub(super) struct Node {
     /// As stored.
     acceptor: Acceptor,
-    /// What was stored before, the oldest first.
+    /// The states that were stored before, oldest first.
     earlier: Vec<Acceptor>,
     pub(super) proposer: Option<Proposer>,
     /// What it proposes if nothing was accepted before.
@@ -73,7 +73,7 @@ pub(super) struct Cluster {
     losses: usize,
 }
 
-/// Hashed once, not in every state that it is part of.
+/// A value with its cached hash, shared between states.
 #[derive(Clone)]
 pub(super) struct Hashed<T> {
     pub(super) it: T,
@@ -107,7 +107,7 @@ fn decree(text: &str) -> Decree {
     Decree { number: NUMBER, founders: BTreeSet::new(), rows: vec![(text.into(), Vec::new())] }
 }
 
-/// What tells a decree from others.
+/// The text that identifies a decree.
 fn text(decree: &Decree) -> String {
     decree.rows.iter().map(|(key, _)| String::from_utf8_lossy(key)).collect()
 }
@@ -121,7 +121,7 @@ impl Cluster {
         let mut hasher = DefaultHasher::new();
         (&self.chosen, self.applies, self.crashes, self.losses).hash(&mut hasher);
         self.nodes.iter().for_each(|node| node.hash.hash(&mut hasher));
-        // Two orders of the same messages go on alike.
+        // The order of the messages makes no difference.
         let hashes = self.messages.iter().map(|message| message.hash);
         hashes.fold(0, u64::wrapping_add).hash(&mut hasher);
         hasher.finish()
@@ -149,7 +149,7 @@ impl Cluster {
     pub(super) fn happenings(&self, bounds: Bounds) -> Vec<Happening> {
         let mut next = Vec::new();
         if self.applies < bounds.applies {
-            // The nodes are alike: the first to propose is the first one.
+            // The nodes are symmetric, so node 0 proposes first.
             let proposers = if self.applies == 0 { 0..1 } else { 0..2 };
             next.extend(proposers.map(|at| Happening::Apply { at }));
         }
@@ -160,7 +160,7 @@ impl Cluster {
             }
         }
         if self.crashes < bounds.crashes {
-            // A node that proposes nothing forgets nothing.
+            // Only a proposer loses state in a crash.
             let proposers = (0..NODES).filter(|at| self.nodes[*at].it.proposer.is_some());
             next.extend(proposers.map(|at| Happening::Crash { at }));
         }
@@ -281,7 +281,7 @@ impl Node {
     }
 }
 
-/// Tells a way in words.
+/// Describes a path in words.
 pub(super) fn tell(before: &[Happening], way: &[Happening]) -> String {
     let mut cluster = Cluster::default();
     let mut story = String::new();

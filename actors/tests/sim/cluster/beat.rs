@@ -1,4 +1,4 @@
-//! What a node does by the clock: it looks at its links, and lets its cores know that time passes.
+//! A node's periodic work: it checks its links and ticks its cores.
 
 use super::machine::Inside;
 use super::world::Cluster;
@@ -6,25 +6,25 @@ use crate::invariants::Violation;
 use std::collections::BTreeMap;
 use troupe_actors::{control, incarnation, membership};
 
-/// Microseconds between two beats while everything comes to rest.
+/// Microseconds between two beats at the end of a run.
 const RESTING_US: [u64; 2] = [20_000, 60_000];
 
-/// Microseconds between two beats at most, where no client asks for anything.
+/// The most microseconds between two beats while clients are idle.
 const IDLE_US_MAX: u64 = 60_000_000;
 
-/// The beats of one life of a node.
+/// The beats of one process.
 #[derive(Default)]
 pub(crate) struct Beat {
     is_planned: bool,
     interval_us: u64,
-    /// The requests that clients had made when it beat last.
+    /// The number of client requests at the last beat.
     requests: u64,
-    /// The nodes that a link leads to, each with the life that it leads to.
+    /// The linked nodes, each with the number of its process.
     links: BTreeMap<usize, u64>,
 }
 
 impl Cluster {
-    /// The next beat comes soon if there is something to do, and later each time if there is not.
+    /// Schedules the next beat: soon if clients are active, and with growing pauses if not.
     pub(super) fn plan_beat(&mut self, node: usize) {
         if self.is_settling() && self.scheduler.now_us() >= self.entropy_until_us {
             return;
@@ -59,7 +59,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Some links came or went: the transport tells each node of its own, and a beat finds what it did not hear.
+    /// Notifies every node that links changed, as the transport does. A beat detects the changes that a node missed.
     pub(super) fn links_change(&mut self) {
         for node in 0..self.machines.len() {
             let delay_us = self.hop_us();

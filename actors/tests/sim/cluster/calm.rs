@@ -1,4 +1,4 @@
-//! How a run ends: everything is up and linked, and what was promised can be read through every node.
+//! The end of a run: all nodes are up and linked, and every promised write must be readable through any node.
 
 use super::client::Wish;
 use super::invariants::{agreed, context, converged, held, readable};
@@ -8,16 +8,16 @@ use crate::keyspace::{ItemIndex, PARTITION_COUNT, SHARDS};
 use crate::oracle::{WriteId, Writes};
 use crate::shape::Part;
 
-/// Times that anti-entropy works for so long that each pair of replicas is compared at least once: until everybody is whole and
-/// one layout version is left; and from then on, until leavers have removed what they had, and it is seen that actors have
-/// ended, and they are closed.
+/// Anti-entropy periods, each long enough to compare every pair of replicas. The first limit is for recovering all
+/// nodes and retiring all layout versions but one. The periods afterwards let former replicas remove their rows, and
+/// let ended actors be closed.
 const TIMES_UNTIL_WHOLE_MAX: u64 = 10;
 const TIMES_AFTERWARDS: u64 = 4;
 
-/// After so many of them operators help nodes that ask in vain what they lost.
+/// After this many periods, operators vouch for the disks of nodes that cannot decide whether they lost data.
 const TIMES_UNTIL_TRUSTED: u64 = 2;
 
-/// Milliseconds of each of these times, beyond the interval between two comparisons.
+/// Milliseconds that each period lasts beyond the interval between two comparisons.
 const CALM_MS: u64 = 600;
 
 impl Cluster {
@@ -40,7 +40,7 @@ impl Cluster {
         if self.has_newcomers() { self.newcomers_die() } else { self.everybody_is_shown() }
     }
 
-    /// What a node holds is what the oracle says it holds.
+    /// Checks a node's disk against the oracle.
     pub(super) fn check_replica(&self, node: usize) -> Result<(), Violation> {
         let disk = &self.machines[node].disk;
         for at in ItemIndex::all() {
@@ -50,7 +50,7 @@ impl Cluster {
         held::check_index(&self.oracle, disk)
     }
 
-    /// Anti-entropy is at work until nothing can be left to learn.
+    /// Runs anti-entropy until the replicas must have converged.
     fn compare_everything(&mut self) -> Result<(), Violation> {
         for time in 0..TIMES_UNTIL_WHOLE_MAX {
             self.everybody_compares()?;
@@ -65,7 +65,7 @@ impl Cluster {
         if !self.shape.has(Part::Forgetting) {
             return self.everybody_compares();
         }
-        // What a clock covers only after the first comparison goes with the second time.
+        // A tombstone that a clock covers only after the first comparison is collected in the second iteration.
         for _ in 0..2 {
             self.everybody_forgets()?;
             self.everybody_compares()?;
@@ -73,7 +73,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// One pass has the shards take note, the next one removes. A sole replica closes ended actors with the first one.
+    /// One pass marks tombstones and the next removes them. A sole replica closes ended actors in the first pass.
     fn everybody_forgets(&mut self) -> Result<(), Violation> {
         self.forgetting_us = self.scheduler.now_us();
         for _ in 0..3 {
@@ -88,7 +88,7 @@ impl Cluster {
         self.come_to_rest()
     }
 
-    /// Whatever was compared is equal, and nobody remembers more than it has to.
+    /// Checks that all replicas are equal and keep no more metadata than they need.
     fn check_equal(&self) -> Result<(), Violation> {
         for shard in 0..SHARDS.len() {
             let replicas = self.layout.replicas(shard);
@@ -108,7 +108,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Every item, each through another node.
+    /// Reads every item, each through a random node.
     pub(super) fn read_everything(&mut self) -> Result<(), Violation> {
         for at in ItemIndex::all() {
             let node = self.any_with_role();
@@ -119,7 +119,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// One more write to each shard, through any node.
+    /// Writes once more to each shard, through a random node.
     pub(super) fn write_once_more(&mut self) -> Result<Vec<WriteId>, Violation> {
         let mut ids = Vec::new();
         for partition in [0, PARTITION_COUNT - 1] {

@@ -1,5 +1,5 @@
-//! Looks at what changed in a range since a seen marker. The production core decides what to ask, to store and to show; here the
-//! replicas are asked, as the gateway does.
+//! Reads of the changes in a range since a seen marker. The production core decides what to request, repair and return.
+//! This module sends the requests, as the gateway does.
 
 mod read;
 mod repair;
@@ -27,39 +27,39 @@ use troupe_actors::replication::range_read::merge::{
 };
 use troupe_actors::store::range::KeyRange;
 
-/// A look of a poll, while it is under way.
+/// An open read of a range poll.
 pub(crate) struct Changing {
     poll: RequestNumber,
     partition: usize,
     range: KeyRange,
     marker: Option<SeenMarker>,
-    /// Held as long as it takes.
+    /// Held until the read ends.
     layout: Layout,
-    /// What clients had been promised of each item of the range when it began.
+    /// The promised writes of each item in the range when the read began.
     promised: Vec<(ItemIndex, Writes)>,
-    /// Who is asked at present, and what they said.
+    /// The replicas of the present step, and their answers.
     asked: Vec<NodeId>,
     answers: Vec<Option<Told>>,
     missing: usize,
-    /// Names what is asked at present.
+    /// Identifies the present step.
     step: u64,
     is_patient: bool,
     phase: Phase,
     core: Option<ChangesRead>,
-    /// Whether clients may rely on what it shows although nobody acknowledged it.
+    /// Whether clients may rely on the result even for writes that were not acknowledged.
     is_promised: bool,
-    /// What the replicas know whose states were read.
+    /// The joined histories of the replicas whose states were read.
     known: Box<Held>,
     shown: Vec<(ItemIndex, Writes)>,
 }
 
-/// What the replicas are asked.
+/// The request that the replicas are answering.
 enum Phase {
-    /// Who tells what changed.
+    /// Asks which replicas can report changes.
     Telling,
     Listing,
     Reading,
-    /// For the states of the items on which they differ.
+    /// Asks for the states of the items on which the replicas differ.
     Completing {
         first: Box<ReplicaPage<'static>>,
         differences: PageDifferences,
@@ -68,7 +68,7 @@ enum Phase {
     Repairing,
 }
 
-/// Which question of which look an answer is for.
+/// The read and the step that an answer belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Place {
     look: RequestNumber,
@@ -117,8 +117,8 @@ impl Cluster {
         self.changes_ask(node, look, Phase::Telling, asks)
     }
 
-    /// Writes that are on a disk, where readers see them, and of which the shard has not heard yet: it tells followers of them as soon
-    /// as it does.
+    /// Writes that readers already see on a disk, but whose shard has not been notified of the commit. The shard
+    /// signals its followers once it is.
     fn unheard(&self, at: ItemIndex) -> Writes {
         let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
         let changes = processes.flat_map(|process| &process.in_flight).flat_map(|sent| &sent.changes);
@@ -130,7 +130,7 @@ impl Cluster {
         self.machines[node].process.as_mut()?.changes.get_mut(&look)
     }
 
-    /// Asks all of them at the same time.
+    /// Sends the requests in parallel.
     fn changes_ask(
         &mut self,
         node: usize,
@@ -175,7 +175,7 @@ impl Cluster {
         self.changes_go_on(node, place.look)
     }
 
-    /// Answers take longer than usual: those that tell what changed are no longer waited for, if there are enough.
+    /// Handles the hedge timer: if enough replicas have reported their changes, the read stops waiting for the others.
     pub(super) fn changes_are_late(&mut self, node: usize, look: RequestNumber) -> Result<(), Violation> {
         match self.changing(node, look) {
             Some(changing) if matches!(changing.phase, Phase::Telling) => {
@@ -203,7 +203,7 @@ impl Cluster {
         }
         let answers = std::mem::take(&mut changing.answers);
         let asked = std::mem::take(&mut changing.asked);
-        // What comes late is for nobody.
+        // Late answers are ignored.
         changing.step += 1;
         let event = match std::mem::replace(&mut changing.phase, Phase::Telling) {
             Phase::Telling => return self.changes_are_told(node, look, needed, answers),
@@ -263,7 +263,7 @@ impl Cluster {
         let shard = SHARDS[shard_of(changing.partition)];
         let seen = changing.marker.clone().unwrap_or_default();
         let quorums = PollQuorums::of(&changing.layout, shard);
-        // Where a read needs fewer replicas than a write, what it shows may be on too few of those of another version.
+        // If the read quorum is smaller than the write quorum, too few replicas of another version may hold the result.
         changing.is_promised = tellers.len() >= quorums.read.write_quorum
             && quorums.others.iter().all(|set| set.read_quorum == set.write_quorum);
         let mut core = ChangesRead::new(changing.range.clone(), seen, tellers, quorums);
@@ -272,7 +272,7 @@ impl Cluster {
         self.changes_do(node, look, effects)
     }
 
-    /// The first replica has shown states, and the others hashes: the states of what differs are asked for.
+    /// The first replica returned states and the others returned hashes. Requests the states that differ.
     fn pages_are_read(
         &mut self,
         node: usize,
@@ -294,7 +294,7 @@ impl Cluster {
         }
         let question =
             Question::Page { partition: changing.partition, selection: Selection::Keys(found.keys.clone()) };
-        // The first one is asked in vain: so that each keeps its place.
+        // The request to the first replica is redundant. It keeps the answers in their positions.
         let asks = asked.into_iter().map(|replica| (replica, question.clone())).collect();
         let phase = Phase::Completing { first: Box::new(first), differences: found, hashes };
         self.changes_ask(node, look, phase, asks)
@@ -308,7 +308,7 @@ impl Cluster {
             Event::Repaired(_) => false,
         };
         let read = changing.layout.read_set(SHARDS[shard_of(changing.partition)]);
-        // It may go on without that replica, and with too few of them for a write.
+        // The read may continue without that replica, and with fewer than a write quorum.
         changing.is_promised &= !is_lost || read.read_quorum == read.write_quorum;
         let Some(core) = &mut changing.core else { return Ok(()) };
         let effects = core.step(event);
@@ -345,7 +345,7 @@ impl Cluster {
                     let step = changing.step;
                     self.changes_repair(node, look, step, repairs)?;
                 }
-                // No question has this number: nobody waits for the answers.
+                // No step has this number, so the answers are ignored.
                 Effect::RepairLater(repairs) => self.changes_repair(node, look, 0, repairs)?,
                 Effect::Emit(page) => self.changes_show(node, look, &page)?,
                 Effect::Expired => self.changes_are_over(node, look, Reply::MarkerExpired)?,
@@ -400,7 +400,7 @@ impl Cluster {
         self.changes_are_over(node, look, Reply::Unavailable)
     }
 
-    /// The poll ends with the look.
+    /// Ends the read and its poll.
     fn changes_are_over(&mut self, node: usize, look: RequestNumber, reply: Reply) -> Result<(), Violation> {
         let process = self.machines[node].process.as_mut();
         match process.and_then(|process| process.changes.remove(&look)) {

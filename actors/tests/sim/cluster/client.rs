@@ -1,4 +1,4 @@
-//! Clients of a cluster: each request goes to whichever node, with a fresh token, a stale one, another item's or none.
+//! Clients of a cluster. Each request goes to a random node, with a fresh token, a stale one, another item's, or none.
 
 use super::polls::Wants;
 use super::ranges::Range;
@@ -24,26 +24,26 @@ pub(crate) enum Wish {
 
 /// An answer.
 pub(crate) enum Reply {
-    /// What became of the writes the oracle knows already.
+    /// The oracle has already recorded the outcome of the writes.
     Written,
     Item(ItemIndex, Token),
     /// A range was read.
     Listed,
-    /// What items of a range hold that the client had not seen, and what to come back with.
+    /// The items of a range that the client had not seen, and its next marker.
     Changed(Vec<(ItemIndex, Writes)>, SeenMarker),
     /// A poll found nothing new in time.
     NotModified,
-    /// Deletions were forgotten since the marker that the client came with.
+    /// Tombstones were collected since the client's marker.
     MarkerExpired,
     /// Too few replicas answered.
     Unavailable,
-    /// There is no node.
+    /// The node is down or does not serve clients.
     NotServed,
-    /// The node died first.
+    /// The node crashed before it answered.
     ConnectionLost,
 }
 
-/// What the clients of one run have in common.
+/// Parameters that all clients of one run share.
 pub(crate) struct Habits {
     items_in_use: usize,
     delete_percent: u64,
@@ -56,22 +56,22 @@ pub(crate) struct Habits {
 }
 
 impl Habits {
-    /// How often a node finds another disk than it left.
+    /// How often a node restarts on a restored or empty disk.
     pub(super) fn rollback_percent(&self) -> u64 {
         self.rollback_percent
     }
 
-    /// How many milliseconds of the control planes' clocks a busy millisecond is.
+    /// The milliseconds that pass on a control plane's clock in one busy millisecond.
     pub(super) fn haste(&self) -> u64 {
         self.haste
     }
 
-    /// Microseconds between two beats of a node that has something to do.
+    /// Microseconds between two beats while clients are active.
     pub(super) fn beat_us(&self) -> u64 {
         self.beat_us
     }
 
-    /// How often a request is followed by a while of anti-entropy.
+    /// How often a request starts a period of anti-entropy.
     pub(super) fn round_percent(&self) -> u64 {
         self.round_percent
     }
@@ -107,7 +107,7 @@ impl Client {
         crowd
     }
 
-    /// Whether an answer did not come yet.
+    /// Whether the client still waits for an answer.
     pub(super) fn waits(&self) -> bool {
         self.waits_for.is_some()
     }
@@ -172,7 +172,7 @@ impl Cluster {
             let item = self.any_item();
             let token = self.any_token(client, item);
             let is_delete = self.random.percent(self.habits.delete_percent);
-            // A token of another item is going to be refused.
+            // The node will refuse a token of another item.
             let own = token.as_ref().filter(|(issued_for, _)| *issued_for == item);
             let seen = own.map_or(Writes::default(), |(_, token)| token.seen);
             let id = self.oracle.try_write(item, is_delete, seen);
@@ -226,7 +226,7 @@ impl Cluster {
                     follower.begin_again();
                 }
             }
-            // Whoever follows comes back when everything is up.
+            // A follower polls again when all nodes are up.
             Reply::Unavailable | Reply::NotServed | Reply::ConnectionLost if self.is_settling() => return,
             Reply::Written
             | Reply::NotModified

@@ -1,5 +1,4 @@
-//! The control plane of a node: the production core. Its rows go through the lane of the node like everything else, and what the
-//! actor around it does is done here.
+//! The simulated shell of a node's control plane. The production core stores its rows through the node's lane.
 
 use super::frame::Tell;
 use super::invariants::{acknowledged, agreed};
@@ -18,14 +17,14 @@ use troupe_actors::layout::{Incarnation, Layout, LayoutParameters, LayoutVersion
 use troupe_actors::store::lane::{Batch, BatchId, Fence, Owner, PersistError};
 use troupe_actors::store::{Snapshot, Write};
 
-/// The control plane of one life of a node.
+/// The control plane of one process.
 pub(crate) struct Control {
     core: ControlCore,
     snapshot: Option<Arc<ControlSnapshot>>,
     status: Option<ControlStatus>,
     layouts: PublishedLayouts,
     batches: u64,
-    /// When it started, by the clock that runs while there is something to do.
+    /// Its start time, on the clock that runs only while the cluster is busy.
     started_us: u64,
 }
 
@@ -64,14 +63,15 @@ impl Cluster {
         self.control_steps(node, Event::Start { token_key, incarnation, has_peers: true })
     }
 
-    /// Milliseconds since a node's start, as its control plane counts them: many in a moment, and few while nobody does anything.
+    /// A node's uptime as its control plane counts it. It runs fast while the cluster is busy, and slowly while it is
+    /// idle.
     pub(super) fn uptime_ms(&self, node: usize) -> u64 {
         let process = self.machines[node].process.as_ref();
         let started_us = process.map_or(self.busy_us, |process| process.control.started_us);
         (self.busy_us - started_us) * self.habits.haste() / 1_000
     }
 
-    /// Whether a node serves clients: it runs, and has heard of a majority lately.
+    /// Whether a node serves clients: it runs, and has recently been in contact with a majority.
     pub(super) fn serves(&self, node: usize) -> bool {
         if !self.is_running(node) {
             return false;
@@ -92,7 +92,7 @@ impl Cluster {
         if self.lacks_role(node) || self.newcomers.is_dead(node) { 0 } else { node }
     }
 
-    /// What the actor does at each of its ticks, but for links.
+    /// Runs the actor's tick, except for its check of the links.
     pub(super) fn control_ticks(&mut self, node: usize) -> Result<(), Violation> {
         let synced = self.synced(node);
         if let Some(synced) = synced {
@@ -102,7 +102,7 @@ impl Cluster {
         self.control_steps(node, Event::Tick { uptime_ms })
     }
 
-    /// Another node's control plane says something.
+    /// Handles a message from another node's control plane.
     pub(super) fn control_is_told(&mut self, node: usize, from: usize, body: &[u8]) -> Result<(), Violation> {
         let envelope = Envelope::decode(body).ok_or_else(|| Violation {
             invariant: "what control planes send can be read",
@@ -122,7 +122,7 @@ impl Cluster {
         self.control_steps(node, outcome.map_or_else(Event::PersistFailed, |()| Event::Persisted))
     }
 
-    /// Feeds the core and carries out what it wants done.
+    /// Feeds an event to the core and runs the effects.
     pub(super) fn control_steps(&mut self, node: usize, event: Event) -> Result<(), Violation> {
         let now = self.wall(node);
         let Some(process) = &mut self.machines[node].process else { return Ok(()) };
@@ -172,7 +172,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Reads have moved: whatever was promised is there.
+    /// Checks that the new read replicas hold every promised write.
     fn check_promises(&self) -> Result<(), Violation> {
         ItemIndex::all().try_for_each(|at| {
             let promised =
@@ -196,5 +196,5 @@ impl Cluster {
     }
 }
 
-/// Every layout version that some node showed, by its number.
+/// Every layout version that some node published, by its number.
 pub(crate) type Versions = BTreeMap<u64, Arc<LayoutVersion>>;

@@ -1,34 +1,34 @@
-//! How many copies a cluster keeps: from one to five, and in some runs operators change it while it is at work.
+//! The replication factor of a cluster, from one to five. In some runs operators change it while clients are active.
 
 use crate::random::Random;
 use crate::shape::{Part, Shape};
 use troupe_actors::layout::{LayoutParameters, ParameterChanges};
 
-/// The largest number of copies that is played.
+/// The largest replication factor.
 const COPIES_MAX: usize = 5;
 
-/// Of a hundred runs, those with any number of copies; and those in which operators change it.
+/// The percentage of runs with a random factor, and of runs in which operators change it.
 const ANY_PERCENT: u64 = 60;
 const CHANGING_PERCENT: u64 = 40;
 
-/// Of a hundred changes of the layout in these, those that change the number of copies.
+/// In those runs, the percentage of layout changes that change the factor.
 const CHANGES_PERCENT: u64 = 50;
 
-/// Sets these chances apart from those of the rest of a run, which is the same without them.
+/// Gives these choices their own random stream, so that they do not shift the rest of a run.
 const STREAM: u64 = 3 << 32;
 
-/// How many copies there are in one run.
+/// The replication factors of one run.
 pub(crate) struct Copies {
     random: Random,
     /// In the first layout version.
     first: u8,
-    /// In any.
+    /// The largest in any version.
     max: u8,
     is_changing: bool,
 }
 
 impl Copies {
-    /// Of a cluster of so many nodes, which keeps `usual` copies unless something else is drawn.
+    /// For a cluster of `nodes` nodes. The factor is `usual` unless another one is drawn.
     pub(super) fn new(seed: u64, nodes: usize, usual: u8, shape: &Shape) -> Copies {
         let mut random = Random::new(seed ^ STREAM);
         let any = 1 + random.below(nodes.min(COPIES_MAX)) as u8;
@@ -39,17 +39,17 @@ impl Copies {
         Copies { random, first, max, is_changing }
     }
 
-    /// What every node's configuration says.
+    /// The parameters in every node's configuration.
     pub(super) fn configured(&self) -> LayoutParameters {
         LayoutParameters::replicated(self.first)
     }
 
-    /// So many nodes have to keep their capacity.
+    /// The number of nodes that must keep their capacity.
     pub(super) fn max(&self) -> usize {
         usize::from(self.max)
     }
 
-    /// What an operator changes along with the roles.
+    /// The change of parameters that an operator stages along with the roles, if any.
     pub(super) fn change(&mut self) -> Option<ParameterChanges> {
         if !self.is_changing || !self.random.percent(CHANGES_PERCENT) {
             return None;

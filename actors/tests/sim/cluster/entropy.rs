@@ -1,5 +1,5 @@
-//! Anti-entropy of a node: the real core, over the real stores. What the actor around it does is done here: ticks, links,
-//! questions, and what a shard is told.
+//! The simulated shell of anti-entropy: ticks, links, requests, and notifications to shards. The core and the stores
+//! are the production ones.
 
 mod told;
 
@@ -21,28 +21,28 @@ use troupe_actors::antientropy::{
 use troupe_actors::ids::{NodeId, ShardIndex};
 use troupe_actors::shard::{self, PeerSide, ReplicaStatus, RoundEnd, States, Transition};
 
-/// Sides of one replica that are remembered for the end of their rounds.
+/// How many round openings of one replica are kept until their rounds end.
 const SIDES_MAX: usize = 64;
 
-/// How long anti-entropy is at work after a request that has it wake up, in microseconds.
+/// How many microseconds anti-entropy runs after a request has woken it.
 const AWAKE_US: [u64; 2] = [10_000, 400_000];
 
-/// Anti-entropy of one life of a node.
+/// Anti-entropy of one process.
 pub(crate) struct Entropy {
     pub(super) core: EntropyCore,
     tick_is_planned: bool,
-    /// The layout and the links that the core was told last.
+    /// The layout and the links that the core last received.
     view: EntropyView,
     links: BTreeSet<usize>,
-    /// Other replicas that wait.
+    /// Open requests of other replicas.
     requests: BTreeMap<RequestId, (usize, CallNumber)>,
     requests_made: u64,
-    /// How other replicas began rounds: by their questions, and by their answers.
+    /// How other replicas opened rounds, in requests and in answers.
     sides: BTreeMap<(usize, usize, Way), Vec<Shown>>,
     moments: Moments,
 }
 
-/// How a replica began a round, and what it knew.
+/// How a replica opened a round, and its histories then.
 type Shown = (ComparisonSide, Box<Known>);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -51,14 +51,14 @@ enum Way {
     Answer,
 }
 
-/// Who sent something, and what the oracle says that it knew then.
+/// The sender of a message, and the oracle's view of its disk at that time.
 #[derive(Clone)]
 pub(crate) struct Sender {
     from: usize,
     known: Box<Known>,
 }
 
-/// What anti-entropy tells a shard of its node, in this order.
+/// A message from anti-entropy to a local shard. These messages keep their order.
 pub(crate) enum Told {
     Merge { merge: MergeId, states: States, known: Vec<(ItemIndex, History)> },
     RoundStored { end: RoundEnd, known: Box<Known> },
@@ -66,7 +66,7 @@ pub(crate) enum Told {
     Remove,
 }
 
-/// Bounds so low that every run meets them.
+/// Limits so low that every run reaches them.
 pub(super) fn limits(random: &mut Random, ask_ms: u64) -> EntropyLimits {
     let limits = EntropyLimits {
         interval_ms: *random.pick(&[20, 100, 300]),
@@ -109,7 +109,7 @@ impl Entropy {
             .collect()
     }
 
-    /// Remembers what the other replica knew when it began a round.
+    /// Records the other replica's histories when it opens a round.
     fn remember(&mut self, event: &Event, sender: &Sender, asked: Option<&[ShardIndex]>) {
         let (way, sides): (Way, Vec<(ShardIndex, ComparisonSide)>) = match event {
             Event::Asked { question: EntropyRequest::Compare(sides), .. } => (Way::Question, sides.clone()),
@@ -127,7 +127,8 @@ impl Entropy {
         }
     }
 
-    /// What the other replica knew when it began the round that has ended; `began` says how, if it says so itself.
+    /// The other replica's histories when it opened the round that has ended. `began` is that opening, if the replica
+    /// sent it along.
     fn known_at_begin(
         &self,
         peer: usize,
@@ -146,7 +147,7 @@ impl Entropy {
 }
 
 impl Cluster {
-    /// Anti-entropy is at work for a while.
+    /// Sometimes starts a period of anti-entropy.
     pub(super) fn wake_entropy(&mut self) {
         if self.random.percent(self.habits.round_percent()) && self.shape.has(Part::Rounds) {
             let awake_us = self.random.between(AWAKE_US[0], AWAKE_US[1]);
@@ -173,7 +174,7 @@ impl Cluster {
         }
     }
 
-    /// What the actor does at each of its ticks.
+    /// Runs the actor's tick.
     pub(super) fn entropy_ticks(&mut self, node: usize) -> Result<(), Violation> {
         let view = self.entropy_view(node);
         let links: BTreeSet<usize> =
@@ -193,7 +194,8 @@ impl Cluster {
         }
         self.follow_shards(node, &recovering)?;
         self.entropy_steps(node, Event::Tick, None, None)?;
-        // In calm this has its own time: who forgets before the last round is not equal to the others before the next one.
+        // The end of a run schedules its own passes. A replica that collects tombstones during the last round would
+        // differ from the others.
         if self.random.percent(10) && self.shape.has(Part::Forgetting) && !self.is_settling() {
             self.forgets_deletions(node)?;
         }
@@ -213,7 +215,7 @@ impl Cluster {
         voided.into_iter().try_for_each(|peer| self.entropy_steps(node, Event::Voided { peer }, None, None))
     }
 
-    /// Another replica asks.
+    /// Handles another replica's request.
     pub(super) fn entropy_asked(
         &mut self,
         node: usize,
@@ -231,7 +233,7 @@ impl Cluster {
         self.entropy_steps(node, event, Some(sender), None)
     }
 
-    /// Another replica answered, or did not.
+    /// Handles another replica's answer, or its absence.
     pub(super) fn entropy_answered(
         &mut self,
         node: usize,
@@ -252,8 +254,8 @@ impl Cluster {
         Sender { from: node, known: Box::new(self.machines[node].disk.held) }
     }
 
-    /// Feeds the core and carries out what it wants done. `sender` is who sent what the event is about, and `asked` are
-    /// the shards that it was asked about.
+    /// Feeds an event to the core and runs the effects. `sender` sent the message in the event, and `asked` are the
+    /// shards of the request that it answers.
     pub(super) fn entropy_steps(
         &mut self,
         node: usize,
@@ -349,7 +351,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// The end of a merge or a removal that anti-entropy asked for.
+    /// Reports the end of a merge or a removal to anti-entropy.
     pub(super) fn entropy_hears(&mut self, node: usize, event: Event) {
         let delay_us = self.hop_us();
         self.inside(node, delay_us, Inside::EntropyHears(Box::new(event)));

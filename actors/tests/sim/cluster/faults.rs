@@ -1,4 +1,4 @@
-//! What goes wrong in a cluster, and how it ends.
+//! Faults of a cluster, and the restarts that follow them.
 
 use super::memory::Loss;
 use super::world::{Cluster, Message};
@@ -11,10 +11,10 @@ use troupe_actors::coverage::{self, Situation};
 use troupe_actors::store::Epoch;
 use troupe_actors::transport::Environment;
 
-/// How long anti-entropy is at work, in microseconds, if it is to give a node back what it lost.
+/// How many microseconds anti-entropy runs to recover a node that lost data.
 const RETURN_US: u64 = 1_000_000;
 
-/// One in so many starts finds that the disk hides rows.
+/// One start in this many finds that the disk has lost rows.
 const HIDING_STARTS: u64 = 17;
 
 impl Cluster {
@@ -52,7 +52,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// A node is cut off from some of the others: nothing from them arrives, nothing to them, or neither.
+    /// Cuts a node off from some of the others: inbound, outbound, or both ways.
     fn cut(&mut self, node: usize) {
         let kind = self.random.below(3);
         for other in (0..self.machines.len()).filter(|other| *other != node) {
@@ -79,7 +79,7 @@ impl Cluster {
         self.note("somebody sets the clock of node {}: it is {} ms ahead", &[node as u64, skew_ms]);
     }
 
-    /// The process dies, alone or with its machine.
+    /// Kills the process, or cuts the machine's power.
     pub(super) fn crash(&mut self, node: usize) -> Result<(), Violation> {
         self.cut_off_commit(node)?;
         if self.machines[node].process.is_some() {
@@ -98,7 +98,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// A node that has nothing to do is stopped, and closes its environment.
+    /// Stops an idle node, which closes its environment cleanly.
     fn stop(&mut self, node: usize) {
         let is_idle = self.is_running(node)
             && self.machines[node].process.as_ref().is_some_and(|process| {
@@ -113,7 +113,7 @@ impl Cluster {
         }
     }
 
-    /// Somebody copies a disk.
+    /// Sometimes takes a backup copy of a disk.
     pub(super) fn copy_now_and_then(&mut self, node: usize) {
         if self.random.percent(20) {
             self.machines[node].disk.copy();
@@ -175,8 +175,9 @@ impl Cluster {
         Ok(())
     }
 
-    /// What happened to a disk while its node was down. A second replica must not lose its memory before the first has it
-    /// back: together they may be all that held a write. Nor is a disk lost while a layout changes, or where nobody could notice.
+    /// Draws what happened to a disk while its node was down. A second replica must not lose data before the first has
+    /// recovered, because the two may be the only holders of a write. No disk is lost after a layout change has begun,
+    /// or if no peer could detect the loss.
     fn fate(&mut self, node: usize, which: usize) -> Fate {
         let is_drawn = self.random.percent(self.habits.rollback_percent());
 
@@ -202,12 +203,12 @@ impl Cluster {
             && !self.is_settling()
     }
 
-    /// Of a shard that nobody else holds nothing could be healed.
+    /// Rows go missing only where other replicas can restore them.
     fn may_hide_rows(&self, node: usize) -> bool {
         self.may_lose(node) && self.shape.has(Part::BrokenDisks)
     }
 
-    /// Whether nothing is lost, or peers are going to notice.
+    /// Whether the fate loses nothing, or peers will detect the loss.
     fn is_harmless(&self, node: usize, which: usize, fate: Fate) -> bool {
         let disk = &self.machines[node].disk;
         let copy = disk.any_copy(which).filter(|_| fate != Fate::Vanished);
@@ -219,7 +220,7 @@ impl Cluster {
         store == disk.environment() || self.is_noticed(node, store, file)
     }
 
-    /// Clients make no more trouble, and neither does anything else.
+    /// Ends all faults. Clients have sent their last request.
     pub(super) fn settle(&mut self) {
         self.network.settle();
         self.free_disks();

@@ -1,4 +1,4 @@
-//! Clients that follow a range through whichever node: they must see the final state of every item.
+//! Clients that follow a range through random nodes. They must receive the final state of every item.
 
 use super::client::Wish;
 use super::invariants::{followed, readable};
@@ -11,7 +11,7 @@ use crate::world::RequestNumber;
 use troupe_actors::causality::SeenMarker;
 
 impl Cluster {
-    /// What a follower asks for next; `None` if the client is none.
+    /// A follower's next request. `None` if the client is not a follower.
     pub(super) fn follow(&mut self, client: usize) -> Option<Wish> {
         let follower = self.clients[client].follower.as_ref()?;
         Some(Wish::Poll(Wants::Range {
@@ -34,7 +34,7 @@ impl Cluster {
         follower.marker = Some(marker);
     }
 
-    /// A look has found these changes: with them, a follower has everything that had been promised when the look began.
+    /// Checks that these changes give a follower every write that was promised when the read began.
     pub(super) fn check_followed(
         &mut self,
         node: usize,
@@ -52,7 +52,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Those that found too few replicas, or lost theirs, come back now that everything is up.
+    /// Restarts the followers whose polls failed, now that all nodes are up.
     pub(super) fn followers_come_back(&mut self) -> Result<(), Violation> {
         for client in 0..self.clients.len() {
             if !self.clients[client].waits()
@@ -65,7 +65,7 @@ impl Cluster {
         self.come_to_rest()
     }
 
-    /// Everything has come to rest, and every poll waits: it has nothing to miss.
+    /// Checks that no waiting poll has missed a change when the run is at rest.
     pub(super) fn check_polls(&mut self) -> Result<(), Violation> {
         self.followers_come_back()?;
         for client in self.clients.iter().filter(|client| client.follower.is_some()) {

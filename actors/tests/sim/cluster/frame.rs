@@ -1,4 +1,4 @@
-//! What nodes say to each other: questions, and the answers that find their way back to what waits for them.
+//! Messages between nodes: requests, their answers, and one-way messages.
 
 use super::changes::Place;
 use super::entropy::Sender;
@@ -25,21 +25,21 @@ use troupe_actors::shard::{Event, States};
 use troupe_actors::store::lane::BatchId;
 use troupe_actors::transport::{RequestError, UnknownOutcome};
 
-/// How long an answer is waited for.
+/// The deadline of a request.
 pub(super) const DEADLINE_US: u64 = 400_000;
 
-/// Names a question.
+/// Identifies a request.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct CallNumber(pub(crate) u64);
 
-/// Something on its way from one node to another.
+/// A message in flight between two nodes.
 #[derive(Clone)]
 pub(crate) struct Frame {
     from: usize,
-    /// Which life of the sender: what an earlier one said is nothing to those who are connected with a later one.
+    /// The sender's process. A message of an earlier process is dropped once a later one is connected.
     life: u64,
     to: usize,
-    /// Which life of the receiver was connected.
+    /// The receiver's process that the sender was connected to.
     to_life: u64,
     body: Body,
 }
@@ -51,25 +51,25 @@ enum Body {
     Tell(Tell),
 }
 
-/// What needs no answer.
+/// A one-way message.
 #[derive(Clone)]
 pub(crate) enum Tell {
-    /// There was a commit to what the other node subscribed to. This and the next are lost only with their link.
+    /// A commit matched the other node's subscription. This message and the next are lost only with their link.
     Signal { poll: u64 },
-    /// Nobody waits any more.
+    /// Ends a subscription.
     Unsubscribe { poll: u64 },
-    /// Who is up, and what nodes remember of each other, as it travels.
+    /// An encoded membership or incarnation message.
     Membership(Bytes),
-    /// What control planes say, as it travels.
+    /// An encoded message of the control plane.
     Control(Bytes),
 }
 
-/// A question.
+/// A request.
 #[derive(Clone)]
 pub(crate) enum Ask {
     /// Writes of one shard, with what their tokens cover, planned by this layout version.
     Coordinate { shard: usize, version: u64, writes: Vec<(WriteId, Context)> },
-    /// States to be merged, and what the oracle says they know.
+    /// States to merge, with the oracle's histories of them.
     Merge { shard: usize, states: States, known: Vec<(ItemIndex, History)> },
     /// One item.
     State(ItemIndex),
@@ -77,43 +77,43 @@ pub(crate) enum Ask {
     Hash(ItemIndex),
     /// A page of a range.
     Page(PageAsk),
-    /// To signal commits.
+    /// Subscribes to commits.
     Subscribe { poll: u64, watched: WireWatched<'static> },
     /// What changed in a range.
     Changes(Question),
-    /// Anti-entropy, as it travels.
+    /// An encoded anti-entropy request.
     Entropy(Vec<u8>, Sender),
 }
 
 /// An answer.
 #[derive(Clone)]
 pub(crate) enum Answer {
-    /// What became of the writes.
+    /// The outcome of the writes.
     Coordinated(Result<(), WriteError>),
     /// Whether the states are durable.
     Merged(bool),
-    /// An item and what the oracle says the replica knows of it; `None` if the replica may not vote.
+    /// An item and the oracle's history of it. `None` if the replica may not vote.
     State(Option<Box<(ReplicaItem, History)>>),
-    /// Its hash, likewise.
+    /// The item's hash. `None` if the replica may not vote.
     Hash(Option<u64>),
-    /// A page as the replica shows it, likewise.
+    /// The replica's page. `None` if it may not vote.
     Page(Option<Box<ReplicaPage<'static>>>),
     /// Whether the replica signals commits, and may vote.
     Subscribed(bool),
-    /// What changed, likewise.
+    /// The changes. `None` if the replica may not vote.
     Changes(Option<Told>),
-    /// Anti-entropy, as it travels.
+    /// An encoded anti-entropy answer.
     Entropy(Vec<u8>, Sender),
 }
 
-/// What goes on when the answer is there, or is not.
+/// The operation that resumes when a request is answered or times out.
 #[derive(Clone)]
 pub(crate) enum Then {
-    /// A write that looked for a coordinator.
+    /// A write that was forwarded to a coordinator.
     Coordinated { request: RequestNumber, shard: usize },
     /// A batch that other replicas have to hold, too.
     Merged { shard: usize, batch: BatchId },
-    /// A replica was brought up to date by a read.
+    /// A read repair.
     Repaired { request: RequestNumber },
     /// A read.
     Read { request: RequestNumber },
@@ -121,9 +121,9 @@ pub(crate) enum Then {
     Page { request: RequestNumber, page: PageNumber },
     /// Polls that wait for a replica's signals.
     Subscribed { poll: u64 },
-    /// A look at what changed in a range.
+    /// A read of the changes in a range.
     Changes(Place),
-    /// A replica was brought up to date by such a look.
+    /// A repair by such a read.
     ChangesStored(Place),
     /// Anti-entropy, which asked about these shards.
     Entropy(AskId, Vec<ShardIndex>),
@@ -144,7 +144,7 @@ impl Cluster {
         self.machines.iter().position(|machine| machine.id == id).expect("a node of this cluster")
     }
 
-    /// Asks another node. Without an answer in time it goes on without one.
+    /// Sends a request. The caller resumes without an answer if the deadline passes.
     pub(super) fn call(&mut self, from: usize, to: usize, ask: Ask, then: Then) {
         self.calls_made += 1;
         let call = CallNumber(self.calls_made);
@@ -159,7 +159,7 @@ impl Cluster {
         self.post(from, to, &Body::Answer(call, answer));
     }
 
-    /// Tells another node something.
+    /// Sends a one-way message.
     pub(super) fn tell(&mut self, from: usize, to: usize, tell: Tell) {
         self.post(from, to, &Body::Tell(tell));
     }
@@ -181,7 +181,7 @@ impl Cluster {
     pub(super) fn frame_arrives(&mut self, frame: Frame) -> Result<(), Violation> {
         let Frame { from, life, to, to_life, body } = frame;
         let sender = &self.machines[from];
-        // A cut that came in between, or a newer connection.
+        // The link was cut in the meantime, or a newer connection replaced it.
         let is_over = sender.process.is_some() && sender.life != life;
         if is_over || self.network.is_cut(from, to) || self.machines[to].process.is_none() {
             return Ok(());
@@ -189,7 +189,7 @@ impl Cluster {
         match body {
             Body::Ask(call, ask) => self.asked(to, from, call, ask),
             Body::Answer(call, answer) => self.goes_on(to, call, Some(answer)),
-            // A question may be asked of whoever is there; what is told is for the one who was.
+            // A request may reach a later process of the receiver. A one-way message may not.
             Body::Tell(_) if self.machines[to].life != to_life => Ok(()),
             Body::Tell(tell) => self.told(to, from, &tell),
         }
@@ -238,7 +238,7 @@ impl Cluster {
         }
     }
 
-    /// A question is answered, or its time is over.
+    /// Resumes the caller of a request that was answered or timed out.
     pub(super) fn goes_on(
         &mut self,
         node: usize,
@@ -280,7 +280,7 @@ impl Cluster {
 }
 
 impl Body {
-    /// A write is asked for once: whoever repeats one makes another one.
+    /// Whether the network may duplicate the request. A duplicate of a write would be a second write.
     fn may_come_twice(&self) -> bool {
         match self {
             Body::Ask(_, Ask::Coordinate { .. } | Ask::Subscribe { .. })

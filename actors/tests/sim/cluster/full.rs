@@ -1,10 +1,10 @@
-//! Disks that others fill. What grows finds no room there; what shrinks does, unless nothing at all is left.
+//! Full disks. Growing writes are refused, and deletions fit unless no space at all is left.
 
 use super::world::Cluster;
 use crate::space::Space;
 
 impl Cluster {
-    /// Somebody else takes the room of a node's disk, most of it or all.
+    /// Another program takes most or all of a node's free space.
     pub(super) fn fill_disk(&mut self, node: usize) {
         let used = self.machines[node].disk.used_bytes();
         let left = if self.random.percent(50) { 0 } else { self.random.between(0, 300) };
@@ -14,7 +14,7 @@ impl Cluster {
         self.machines[node].disk.set_space(space);
     }
 
-    /// Whoever filled the disks has gone.
+    /// Frees the space on all disks.
     pub(super) fn free_disks(&mut self) {
         for node in 0..self.machines.len() {
             self.machines[node].disk.set_space(Space::plenty());

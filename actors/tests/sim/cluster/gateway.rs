@@ -16,15 +16,15 @@ use troupe_actors::layout::Layout;
 use troupe_actors::replication::write::core::{Attempt, Coordination, Effect, candidates};
 use troupe_actors::transport::{NotSent, RequestError};
 
-/// Writes of one shard that look for a replica to coordinate them.
+/// The writes to one shard while they search for a coordinator.
 pub(crate) struct Coordinating {
     writes: Vec<(WriteId, Context)>,
     core: Coordination,
-    /// Held as long as it takes.
+    /// Held until the write ends.
     layout: Layout,
 }
 
-/// What a client waits for.
+/// An open request of a client.
 pub(crate) struct Request {
     pub(super) client: usize,
     /// Parts that are not answered.
@@ -32,7 +32,7 @@ pub(crate) struct Request {
 }
 
 impl Cluster {
-    /// A client's request reaches a node, or finds none.
+    /// Handles a client's request, or rejects it if the node does not serve clients.
     pub(super) fn request(
         &mut self,
         node: usize,
@@ -126,7 +126,7 @@ impl Cluster {
         self.coordination_steps(node, request, shard, effect)
     }
 
-    /// The layout that a write goes by.
+    /// The layout that a write was planned by.
     pub(super) fn planned_by(&self, node: usize, request: RequestNumber, shard: usize) -> Layout {
         let process = self.machines[node].process.as_ref();
         let open = process.and_then(|process| process.coordinating.get(&(request, shard)));
@@ -226,7 +226,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// The clients of a node that died hear nothing more.
+    /// Closes the client connections of a node that died.
     pub(super) fn lose_connections(&mut self, node: usize) {
         self.lose_operators(node);
         let Some(process) = &mut self.machines[node].process else { return };

@@ -1,5 +1,5 @@
-//! Nodes that hang: the process neither runs nor ends, as if it had no processor, or somebody had stopped it. What reaches it waits,
-//! and so does what it was about to do. And shards that are busy: a write waits for its turn while everything else goes on.
+//! Hanging nodes and busy shards. A hanging process neither runs nor ends, as after `SIGSTOP`: its incoming messages
+//! and its own pending steps wait. At a busy shard a write waits in the queue while everything else continues.
 
 use super::members::Happening;
 use super::world::{Cluster, Message};
@@ -8,25 +8,25 @@ use crate::random::Random;
 use crate::shape::Part;
 use troupe_actors::limits::LINK_SILENCE_MS_MAX;
 
-/// Of a hundred runs, those in which nodes hang; and of a hundred faults in them, those at which another node does.
+/// The percentage of runs in which nodes hang, and the percentage of faults in those runs that hang a node.
 const RUNS_PERCENT: u64 = 30;
 const FAULTS_PERCENT: u64 = 20;
 
-/// Sets the chances of hanging apart from those of the rest of a run. With this number, no node hangs in the runs that are known to
-/// find rare mistakes.
+/// Gives hangs their own random stream. With this value no node hangs in the runs that are known to catch rare
+/// mutations.
 const STREAM: u64 = 2_107 << 32;
 
-/// Of a hundred runs, those in which shards are busy; and of a hundred writes in them, those that wait for long.
+/// The percentage of runs with busy shards, and the percentage of writes in those runs that wait long.
 const BUSY_RUNS_PERCENT: u64 = 20;
 const BUSY_WRITES_PERCENT: u64 = 10;
 
-/// How long a write waits for its shard at most: another layout version may take over meanwhile.
+/// The longest wait of a write for its shard. Another layout version may take over in that time.
 const BUSY_US_MAX: u64 = 2_000_000;
 
 /// As [`STREAM`], for shards that are busy.
 const BUSY_STREAM: u64 = 2 << 32;
 
-/// When nodes hang, and when shards are busy. A run in which none is is the same as if none ever were.
+/// Decides when nodes hang and when shards are busy, without shifting the other choices of a run.
 pub(crate) struct Hangs {
     random: Random,
     percent: u64,
@@ -34,7 +34,7 @@ pub(crate) struct Hangs {
     busy_percent: u64,
 }
 
-/// What reached a process that hangs, in order.
+/// The messages that reached a hanging process, in order.
 #[derive(Default)]
 pub(crate) struct Waiting {
     messages: Vec<Message>,
@@ -52,12 +52,12 @@ impl Hangs {
 }
 
 impl Cluster {
-    /// Whether a node has a process that does something.
+    /// Whether a node has a process that does not hang.
     pub(crate) fn is_running(&self, node: usize) -> bool {
         self.machines[node].process.is_some() && self.machines[node].waiting.is_none()
     }
 
-    /// Some node may hang from now on, for less time than it takes others to give up its links.
+    /// Sometimes hangs a node, for less than the time after which its peers close their links.
     pub(super) fn may_hang(&mut self) {
         let random = &mut self.hangs.random;
         if !random.percent(self.hangs.percent) || !self.shape.has(Part::Hangs) {
@@ -72,7 +72,7 @@ impl Cluster {
         }
     }
 
-    /// How long a write waits in the queue of its shard, beyond what it takes a message to get there.
+    /// The time that a write waits in its shard's queue, beyond the delay of the message.
     pub(super) fn busy_us(&mut self) -> u64 {
         let Hangs { busy_random: random, busy_percent, .. } = &mut self.hangs;
         let is_busy = random.percent(*busy_percent) && self.shape.has(Part::Hangs);
@@ -84,7 +84,7 @@ impl Cluster {
         self.machines[node].waiting = Some(Waiting::default());
     }
 
-    /// Gives back what is not for a node that hangs.
+    /// Queues a message for a hanging node. Returns any other message.
     pub(super) fn unless_it_waits(&mut self, message: Message) -> Option<Message> {
         let node = match &message {
             Message::Frame(frame) => frame.receiver(),
@@ -104,7 +104,7 @@ impl Cluster {
         }
     }
 
-    /// A node that hung finds everything that came meanwhile.
+    /// Resumes a hanging node, and delivers the messages that waited for it.
     pub(super) fn goes_on_running(&mut self, node: usize) -> Result<(), Violation> {
         let Some(waiting) = self.machines[node].waiting.take() else { return Ok(()) };
         self.note("node {} goes on", &[node as u64]);
@@ -112,7 +112,7 @@ impl Cluster {
         waiting.messages.into_iter().try_for_each(|message| self.deliver(message))
     }
 
-    /// Whatever hangs goes on at once.
+    /// Resumes all hanging nodes at once.
     pub(super) fn wake_hanging(&mut self) {
         for node in (0..self.machines.len()).filter(|node| self.machines[*node].waiting.is_some()) {
             self.scheduler.send(0, Message::GoOn(node));

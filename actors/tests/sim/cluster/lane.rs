@@ -17,16 +17,16 @@ use troupe_actors::store::lane::BatchId;
 use troupe_actors::store::lane::core::{Effect, Event};
 use troupe_actors::store::{CommitError, Store, Write};
 
-/// Operations of a commit, and a few more, after which a disk may fail in the middle of it.
+/// A disk fails after at most this many operations, slightly more than one commit takes.
 const FAILING_OPERATIONS_MAX: u64 = 4;
 
 /// How long a disk may hang over a commit.
 const HANGING_US_MAX: u64 = 500_000;
 
-/// What a batch is for.
+/// The payload of a batch.
 #[derive(Clone)]
 pub(crate) struct Stored {
-    /// Whose it is; `None`: the control plane's.
+    /// The shard that owns the batch. `None` for the control plane.
     pub(super) shard: Option<usize>,
     pub(super) batch: BatchId,
     pub(super) changes: Vec<Change>,
@@ -38,11 +38,11 @@ pub(crate) struct Stored {
 pub(crate) enum Change {
     /// A client's write, coordinated here.
     Write(WriteId),
-    /// What another replica knew of an item.
+    /// Another replica's history of an item.
     Join(ItemIndex, Box<History>),
-    /// The shard is not this node's any more.
+    /// The node no longer holds the shard.
     Dropped(ItemIndex),
-    /// Nothing but a deletion was left of the item.
+    /// The item's tombstone is collected.
     Forgotten(ItemIndex),
 }
 
@@ -54,7 +54,7 @@ impl Change {
         }
     }
 
-    /// Which item, and what is known of it afterwards.
+    /// Applies the change to a disk's histories.
     fn apply(&self, oracle: &Oracle, held: &mut Held) {
         match self {
             Change::Write(id) => oracle.apply(held, *id),
@@ -88,7 +88,7 @@ impl Cluster {
         }
     }
 
-    /// The lane's thread takes what is in the mailbox, until a commit blocks it.
+    /// Runs the lane's thread until a commit blocks it.
     pub(super) fn lane_turn(&mut self, node: usize) {
         if let Some(process) = &mut self.machines[node].process {
             process.lane.turns();
@@ -142,7 +142,7 @@ impl Cluster {
         }
     }
 
-    /// The moment at which a group is durable and visible, both at once; or at which the disk fails.
+    /// Makes a group durable and visible in one step, or fails the disk.
     pub(super) fn committed(&mut self, node: usize) -> Result<(), Violation> {
         let is_time = self.requests_made > 0 && !self.is_settling();
         let breaks = self.random.percent(1) && self.shape.has(Part::BrokenDisks) && is_time;
@@ -209,7 +209,8 @@ impl Cluster {
         held::check_index(&self.oracle, &self.machines[node].disk)
     }
 
-    /// Of deletions that are forgotten somewhere, and of what came too late, the oracle takes what the disk shows.
+    /// For tombstones that some replica collected and for writes that arrived too late, the oracle accepts what the
+    /// disk holds.
     pub(super) fn takes_as_shown(&mut self, node: usize, at: ItemIndex) -> Result<(), Violation> {
         let mut unsure = context::late(self, node, at);
         unsure.extend(&self.oracle.buried);
@@ -221,7 +222,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// What a clock alone told of items ends with a life in which it found no room. What came to the disk later says nothing of it.
+    /// Updates the oracle after a process whose shard clock could not be stored. What only that clock recorded is lost,
+    /// and rows that were stored later do not record it.
     pub(super) fn forgets_with_its_clock(&mut self, node: usize) {
         if !std::mem::take(&mut self.machines[node].lacks_a_row) {
             return;
@@ -233,7 +235,7 @@ impl Cluster {
         }
     }
 
-    /// The process dies while a commit is under way, at any of the steps that it consists of.
+    /// Interrupts a running commit at a random step, because the process dies.
     pub(super) fn cut_off_commit(&mut self, node: usize) -> Result<(), Violation> {
         let Some(process) = &mut self.machines[node].process else { return Ok(()) };
         if process.lane.is_decided() {
@@ -258,7 +260,7 @@ impl Cluster {
         self.wake_lane(node);
     }
 
-    /// Something is in the tables and the journal.
+    /// Schedules a checkpoint, because the tables and the journal hold new rows.
     pub(super) fn plan_checkpoint(&mut self, node: usize) {
         if !std::mem::replace(&mut self.machines[node].checkpoint_is_planned, true) {
             let delay_us = self.random.between(1, 30_000);
@@ -272,7 +274,7 @@ impl Cluster {
         machine.checkpoint_is_planned = false;
         match machine.disk.checkpoint_step(rows_max) {
             Ok(CheckpointStep::Partial | CheckpointStep::Finished) => self.plan_checkpoint(node),
-            // Whatever is stored next has it tried again.
+            // The next commit schedules another attempt.
             Ok(CheckpointStep::Idle) | Err(CommitError::MapFull | CommitError::DiskFull) => {}
             Err(CommitError::Broken(_)) => {
                 let delay_us = self.hop_us();
@@ -281,11 +283,11 @@ impl Cluster {
         }
     }
 
-    /// What a node's shard builds on: what is stored of an item, and what is on its way to the disk.
+    /// The history that a shard builds on: the stored one, and its batches in flight.
     pub(super) fn known_to_shard(&self, node: usize, at: ItemIndex) -> History {
         let machine = &self.machines[node];
         let mut held = machine.disk.held;
-        // What the shard has not heard of, and is stored, does not happen a second time.
+        // A batch that is already stored must not be applied twice, even if the shard has not been notified.
         let in_flight = machine.process.iter().flat_map(|process| &process.in_flight);
         for change in in_flight.filter(|sent| !sent.is_stored).flat_map(|sent| &sent.changes) {
             change.apply(&self.oracle, &mut held);

@@ -1,5 +1,5 @@
-//! Which nodes hold which shard. Each node goes by the layout that its own control plane shows; the simulator itself looks at what
-//! the node shows that has come farthest.
+//! Which nodes hold which shard. Each node uses the layout that its own control plane publishes. The simulator uses the
+//! most advanced layout of any node.
 
 use super::world::Cluster;
 use crate::keyspace::SHARDS;
@@ -10,7 +10,7 @@ use troupe_actors::coverage::{self, Situation};
 use troupe_actors::ids::{NodeId, ShardIndex};
 use troupe_actors::layout::{Layout, ReplicaSet, ShardSet};
 
-/// A layout as the simulator remembers it. Whoever held the layout itself would be waited for when it changes.
+/// The simulator's summary of a layout. Holding the `Layout` itself would keep its node from acking a newer version.
 #[derive(Clone, Default)]
 pub(crate) struct View {
     /// The live versions.
@@ -25,26 +25,26 @@ pub(crate) struct View {
 pub(crate) type Sets = Vec<(u64, Vec<usize>)>;
 
 impl View {
-    /// Everybody who holds a shard.
+    /// All nodes that hold a shard.
     pub(super) fn replicas(&self, shard: usize) -> Vec<usize> {
         let all: BTreeSet<usize> =
             self.sets.get(shard).into_iter().flatten().flat_map(|(_, nodes)| nodes).copied().collect();
         all.into_iter().collect()
     }
 
-    /// How many replicas each shard has at least, in any live version.
+    /// The smallest number of replicas of any shard in any live version.
     pub(super) fn copies_min(&self) -> usize {
         self.sets.iter().flatten().map(|(_, nodes)| nodes.len()).min().unwrap_or(0)
     }
 
-    /// Who is read.
+    /// The replicas that serve reads.
     pub(super) fn readers(&self, shard: usize) -> &[usize] {
         self.readers.get(shard).map_or(&[], Vec::as_slice)
     }
 }
 
-/// Whether clients may rely on what a read has shown although nobody acknowledged it: of each live version a write quorum could be asked
-/// to hold it. Where a read needs fewer, it goes on without the nodes that are `out` of reach.
+/// Whether clients may rely on a read's result even for writes that were not acknowledged. That needs a reachable write
+/// quorum in each live version. If the read quorum is smaller, the read proceeds without the nodes in `out`.
 pub(super) fn is_promised(layout: &Layout, shard: ShardIndex, out: &BTreeSet<NodeId>) -> bool {
     let is_held = |set: &ReplicaSet| {
         set.read_quorum == set.write_quorum || set.nodes.len() - set.count(out) >= set.write_quorum
@@ -53,7 +53,7 @@ pub(super) fn is_promised(layout: &Layout, shard: ShardIndex, out: &BTreeSet<Nod
 }
 
 impl Cluster {
-    /// What a node goes by at this moment. Whoever begins something by it holds it until that has ended.
+    /// A node's present layout. An operation that is planned by it holds it until the operation ends.
     pub(super) fn layout_of(&self, node: usize) -> Layout {
         let process = self.machines[node].process.as_ref();
         process.map_or_else(|| self.no_layout.clone(), |process| process.control.layout())
@@ -70,7 +70,7 @@ impl Cluster {
             .collect()
     }
 
-    /// A node shows another layout.
+    /// Updates the simulator's summary when a node publishes a layout.
     pub(super) fn looks_at_layout(&mut self, layout: &Layout) {
         let (oldest, newest) = (layout.oldest_live(), layout.version().number);
         self.oldest_anywhere = self.oldest_anywhere.max(oldest);
@@ -93,12 +93,13 @@ impl Cluster {
         };
     }
 
-    /// What anti-entropy of a node is told of the layout.
+    /// The view of the layout that a node's anti-entropy receives.
     pub(super) fn entropy_view(&self, node: usize) -> EntropyView {
         EntropyView::of(&self.layout_of(node), self.node_id(node), SHARDS.iter().copied())
     }
 
-    /// Tells the control plane what is complete here. Of the shards that this world does without nobody has anything.
+    /// The event that reports the node's complete shards to its control plane. Shards that the simulator does not use
+    /// are empty, so they count as complete.
     pub(super) fn synced(&self, node: usize) -> Option<Event> {
         let layout = self.layout_of(node);
         let version = layout.sync_version()?;
@@ -111,7 +112,7 @@ impl Cluster {
         (!shards.is_empty()).then_some(Event::Synced { version, shards })
     }
 
-    /// Nodes that do not have everything yet of a shard that the newest version gives them.
+    /// The nodes and shards that the newest version assigns and that are not complete yet.
     pub(super) fn gaining(&self) -> Vec<(usize, usize)> {
         let newest = self.layout.newest;
         let is_complete = |node: usize, shard: usize| {
@@ -125,7 +126,7 @@ impl Cluster {
         replicas.filter(|(node, shard)| !is_complete(*node, *shard)).collect()
     }
 
-    /// Whether every node that is not dead shows the same version, and no other one.
+    /// Whether the newest version is the only live one at every node that is not dead.
     pub(super) fn is_settled(&self) -> bool {
         (0..self.machines.len()).filter(|node| !self.newcomers.is_dead(*node)).all(|node| {
             let layout = self.layout_of(node);

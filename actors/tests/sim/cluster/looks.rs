@@ -1,4 +1,5 @@
-//! What a node does about rows that its disk hides: the production look, and what follows for the shard, before anybody is shown anything.
+//! The production row check, and its consequences for a shard whose disk lost rows. It runs before the node serves any
+//! read.
 
 use super::invariants::context;
 use super::shards::Origin;
@@ -12,7 +13,7 @@ use troupe_actors::store::Write;
 const LOOKED_THROUGH: &str = "a shard that lacks rows is looked through, and says so";
 
 impl Cluster {
-    /// Holds every shard that other nodes hold, too, against what its partitions are kept with.
+    /// Verifies the rows of every shard that has other replicas against the stored partition totals.
     pub(super) fn looks_through(&mut self, node: usize) -> Result<(), Violation> {
         let shared: Vec<usize> =
             (0..SHARDS.len()).filter(|shard| !self.is_sole_replica(node, *shard)).collect();
@@ -28,10 +29,10 @@ impl Cluster {
         Ok(())
     }
 
-    /// The queue of the shard waits until this is stored.
+    /// Stores that the shard lacks rows. The shard's queue waits until then.
     fn lacks(&mut self, node: usize, shard: usize, recounts: Vec<Write>) -> Result<(), Violation> {
         self.note("node {}, shard {} lacks rows", &[node as u64, shard as u64]);
-        // There may be no room for it: the node would try again with the next request.
+        // On a full disk the node would retry with the next request.
         self.free_disks();
         let request = self.request_to_shard(node, shard, Origin::Look);
         let Some(process) = &mut self.machines[node].process else { return Ok(()) };

@@ -1,4 +1,4 @@
-//! A node: its disk and clock, which outlive it, and the process that runs on them, one life after the other.
+//! A machine: its disk and clock, and the successive processes that run on it.
 
 use super::beat::Beat;
 use super::changes::{Changing, Place};
@@ -35,51 +35,51 @@ use troupe_actors::shard::{Event, RequestId, ShardCore};
 use troupe_actors::store::lane::{Batch, BatchId, Fence, PersistError};
 use troupe_actors::store::{CommitError, Epoch, Snapshot, Store};
 
-/// Nodes of a cluster.
+/// The smallest and the largest cluster.
 const NODES: [u64; 2] = [3, 7];
 
 pub(crate) struct Machine {
     pub(super) id: NodeId,
     pub(super) disk: Disk,
     pub(super) process: Option<Process>,
-    /// What reached the process since it hangs, if it does.
+    /// The messages that wait for the process, if it hangs.
     pub(super) waiting: Option<Waiting>,
-    /// Counts its processes.
+    /// The number of its present process, counted from 1.
     pub(super) life: u64,
     pub(super) checkpoint_is_planned: bool,
-    /// While it is down: whether its disk held nothing that other nodes have still to hear from its control plane.
+    /// While it is down: whether its control plane had spread all of its changes to the other nodes.
     pub(super) has_told_all: bool,
-    /// What it lost, and does not have back yet.
+    /// The data that it lost and has not recovered yet.
     pub(super) loss: Option<Loss>,
-    /// Whether its last process was [in doubt](Machine::is_in_doubt), and no later one was whole.
+    /// Whether its last process was [in doubt](Machine::is_in_doubt), and no later process has recovered.
     pub(super) ended_in_doubt: bool,
-    /// A row of one of its shards found no room in this life, perhaps one with the clock.
+    /// A batch of one of its shards was refused in this process, perhaps one with the shard clock.
     pub(super) lacks_a_row: bool,
-    /// How far its clock is off, and by how many milliseconds in a second it runs ahead.
+    /// The offset of its clock, and the milliseconds that it gains per second.
     pub(super) skew_ms: u64,
     drift_ms: u64,
 }
 
-/// One life of a node.
+/// One process of a node.
 pub(crate) struct Process {
     pub(super) shards: Vec<ShardCore>,
     pub(super) lane: Lane<Stored>,
-    /// What each shard was asked to write.
+    /// The open requests of each shard.
     pub(super) writing: BTreeMap<(usize, RequestId), Writing>,
     pub(super) requests_to_shards: u64,
-    /// What is on its way to the disk, in order.
+    /// The batches in flight to the disk, in order.
     pub(super) in_flight: Vec<InFlight>,
-    /// Questions to other nodes.
+    /// Open requests to other nodes.
     pub(super) calls: BTreeMap<CallNumber, (usize, Then)>,
-    /// What clients asked of this node.
+    /// Open requests of clients.
     pub(super) requests: BTreeMap<RequestNumber, Request>,
-    /// Writes that look for a coordinator.
+    /// Writes that search for a coordinator.
     pub(super) coordinating: BTreeMap<(RequestNumber, usize), Coordinating>,
     pub(super) reads: BTreeMap<RequestNumber, Reading>,
     pub(super) ranges: BTreeMap<RequestNumber, Ranging>,
     pub(super) polls: BTreeMap<RequestNumber, Poll>,
     pub(super) watching: Watching,
-    /// Looks of polls at what changed in their ranges.
+    /// Open reads of range polls.
     pub(super) changes: BTreeMap<RequestNumber, Changing>,
     pub(super) entropy: Entropy,
     pub(super) memory: Memory,
@@ -88,59 +88,59 @@ pub(crate) struct Process {
     pub(super) beat: Beat,
 }
 
-/// What goes on inside a node.
+/// A message between the parts of one node.
 pub(crate) enum Inside {
     /// A shard of this node coordinates writes of one of its own clients.
     Coordinate { shard: usize, request: RequestNumber, writes: Vec<(WriteId, Context)> },
-    /// A read of one of its own clients looks into its own store.
+    /// An item read accesses the local store.
     Look { request: RequestNumber, part: Part },
-    /// A page of a range is looked up in its own store.
+    /// A range read accesses the local store.
     LookAtRange { request: RequestNumber, page: PageNumber, ask: PageAsk },
     /// A read takes longer than usual.
     Late { request: RequestNumber },
-    /// Something happened that a poll may wait for.
+    /// An event may have occurred that a poll waits for.
     PollRings { request: RequestNumber },
     /// A poll's client has waited long enough.
     PollTimeIsUp { request: RequestNumber },
-    /// Nothing comes from another node any more.
+    /// The link to another node is lost.
     LinkIsLost { peer: usize },
-    /// What changed in a range is looked up in the own store.
+    /// A range poll reads the changes in the local store.
     TellsItself { place: Place, question: Box<Question> },
-    /// Answers to what changed take longer than usual.
+    /// The answers to a range poll take longer than usual.
     ChangesAreLate { look: RequestNumber },
     /// The lane gets a batch.
     Persist(Batch<Stored>),
-    /// The lane works off its mailbox.
+    /// The lane processes its mailbox.
     LaneTurn,
     /// A commit is on the disk, or will never be.
     Committed,
-    /// The lane's thread goes on.
+    /// The lane's thread resumes after a commit.
     CommitReturned(Result<(), CommitError>),
-    /// A shard hears of a commit.
+    /// A shard is notified of a commit.
     Persisted { shard: usize, batch: BatchId, outcome: Result<(), PersistError> },
-    /// The control plane hears of a commit.
+    /// The control plane is notified of a commit.
     ControlPersisted(Result<(), PersistError>),
-    /// Time passes for a shard that waits for others.
+    /// A tick for a shard that waits for other replicas.
     Tick(usize),
-    /// A question was not answered in time.
+    /// The deadline of a request has passed.
     Deadline(CallNumber),
     /// A step of a checkpoint.
     Checkpoint,
-    /// Anti-entropy looks at what is due.
+    /// A tick for anti-entropy.
     EntropyTick,
-    /// Anti-entropy tells a shard something.
+    /// A message from anti-entropy to a shard.
     EntropyTells { shard: usize, told: Box<Told> },
-    /// Anti-entropy hears of the end of what it asked for.
+    /// A merge or a removal that anti-entropy requested has ended.
     EntropyHears(Box<antientropy::Event>),
     /// A removal that was refused is tried again.
     Removes(usize),
-    /// Time passes for the cores that go by it.
+    /// A tick for the control plane and for data loss detection.
     Beat,
     /// Links came or went.
     LooksAtLinks,
-    /// The watch over the node's memory goes on.
+    /// The next step of data loss detection.
     Remembers(Later),
-    /// The process gives up on its environment.
+    /// The process exits because its environment failed.
     Exit,
 }
 
@@ -169,7 +169,7 @@ impl Machine {
         }
     }
 
-    /// Whether it waits for others as if it had lost something. A disk that was put back as it had been does that, too.
+    /// Whether it is recovering as if it had lost data. A disk that was restored to an identical state causes that too.
     pub(super) fn is_in_doubt(&self) -> bool {
         let waits = |process: &Process| process.shards.iter().any(|shard| shard.status().is_recovering());
         self.ended_in_doubt || self.process.as_ref().is_some_and(waits)

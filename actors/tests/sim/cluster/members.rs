@@ -1,7 +1,7 @@
-//! Who is up, as each node sees it: the production core, over the same network as everything else.
+//! Membership as each node sees it: the production core, over the same network as all other messages.
 //!
-//! Nothing goes by what it shows: replicas are asked in the order of their links. So it has a queue and chances of its own, and the
-//! rest of a run is the same with it and without it.
+//! No other core uses its result, because replicas are chosen by their links. So it has its own queue and random
+//! stream, and does not affect the rest of a run.
 
 use super::invariants::members;
 use super::machine::Machine;
@@ -12,42 +12,42 @@ use crate::scheduler::Scheduler;
 use std::time::Duration;
 use troupe_actors::membership::{About, Effect, Event, MemberId, MembershipCore, Message, Now};
 
-/// Between two ticks, in microseconds. The actor wakes its core at the time that it names; this is as often as lets others be asked
-/// to probe a node before it is suspected.
+/// Microseconds between two ticks. The real actor wakes its core exactly when asked. This rate is just high enough for
+/// indirect probes to run before a node is suspected.
 const TICK_US: [u64; 2] = [250_000, 350_000];
 
-/// How long nodes may take, in microseconds, until they show each other as they are: some of them ask those in only twice a minute
-/// that they take for down.
+/// The most microseconds until all nodes report each other's true state. Some nodes announce themselves to members that
+/// they consider down only twice a minute.
 const SHOWN_US_MAX: u64 = 60_000_000;
 
-/// Between two looks at what they show.
+/// Microseconds between two checks of the reported states.
 const LOOK_US: u64 = 1_000_000;
 
-/// What goes on between the members of a run.
+/// The scheduler and the random stream of membership.
 pub(crate) struct Members {
     random: Random,
     scheduler: Scheduler<Happening, ()>,
 }
 
 pub(crate) enum Happening {
-    /// A message reaches a life of a node from a life of another one.
+    /// A message arrives. Each end is a node and the number of its process.
     Arrives { from: (usize, u64), to: (usize, u64), message: Message },
-    /// Time passes for a life of a node.
+    /// A tick for one process of a node.
     Ticks { node: usize, life: u64 },
 }
 
-/// One life of a node as a member.
+/// The membership core of one process.
 pub(crate) struct Member {
     pub(super) core: MembershipCore,
 }
 
 impl Members {
     pub(super) fn new(seed: u64) -> Members {
-        // Another stream than that of the rest.
+        // A random stream of its own.
         Members { random: Random::new(!seed), scheduler: Scheduler::new() }
     }
 
-    /// A node that has just started. The number of its start ascends only as far as its clock does.
+    /// The member of a node that has just started. Its boot number ascends only if its wall clock does.
     pub(super) fn newcomer(&mut self, machine: &Machine) -> Member {
         let boot = machine.wall(self.scheduler.now_us()).0;
         let own = MemberId::new(machine.id, boot, None);
@@ -61,7 +61,7 @@ impl Members {
 }
 
 impl Cluster {
-    /// Everything happens between members that comes by then.
+    /// Runs all membership events that are due by `until_us`.
     pub(super) fn members_go_on(&mut self, until_us: u64) {
         while let Some(happening) = self.members.scheduler.next_until(until_us) {
             let (Happening::Arrives { to: (node, _), .. } | Happening::Ticks { node, .. }) = happening;
@@ -106,7 +106,7 @@ impl Cluster {
         }
     }
 
-    /// Feeds the core and carries out what it wants done.
+    /// Feeds an event to the core and runs the effects.
     pub(super) fn member_steps(&mut self, node: usize, event: Event) {
         let now_us = self.members.scheduler.now_us();
         let wall = self.machines[node].wall(now_us);
@@ -122,7 +122,7 @@ impl Cluster {
                         self.members.scheduler.send(travel_us, Happening::Arrives { from, to, message });
                     }
                 }
-                // Ticks come anyway.
+                // Ticks are periodic here.
                 Effect::WakeAt(_) => {}
                 Effect::Changed(members) => self.trace.explain(|| {
                     let states = members.iter().map(|(node, member)| (node.0[0] - 1, member.state));
@@ -136,7 +136,7 @@ impl Cluster {
         }
     }
 
-    /// Nodes that run show each other as up, and one that ends or hangs as down until it goes on.
+    /// Checks that running nodes report each other as up, and a crashed or hanging node as down until it is back.
     pub(super) fn everybody_is_shown(&mut self) -> Result<(), Violation> {
         self.is_shown_in_time()?;
         let node = self.random.below(self.machines.len());

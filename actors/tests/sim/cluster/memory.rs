@@ -1,5 +1,5 @@
-//! Whether nodes still have everything that they stored. Nobody tells a node what was done to its disk: its peers remember its
-//! commits, and the production core at each node concludes. Here is done what the actor around it does, and what follows for shards.
+//! The simulated shell of data loss detection. A node is not notified of what happened to its disk: its peers remember
+//! its commits, and the production core decides from their answers whether it lost data.
 
 use super::frame::Tell;
 use super::machine::Inside;
@@ -15,40 +15,40 @@ use troupe_actors::shard;
 use troupe_actors::store::{ShardState, Snapshot};
 use troupe_actors::transport::Environment;
 
-/// What one life of a node knows of its memory.
+/// Data loss detection of one process.
 pub(crate) struct Memory {
     core: IncarnationCore,
-    /// With whom it shares shards, as the core was told last.
+    /// The other replicas of each shard, as the core last received them.
     replicas: BTreeMap<usize, BTreeSet<NodeId>>,
-    /// The store as of the last look.
+    /// The store's commit position at the last tick.
     stores: Vec<Environment>,
-    /// Comparisons are under way that end a loss.
+    /// Whether the comparisons that end a recovery are running.
     is_comparing: bool,
 }
 
-/// What the core has to hear of later.
+/// A delayed step of data loss detection.
 pub(crate) enum Later {
     /// The file is replaced.
     Written(Box<IncarnationRecord>),
-    /// The core hears of that.
+    /// The core is notified that the file is durable.
     Saved,
-    /// Shards learn that what another node acknowledged is void.
+    /// The shards void what another node acknowledged.
     Reborn(usize),
-    /// Shards learn that the node lost something.
+    /// The shards are notified that the node lost data.
     Lost,
-    /// They learn that nobody needs to be waited for.
+    /// The shards stop waiting for comparisons.
     StopWaiting,
 }
 
-/// What a node had on its disk before that was replaced by an older one, until it has made up for it.
+/// The contents of a node's disk before it lost data. Kept until the node has recovered.
 pub(super) struct Loss {
     pub(super) held: Held,
-    /// The nodes whose shards know: to them, what the lost disk acknowledged is void.
+    /// The nodes whose shards have voided what the lost disk acknowledged.
     pub(super) known_at: BTreeSet<usize>,
 }
 
 impl Memory {
-    /// Takes up what is in the file. What it holds afterwards is durable before the node commits anything.
+    /// Loads the file. Its new contents are durable before the node commits anything.
     pub(super) fn open(
         file: &mut Option<IncarnationRecord>,
         store: Environment,
@@ -64,21 +64,21 @@ impl Memory {
         self.core.data_state()
     }
 
-    /// The peers whose shards know of a loss here, if there was one.
+    /// The peers whose shards have voided what this node's earlier processes acknowledged.
     pub(super) fn answered(&self) -> impl Iterator<Item = NodeId> {
         self.core.answered()
     }
 }
 
 impl Cluster {
-    /// Whether what a node shows of a shard counts towards a quorum.
+    /// Whether a node's replica of a shard counts towards a quorum.
     pub(super) fn may_vote(&self, node: usize, shard: usize) -> bool {
         let process = self.machines[node].process.as_ref();
         self.is_let_vote(node, shard)
             && process.is_some_and(|process| process.shards[shard].status().may_vote())
     }
 
-    /// Whether the node's memory lets a shard vote. Of one that nobody else has, nobody could say what is missing.
+    /// Whether data loss detection lets a shard vote. A sole replica always may, because no peer could detect a loss.
     fn is_let_vote(&self, node: usize, shard: usize) -> bool {
         let process = self.machines[node].process.as_ref();
         process.is_some_and(|process| process.memory.standing().may_vote())
@@ -90,7 +90,7 @@ impl Cluster {
         self.layout_of(node).is_sole_holder(self.node_id(node), SHARDS[shard])
     }
 
-    /// The same of all shards.
+    /// For each shard, whether data loss detection lets it vote.
     pub(super) fn votes(&self, node: usize) -> Vec<bool> {
         (0..SHARDS.len()).map(|shard| self.is_let_vote(node, shard)).collect()
     }
@@ -103,7 +103,7 @@ impl Cluster {
         held.map(|shard| (shard, others(SHARDS[shard]))).collect()
     }
 
-    /// What the actor does at each of its ticks, but for links.
+    /// Runs the actor's tick, except for its check of the links.
     pub(super) fn memory_ticks(&mut self, node: usize) -> Result<(), Violation> {
         let replicas = self.other_replicas(node);
         let environment = self.machines[node].disk.environment();
@@ -125,7 +125,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Another node speaks of members, or of memories.
+    /// Handles another node's membership or incarnation message.
     pub(super) fn told_of_members(&mut self, node: usize, from: usize, body: &[u8]) -> Result<(), Violation> {
         let message = membership::Message::decode(body).map_err(|error| Violation {
             invariant: "what members send can be read",
@@ -140,7 +140,7 @@ impl Cluster {
         }
     }
 
-    /// Feeds the core and carries out what it wants done.
+    /// Feeds an event to the core and runs the effects.
     pub(super) fn memory_steps(&mut self, node: usize, event: Event) -> Result<(), Violation> {
         let Some(process) = &mut self.machines[node].process else { return Ok(()) };
         for effect in process.memory.core.step(&process.memory.stores, event) {
@@ -223,8 +223,8 @@ impl Cluster {
         }
     }
 
-    /// An operator knows of nodes that ask in vain that nothing happened to their disks: where one of two replicas lost its memory
-    /// and has not heard of the other since, nobody else can tell.
+    /// An operator vouches for the intact disks of nodes that cannot decide. If one of two replicas lost data and has
+    /// had no contact with the other since, no peer can confirm the other's disk.
     pub(super) fn operators_trust(&mut self) -> Result<(), Violation> {
         for node in 0..self.machines.len() {
             let process = self.machines[node].process.as_ref();
@@ -237,7 +237,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// A node whose word counts again has made up for what it lost: it may lose its disk once more, or another node may.
+    /// Ends a node's loss once it votes again. After that any node may lose its disk.
     fn forgives(&mut self, node: usize) {
         let is_held = |shard: &usize| self.layout.replicas(*shard).contains(&node);
         let process = self.machines[node].process.as_ref();
@@ -256,8 +256,8 @@ impl Cluster {
         meta.is_ok_and(|meta| meta.is_none_or(|meta| meta.state == ShardState::Live))
     }
 
-    /// Whether peers are going to notice if a node finds this store and this file. Each group of another shard's replicas whose
-    /// answers would do has to have one who remembers something later.
+    /// Whether peers will detect the loss if a node starts with this store and this file. For some shard, every
+    /// sufficient group of its other replicas must include one that remembers a later commit.
     pub(super) fn is_noticed(
         &self,
         node: usize,

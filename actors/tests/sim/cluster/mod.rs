@@ -7,11 +7,11 @@
 //!                 frames that are late, lost, doubled, or run into a cut
 //! ```
 //!
-//! Nodes know of each other what reaches them: each has its own control plane with its own layout, and its own idea of who lost
-//! something.
+//! Nodes know only what reaches them. Each has its own control plane with its own layout, and its own view of which
+//! nodes lost data.
 //!
-//! Every replica is held against plain sets: which writes its item knows, and which of them are overwritten. What
-//! clients were promised (`promises.rs`) is held against every answer that they get, through whichever node.
+//! The oracle checks every replica against plain sets: the writes that an item knows, and those that are overwritten.
+//! It also checks every answer, through any node, against what clients were promised (`promises.rs`).
 
 mod beat;
 mod calm;

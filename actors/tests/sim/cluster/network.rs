@@ -4,7 +4,7 @@ use crate::random::Random;
 use std::collections::BTreeSet;
 
 pub(crate) struct Network {
-    /// From whom to whom nothing arrives.
+    /// The senders and receivers between which all messages are lost.
     cuts: BTreeSet<(usize, usize)>,
     lost_percent: u64,
     slow_us_max: u64,
@@ -19,12 +19,12 @@ impl Network {
         }
     }
 
-    /// One that loses nothing.
+    /// A network that loses nothing.
     pub(crate) fn steady() -> Network {
         Network { cuts: BTreeSet::new(), lost_percent: 0, slow_us_max: 1_000 }
     }
 
-    /// How long a message is under way; `None`: it is lost.
+    /// Draws the delay of a message. `None` if it is lost.
     pub(crate) fn travel_us(
         &self,
         random: &mut Random,
@@ -48,12 +48,12 @@ impl Network {
         self.cuts.insert((from, to));
     }
 
-    /// All cuts are over.
+    /// Ends all cuts.
     pub(crate) fn heal(&mut self) {
         self.cuts.clear();
     }
 
-    /// Nothing is lost any more.
+    /// Ends all cuts, losses and long delays.
     pub(crate) fn settle(&mut self) {
         self.heal();
         self.lost_percent = 0;

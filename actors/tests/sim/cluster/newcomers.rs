@@ -1,4 +1,5 @@
-//! Layout versions that are withdrawn: at any moment among the other faults, and in calm because their new nodes have died.
+//! Withdrawals of layout versions: at any moment among the other faults, and at the end of a run because the new nodes
+//! have died.
 
 use super::invariants::converged;
 use super::world::Cluster;
@@ -11,20 +12,20 @@ use troupe_actors::layout::StagedRole;
 
 const SERVED: &str = "new nodes that die before they are read take no data offline";
 
-/// Sets these chances apart from those of the rest of a run.
+/// Gives these choices their own random stream.
 const STREAM: u64 = 5 << 32;
 
-/// Of a hundred runs, those with withdrawals; and of a hundred faults in them, those at which an operator tries one.
+/// The percentage of runs with withdrawals, and the percentage of faults in those runs at which an operator tries one.
 const RUNS_PERCENT: u64 = 30;
 const FAULTS_PERCENT: u64 = 10;
 
-/// Withdrawals among the faults of one run: each adds a live version.
+/// The most withdrawals among the faults of one run. Each adds a live version.
 const WITHDRAWALS_MAX: u32 = 2;
 
 /// Events between the command that adds the new nodes and their death.
 const LIFE_EVENTS_MAX: u64 = 1_500;
 
-/// Comparisons of everybody that a change of the layout takes at most.
+/// The most anti-entropy periods that a layout change may take.
 const COMPARISONS_MAX: u32 = 10;
 
 pub(crate) struct Newcomers {
@@ -47,7 +48,7 @@ impl Newcomers {
         self.dead.contains(&node)
     }
 
-    /// A read has found too few replicas.
+    /// Checks a read that found too few replicas.
     pub(super) fn check_unavailable(&self) -> Result<(), Violation> {
         match self.is_read_required {
             true => Err(Violation { invariant: SERVED, what: format!("dead: {:?}", self.dead) }),
@@ -90,13 +91,14 @@ impl Cluster {
         self.command(node, Command::WithdrawLayout { version, back_to, dead }, None)
     }
 
-    /// All nodes that can be spared leave, join again, and die at some moment of that. The others serve reads, and end the change alone.
+    /// All spare nodes leave, join again, and die at a random moment of the hand-over. The others must serve reads and
+    /// end the change alone.
     pub(super) fn newcomers_die(&mut self) -> Result<(), Violation> {
         let spare: Vec<usize> = (self.copies.max()..self.machines.len()).collect();
         self.change_roles(&spare, &StagedRole::Remove)?;
         self.end_change()?;
         if !spare.iter().all(|node| self.lacks_role(*node)) {
-            // The command has run out of time, which passes fast here.
+            // The command timed out, because the control plane's clock runs fast here.
             return Ok(());
         }
         let role = self.storage_role();

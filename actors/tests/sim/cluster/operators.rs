@@ -1,4 +1,5 @@
-//! Operators: they change the layout, perhaps two of them at once, and make and revoke access keys, each through whichever node.
+//! Operators. They change the layout, sometimes two at once, and create and revoke access keys, each through a random
+//! node.
 
 use super::invariants::agreed::{self, Promise};
 use super::world::Cluster;
@@ -12,13 +13,13 @@ use troupe_actors::layout::{NodeRole, ParameterChanges, StagedRole};
 /// How many layout versions may be live before operators wait.
 const LIVE_MAX: u64 = 4;
 
-/// How long anti-entropy is at work, in microseconds, if shards are to be handed over soon.
+/// How many microseconds anti-entropy runs if shards are to be handed over soon.
 const HAND_OVER_US: u64 = 500_000;
 
 /// How often operators change the layout in one run.
 const CHANGES_MAX: u32 = 8;
 
-/// What operators wait for, and what they were told.
+/// The operators' open commands, and the promises that they received.
 #[derive(Default)]
 pub(crate) struct Operators {
     asked: BTreeMap<u64, (usize, Option<Promise>)>,
@@ -26,9 +27,9 @@ pub(crate) struct Operators {
     keys: u8,
     layout_changes: u32,
     pub(super) promises: Vec<Promise>,
-    /// Keys that somebody has tried to revoke.
+    /// Keys that an operator has tried to revoke.
     revoked: Vec<KeyId>,
-    /// Something was asked of a control plane, and nobody has seen since that all of them hold the same.
+    /// Whether a command was sent since all control planes were last seen to be equal.
     pub(super) is_spreading: bool,
 }
 
@@ -67,7 +68,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Whether every node has a role and serves. An operator gives them their first ones, as often as it takes.
+    /// Whether every node has a role and serves clients. Until then an operator keeps applying the first layout.
     pub(super) fn is_founded(&mut self) -> Result<bool, Violation> {
         let is_up = self.machines[0].process.is_some();
         if self.layout.newest == 0 && self.operators.asked.is_empty() && is_up {
@@ -95,7 +96,7 @@ impl Cluster {
         self.command(node, Command::ApplyLayout { version }, None)
     }
 
-    /// Operators give some nodes other roles, take some away, and make that the layout.
+    /// Operators change and remove some roles, and apply the new layout.
     pub(super) fn layout_changes(&mut self) -> Result<(), Violation> {
         let is_recovering = self.machines.iter().any(|machine| machine.loss.is_some());
         let waits = is_recovering && !self.shape.has(Part::LayoutsDuringRecovery);
@@ -111,7 +112,7 @@ impl Cluster {
         }
         let (first, operators) = (self.random.below(self.machines.len()), self.random.between(1, 2) as usize);
         if operators > 1 && self.random.percent(50) && self.shape.has(Part::Cuts) {
-            // Neither hears what the other one does.
+            // The two nodes cannot reach each other.
             let second = (first + 1) % self.machines.len();
             self.network.cut(first, second);
             self.network.cut(second, first);
@@ -149,7 +150,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Somebody makes an access key, or revokes one.
+    /// An operator creates or revokes an access key.
     pub(super) fn keys_change(&mut self) -> Result<(), Violation> {
         let node = self.random.below(self.machines.len());
         if !self.is_running(node) || !self.shape.has(Part::Operators) {
@@ -177,13 +178,13 @@ impl Cluster {
         self.command(node, command, Some(Promise { key, is_there: true, since_us: 0 }))
     }
 
-    /// The operators of a node that died hear nothing more.
+    /// Drops the open commands of a node that died.
     pub(super) fn lose_operators(&mut self, node: usize) {
         self.operators.asked.retain(|_, (asked, _)| *asked != node);
     }
 
-    /// Whether what operators did is known everywhere. As long as it is not, a disk that is lost may take a promise with it, or a
-    /// vote for a layout version, which nobody else remembers.
+    /// Whether every node has all of the operators' changes. Until then a lost disk may hold the only copy of an
+    /// acknowledged change, or of a vote for a layout version.
     pub(super) fn is_even(&mut self) -> bool {
         if self.operators.is_spreading {
             let all_up = self.machines.iter().all(|machine| machine.process.is_some());
@@ -193,7 +194,7 @@ impl Cluster {
         !self.operators.is_spreading
     }
 
-    /// Promises about keys that somebody has tried to revoke since are none any more.
+    /// The promises that still hold. A key need not exist once an operator has tried to revoke it.
     pub(super) fn kept_promises(&self) -> impl Iterator<Item = &Promise> {
         let promises = self.operators.promises.iter();
         promises.filter(|promise| !promise.is_there || !self.operators.revoked.contains(&promise.key))

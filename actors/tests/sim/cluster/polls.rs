@@ -1,4 +1,5 @@
-//! Polls at any node: the production core says when to subscribe, look and wait. One thing happens at a time, as in the gateway.
+//! The simulated shell of a poll. The production core decides when to subscribe, read and wait. It gets one event at a
+//! time, as in the gateway.
 
 use super::client::Reply;
 use super::machine::Inside;
@@ -15,15 +16,15 @@ use troupe_actors::replication::poll::core::{Effect, Event, PollCore};
 use troupe_actors::shard::Watched;
 use troupe_actors::store::range::KeyRange;
 
-/// A poll that a node carries.
+/// An open poll.
 pub(crate) struct Poll {
     pub(super) client: usize,
     pub(super) wants: Wants,
     core: PollCore,
     pub(super) watch: Watch,
-    /// What the last look found.
+    /// The changes that the last read found.
     news: Option<Reply>,
-    /// Nothing is under way: the next thing that is heard has it go on.
+    /// Whether the poll is idle, so that the next event resumes it.
     pub(super) waits: bool,
     is_out_of_time: bool,
 }
@@ -31,9 +32,9 @@ pub(crate) struct Poll {
 /// What a poll waits for.
 #[derive(Clone)]
 pub(crate) enum Wants {
-    /// News of one item.
+    /// A change of one item.
     Item { at: ItemIndex, token: Token },
-    /// News of a range.
+    /// A change in a range.
     Range { partition: usize, range: KeyRange, marker: Option<SeenMarker> },
 }
 
@@ -109,7 +110,7 @@ impl Cluster {
         }
     }
 
-    /// Something may have happened that a waiting poll has to hear of.
+    /// Resumes a waiting poll if an event is pending for it.
     pub(super) fn poll_rings(&mut self, node: usize, request: RequestNumber) -> Result<(), Violation> {
         let shard = self.poll_of(node, request).map(|poll| poll.wants.shard());
         let layout = self.layout_of(node);
@@ -129,7 +130,8 @@ impl Cluster {
         self.poll_hears(node, request, event)
     }
 
-    /// Soon nothing that is written reaches the replicas that were read before, and they signal nothing.
+    /// Wakes all polls after a layout change. The former read replicas will soon receive no writes, and then signal
+    /// nothing.
     pub(super) fn readers_may_have_moved(&mut self, node: usize) {
         let process = self.machines[node].process.as_ref();
         let polls: Vec<_> = process.into_iter().flat_map(|process| process.polls.keys().copied()).collect();
@@ -139,7 +141,7 @@ impl Cluster {
         }
     }
 
-    /// Everything comes to rest with its polls still waiting.
+    /// Polls keep waiting at the end of a run, so that missed wake-ups are detected.
     pub(super) fn poll_time_is_up(&mut self, node: usize, request: RequestNumber) -> Result<(), Violation> {
         if self.is_settling() {
             return Ok(());
@@ -163,7 +165,7 @@ impl Cluster {
         }
     }
 
-    /// A poll has looked at its item, of which a read shows `live`. Clients may rely on that if it is promised.
+    /// Handles a poll's read of its item, which returned `live`. Clients may rely on the result if `is_promised`.
     pub(super) fn poll_has_read(
         &mut self,
         node: usize,
@@ -187,7 +189,7 @@ impl Cluster {
         self.poll_hears(node, request, Event::ReadDone { has_changes })
     }
 
-    /// A poll has looked at its range.
+    /// Handles a poll's read of its range.
     pub(super) fn poll_has_changes(
         &mut self,
         node: usize,
@@ -216,10 +218,10 @@ impl Cluster {
     }
 }
 
-/// Whom a read of one item is for.
+/// The caller of an item read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Asker {
     Client(usize),
-    /// A look of a poll of this node.
+    /// A poll of this node.
     Poll(RequestNumber),
 }

@@ -1,5 +1,5 @@
-//! What clients of a cluster may rely on: writes that were acknowledged, and writes that a read has shown. Whoever reads
-//! later sees them, or what was written over them.
+//! The writes that clients of a cluster may rely on: those that were acknowledged, and those that a read has returned.
+//! Every later read must return them, or what overwrote them.
 
 use crate::keyspace::{ITEM_COUNT, ItemIndex};
 use crate::oracle::{WriteId, Writes};
@@ -8,7 +8,7 @@ use crate::oracle::{WriteId, Writes};
 pub(crate) struct Promises([Writes; ITEM_COUNT]);
 
 impl Promises {
-    /// What a read that begins now has to show.
+    /// The writes that a read must reflect if it begins now.
     pub(crate) fn of(&self, at: ItemIndex) -> Writes {
         self.0[at.0]
     }

@@ -1,4 +1,4 @@
-//! Reads of a range of a partition, page by page, each page merged from as many replicas as a quorum asks for.
+//! Reads of a range of a partition, page by page. Each page is merged from a read quorum.
 
 use super::client::Reply;
 use super::frame::{Answer, Ask, Then};
@@ -29,7 +29,7 @@ pub(crate) struct Range {
     pub(super) limit: Option<u64>,
 }
 
-/// What a replica is asked for.
+/// The request for a replica's page.
 #[derive(Clone)]
 pub(crate) struct PageAsk {
     partition: usize,
@@ -37,23 +37,23 @@ pub(crate) struct PageAsk {
     items_max: usize,
 }
 
-/// Names a page of an answer.
+/// Identifies a page of an answer.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PageNumber(u64);
 
-/// A range while it is read.
+/// An open range read.
 pub(crate) struct Ranging {
     pub(super) client: usize,
     of: Range,
     reader: ItemsReader,
-    /// What clients had been promised of each item when it began.
+    /// The promised writes of each item when the read began.
     promised: Vec<(ItemIndex, Writes)>,
     page: PageNumber,
-    /// Replicas that have not shown their page.
+    /// The number of replicas that have not returned their page.
     missing: usize,
     pages: Vec<ReplicaPage<'static>>,
     shown: Vec<ItemIndex>,
-    /// Held as long as it takes.
+    /// Held until the read ends.
     layout: Layout,
 }
 
@@ -123,7 +123,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// A page as one replica shows it; `None` if it may not vote.
+    /// One replica's page. `None` if the replica may not vote.
     pub(super) fn show_page(&self, node: usize, ask: &PageAsk) -> Option<Box<ReplicaPage<'static>>> {
         if !self.may_vote(node, shard_of(ask.partition)) {
             return None;
@@ -145,7 +145,7 @@ impl Cluster {
         Some(Box::new(ReplicaPage { clock, page: SourcePage { items, upto } }))
     }
 
-    /// A replica showed its page, or does not.
+    /// Handles a replica's page, or its absence.
     pub(super) fn page_came(
         &mut self,
         node: usize,
@@ -209,7 +209,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// What was passed over holds nothing that was promised.
+    /// Checks that the read skipped no promised write, and answers the client.
     fn range_ends(
         &mut self,
         node: usize,

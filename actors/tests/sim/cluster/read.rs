@@ -23,22 +23,22 @@ use troupe_actors::replication::item_read::core::{Effect, Event, ItemRead};
 use troupe_actors::replication::item_read::state::ReplicaItem;
 use troupe_actors::shard::{ItemState, States};
 
-/// A read of a client.
+/// An open item read.
 pub(crate) struct Reading {
     pub(super) asker: Asker,
     at: ItemIndex,
-    /// What clients had been promised when it began.
+    /// The promised writes when the read began.
     promised: Writes,
     core: ItemRead,
-    /// What the replicas know that showed their states.
+    /// The joined histories of the replicas that returned their states.
     known: History,
-    /// Replicas that cannot be reached, may not vote, or did not merge what they were sent.
+    /// Replicas that cannot be reached, may not vote, or failed a repair.
     out: BTreeSet<NodeId>,
-    /// Held as long as it takes.
+    /// Held until the read ends.
     layout: Layout,
 }
 
-/// What is looked at in the own store.
+/// What a read requests from a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Part {
     State,
@@ -67,7 +67,7 @@ impl Cluster {
         self.read_does(node, request, effects)
     }
 
-    /// What a replica shows of an item; `None` if it may not vote.
+    /// A replica's state of an item. `None` if the replica may not vote.
     pub(super) fn show(
         &self,
         node: usize,
@@ -101,7 +101,7 @@ impl Cluster {
         self.read_hears(node, request, node, Some(answer))
     }
 
-    /// A replica showed something to a read, or does not.
+    /// Handles a replica's answer to a read, or its absence.
     pub(super) fn read_hears(
         &mut self,
         node: usize,
@@ -197,7 +197,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Replicas that are behind merge what a read has found.
+    /// Sends the merged state to the replicas that are behind.
     fn repair(
         &mut self,
         node: usize,
@@ -229,7 +229,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// A replica merged what a read had found, or did not.
+    /// Handles the outcome of a repair at one replica.
     pub(super) fn repaired(
         &mut self,
         node: usize,

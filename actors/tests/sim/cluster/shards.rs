@@ -1,4 +1,4 @@
-//! The shards of a node: what they are asked to write and to merge, and what they want done.
+//! The simulated shells of a node's shards: writes, merges, and their effects.
 
 use super::changes::Place;
 use super::frame::{Answer, Ask, CallNumber, Then};
@@ -22,33 +22,33 @@ use troupe_actors::shard::{Effect, Event, ItemWrite, RequestId, States, WriteErr
 use troupe_actors::store::Write;
 use troupe_actors::store::lane::{Batch, BatchId, Fence, Owner, PersistError};
 
-/// Who asked for something.
+/// The origin of a request to a shard.
 #[derive(Clone, Copy)]
 pub(crate) enum Origin {
-    /// A client of this node that writes.
+    /// A write of a client of this node.
     Client(RequestNumber),
-    /// A client of this node that reads, and found this replica behind.
+    /// A repair by an item read of this node.
     Repair(RequestNumber),
-    /// A look at what changed in a range, likewise.
+    /// A repair by a range poll of this node.
     Changes(Place),
-    /// Anti-entropy, which merges what another replica showed.
+    /// Anti-entropy, which merges another replica's states.
     Entropy(MergeId),
     /// Anti-entropy, which removes a shard.
     Removal,
-    /// A pass that forgets deletions.
+    /// A tombstone collection pass.
     Forgetting,
-    /// A look at the rows of a shard before it is used.
+    /// The row check of a shard before its first use.
     Look,
     /// Another node.
     Node { from: usize, call: CallNumber },
 }
 
-/// What a shard was asked for.
+/// An open request to a shard.
 pub(crate) struct Writing {
     origin: Origin,
-    /// What it was planned by; held until it is answered.
+    /// The layout that it was planned by, held until it is answered.
     layout: Option<Layout>,
-    /// The writes that it is to mint dots for; `None`: it merges.
+    /// The writes to mint dots for. `None` for a merge.
     ids: Option<Vec<WriteId>>,
 }
 
@@ -58,12 +58,12 @@ pub(crate) struct InFlight {
     pub(super) batch: BatchId,
     fence: Fence,
     pub(super) changes: Vec<Change>,
-    /// Whether it is on the disk, and the shard has yet to hear of it.
+    /// Whether it is stored, although the shard has not been notified yet.
     pub(super) is_stored: bool,
 }
 
 impl Cluster {
-    /// A shard is asked for writes.
+    /// Has a shard coordinate writes.
     pub(super) fn coordinate(
         &mut self,
         node: usize,
@@ -95,7 +95,7 @@ impl Cluster {
         }
     }
 
-    /// A shard is asked to merge what another replica holds.
+    /// Has a shard merge another replica's states.
     pub(super) fn merge(
         &mut self,
         node: usize,
@@ -122,7 +122,7 @@ impl Cluster {
         }
     }
 
-    /// A request that mints no dots.
+    /// Registers a request that mints no dots.
     pub(super) fn request_to_shard(&mut self, node: usize, shard: usize, origin: Origin) -> RequestId {
         let Some(process) = &mut self.machines[node].process else { return RequestId(0) };
         process.requests_to_shards += 1;
@@ -154,15 +154,15 @@ impl Cluster {
             let ended = process.in_flight.iter().position(|sent| (sent.shard, sent.batch) == (shard, batch));
             let ended = ended.map(|at| process.in_flight.remove(at));
             if let (Some(ended), Err(_)) = (ended, &outcome) {
-                // What was built on it goes with it.
+                // The batches that build on it are refused too.
                 process.in_flight.retain(|sent| sent.shard != shard || sent.fence > ended.fence);
             }
         }
         self.shard_steps(node, shard, Event::Persisted { batch, outcome }, Vec::new())
     }
 
-    /// What a replica makes of another one's knowledge. Of an actor that one of them has closed, what is unknown there is
-    /// dead: it came too late.
+    /// The history that a replica gains from another one. If either has closed an actor, the writes of that actor that
+    /// it does not know arrived too late and count as overwritten.
     fn heard(&self, node: usize, states: &States, at: ItemIndex, theirs: History) -> History {
         let Some(process) = &self.machines[node].process else { return theirs };
         let ours = self.known_to_shard(node, at);
@@ -182,7 +182,7 @@ impl Cluster {
         heard
     }
 
-    /// Feeds a shard's core and carries out what it wants done. `changes` is what the event brought.
+    /// Feeds an event to a shard's core and runs the effects. `changes` is the oracle's view of the event.
     pub(super) fn shard_steps(
         &mut self,
         node: usize,
@@ -264,7 +264,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// What the oracle says the states know that a shard sends out: everything that it handed to the lane is in them.
+    /// The oracle's histories of the states that a shard sends. They include every batch that it handed to the lane.
     fn known_of(&self, node: usize, states: &States) -> Vec<(ItemIndex, History)> {
         let items = states.items.iter().filter_map(|state| ItemIndex::of(&state.key()));
         items.map(|at| (at, self.known_to_shard(node, at))).collect()
@@ -291,7 +291,7 @@ impl Cluster {
                 Ok(()) => acknowledged::check(self, node, &sets, *id)?,
                 Err(error) if error.is_certainly_not_stored() => {
                     refused::check_answer(&self.oracle, *id)?;
-                    // The client may never hear of it.
+                    // The client may never receive this answer.
                     self.oracle.buried.insert(*id);
                 }
                 Err(_) => {}

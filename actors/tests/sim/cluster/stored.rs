@@ -1,4 +1,4 @@
-//! How rows of a shard go: those of one that is on its way out, and deletions that are forgotten.
+//! Removal of rows: those of a dropped shard, and collected tombstones.
 
 use super::lane::Change;
 use super::shards::Origin;
@@ -14,7 +14,7 @@ use troupe_actors::shard::{self, Removal};
 use troupe_actors::store::Position;
 
 impl Cluster {
-    /// The next rows of a shard that is on its way out, or its end.
+    /// Removes the next rows of a dropped shard, or finishes its removal.
     pub(super) fn removes(&mut self, node: usize, shard: usize) -> Result<(), Violation> {
         let machine = &self.machines[node];
         let Some(process) = &machine.process else { return Ok(()) };
@@ -33,7 +33,7 @@ impl Cluster {
         self.removes_rows(node, shard, Removal::Dropped, &rows)
     }
 
-    /// Without rows: waits for what was staged before.
+    /// With no rows, this only waits for the batches that were staged before.
     pub(super) fn removes_rows(
         &mut self,
         node: usize,
@@ -54,7 +54,7 @@ impl Cluster {
         }
     }
 
-    /// What a batch of a removal takes away, as the oracle sees it.
+    /// The oracle's view of what a removal batch removes.
     pub(super) fn removed_by(&self, node: usize, shard: usize, keys: &[ItemKey]) -> Vec<Change> {
         let process = self.machines[node].process.as_ref();
         let held = process.map_or(ShardTask::NotHeld, |process| process.entropy.core.task(SHARDS[shard]));
@@ -62,7 +62,7 @@ impl Cluster {
         keys.iter().filter_map(ItemIndex::of).map(change).collect()
     }
 
-    /// A pass over a node's shards, which forgets deletions.
+    /// Runs a tombstone collection pass over a node's shards.
     pub(super) fn forgets_deletions(&mut self, node: usize) -> Result<(), Violation> {
         let now = self.wall(node);
         for shard in 0..SHARDS.len() {

@@ -1,4 +1,4 @@
-//! What a replica tells of a range: how far it has come, which rows changed since, and what they hold.
+//! A replica's answers to a range poll: its position, the rows that changed since a marker, and their states.
 
 use super::world::Cluster;
 use crate::keyspace::{PARTITIONS, shard_of};
@@ -14,27 +14,27 @@ use troupe_actors::replication::range_read::merge::ReplicaPage;
 use troupe_actors::shard::Unseen;
 use troupe_actors::store::range::KeyRange;
 
-/// What a replica is asked by a look at what changed.
+/// A range poll's request to a replica.
 #[derive(Clone)]
 pub(crate) enum Question {
     /// What changed since a marker.
     Since { partition: usize, range: KeyRange, marker: SeenMarker },
     /// Which rows changed since these pairs of a marker; without pairs, all of them.
     Changed { partition: usize, selection: Selection, since: Vec<(ActorId, u64)> },
-    /// What it holds.
+    /// The states of the selected rows.
     Page { partition: usize, selection: Selection },
 }
 
-/// What it says.
+/// The replica's answer.
 #[derive(Clone)]
 pub(crate) enum Told {
     ReplicaChanges(ReplicaChanges),
     Keys(ChangedKeys),
-    /// With what the oracle says that the replica knows.
+    /// A page, with the oracle's histories of the replica.
     Page(Box<ReplicaPage<'static>>, Box<Held>),
-    /// It has forgotten deletions since the marker.
+    /// The replica has collected tombstones since the marker.
     Expired,
-    /// It has merged what it was sent.
+    /// The replica has stored a repair.
     Stored,
 }
 
@@ -53,7 +53,7 @@ impl Told {
 }
 
 impl Cluster {
-    /// `None`: it may not vote.
+    /// Answers a request. `None` if the replica may not vote.
     pub(super) fn tells(&self, node: usize, question: &Question) -> Option<Told> {
         let machine = &self.machines[node];
         let process = machine.process.as_ref()?;

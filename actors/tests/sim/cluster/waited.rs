@@ -1,5 +1,5 @@
-//! What a replica knew when it made a message. States that are pushed may wait until the rate allows them to be sent, and their
-//! sender learns more meanwhile.
+//! A replica's histories at the time when it built a message. Pushed states may wait for the rate limit, and their
+//! sender stores more in the meantime.
 
 use crate::invariants::Violation;
 use crate::keyspace::ItemIndex;
@@ -8,10 +8,10 @@ use std::collections::VecDeque;
 use troupe_actors::causality::Dot;
 use troupe_actors::shard::States;
 
-/// Moments that are remembered: a message waits for less.
+/// The number of snapshots that are kept. No message waits for more steps.
 const MOMENTS_MAX: usize = 256;
 
-/// What a node held at the latest moments at which it may have made a message, the newest last.
+/// A node's histories at the last moments at which it may have built a message, newest last.
 #[derive(Default)]
 pub(super) struct Moments(VecDeque<Box<Held>>);
 
@@ -24,7 +24,7 @@ impl Moments {
         }
     }
 
-    /// What was held when these states were read: they show the same values, and do not claim to know less.
+    /// The histories when these states were read: they have the same values, and the states claim to know no less.
     pub(super) fn of(&self, oracle: &Oracle, states: &States) -> Result<Box<Held>, Violation> {
         let is_it = |held: &Held| {
             states.items.iter().all(|state| {

@@ -1,5 +1,5 @@
-//! Where polls wait for commits: at as many replicas as a read asks, with one subscription for all polls of a node that wait for
-//! the same. Signals are lost only with the link that carries them, and whoever waits hears of that.
+//! Subscriptions of polls, at a read quorum of replicas. All polls of a node that watch the same thing share one
+//! subscription. Signals are lost only with their link, and subscribers are notified of that.
 
 use super::client::Reply;
 use super::frame::{Answer, Ask, CallNumber, Tell, Then};
@@ -18,10 +18,10 @@ use troupe_actors::replication::poll::core as poll;
 use troupe_actors::replication::poll::subscriptions::{Effect, Subscriptions, Waiter};
 use troupe_actors::shard::{Event, PollId, Watched};
 
-/// One poll's places at replicas.
+/// One poll's subscriptions at replicas.
 #[derive(Default)]
 pub(crate) struct Watch {
-    /// The replicas that were read when it began, and how many of them a read needs.
+    /// The read replicas when it began, and the size of the read quorum.
     pub(super) readers: Arc<[NodeId]>,
     read_quorum: usize,
     candidates: VecDeque<NodeId>,
@@ -44,7 +44,7 @@ impl Watch {
     }
 }
 
-/// Where the polls of one node wait, and who waits at its shards.
+/// The subscriptions of one node's polls, and the subscribers at its shards.
 #[derive(Default)]
 pub(crate) struct Watching {
     subscriptions: Subscriptions,
@@ -53,7 +53,7 @@ pub(crate) struct Watching {
     listeners_made: u64,
 }
 
-/// Who is told of a commit.
+/// A subscriber at a shard.
 struct Listener {
     shard: usize,
     who: Who,
@@ -63,12 +63,12 @@ struct Listener {
 enum Who {
     /// A poll of this node.
     Own(RequestNumber),
-    /// Another node, under its number.
+    /// Another node, with its number for the subscription.
     Node { from: usize, poll: u64 },
 }
 
 impl Cluster {
-    /// A poll subscribes anew. The places that it has are given up first.
+    /// Drops a poll's subscriptions and subscribes anew.
     pub(super) fn watch_begins(&mut self, node: usize, request: RequestNumber) -> Result<(), Violation> {
         self.watch_ends(node, request);
         let Some(poll) = self.poll_of(node, request) else { return Ok(()) };
@@ -132,7 +132,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Somebody waits at a shard of this node; `None` if it may not vote: it may miss what was acknowledged without it.
+    /// Subscribes at a local shard. `None` if the shard may not vote, because it may miss writes that were acknowledged
+    /// without it.
     fn listens(&mut self, node: usize, shard: usize, who: Who, watched: Watched) -> Option<PollId> {
         let process = self.machines[node].process.as_mut()?;
         process.watching.listeners_made += 1;
@@ -155,7 +156,7 @@ impl Cluster {
         }
     }
 
-    /// A replica is asked to signal commits.
+    /// Handles another node's request to subscribe.
     pub(super) fn asked_to_signal(
         &mut self,
         node: usize,
@@ -178,7 +179,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// A replica answered whether it signals, or did not.
+    /// Handles a replica's answer to a subscription, or its absence.
     pub(super) fn signals_are_promised(
         &mut self,
         node: usize,
@@ -194,7 +195,7 @@ impl Cluster {
         self.watching_does(node, effects)
     }
 
-    /// A shard tells that there was a commit.
+    /// Handles a shard's signal of a commit.
     pub(super) fn wakes(&mut self, node: usize, poll: PollId) {
         let process = self.machines[node].process.as_mut();
         let who =
@@ -229,7 +230,7 @@ impl Cluster {
         }
     }
 
-    /// Links break: nothing that either side was to signal comes any more. Whoever waits hears of it after a while.
+    /// Ends the subscriptions over broken links, on both sides. Subscribers are notified after a delay.
     pub(super) fn links_break(&mut self) {
         for node in 0..self.machines.len() {
             for peer in (0..self.machines.len()).filter(|peer| *peer != node) {
@@ -264,7 +265,7 @@ impl Cluster {
                     self.tell(node, to, Tell::Unsubscribe { poll });
                     continue;
                 }
-                // Only joining asks for it, and sees to it.
+                // Only joining has this effect, and handles it itself.
                 Effect::Subscribe { .. } => continue,
             };
             let Some(process) = &mut self.machines[node].process else { return Ok(()) };
@@ -283,7 +284,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// A poll waits no more.
+    /// Drops a poll's subscriptions.
     pub(super) fn watch_ends(&mut self, node: usize, request: RequestNumber) {
         let Some(poll) = self.poll_of(node, request) else { return };
         let watch = std::mem::take(&mut poll.watch);

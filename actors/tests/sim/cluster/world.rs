@@ -1,4 +1,4 @@
-//! One run of a cluster: its machines, what is under way between them, and its clients, all driven by one seed.
+//! One run of a cluster: its machines, the messages between them, and its clients, all driven by one seed.
 
 use super::client::{Client, Habits, Reply};
 use super::control::Versions;
@@ -30,25 +30,25 @@ use troupe_actors::layout::Layout;
 use troupe_actors::mutation::{Mutation, turn_on};
 use troupe_actors::replication::range_read::cursor::PageLimits;
 
-/// Everything that can be under way.
+/// A scheduled event.
 pub(crate) enum Message {
-    /// A client has thought about what to do next.
+    /// A client sends its next request.
     ClientActs(usize),
     /// An answer reaches its client.
     Reply(usize, RequestNumber, Reply),
-    /// Something reaches a node from another one.
+    /// A message from another node arrives.
     Frame(Frame),
-    /// Something inside one life of a node.
+    /// A message inside one process of a node.
     Inside(usize, u64, Inside),
-    /// Something breaks, or heals.
+    /// A fault begins or ends.
     Fault,
     /// A node that is down comes up again.
     Start(usize),
-    /// A node that hangs goes on.
+    /// A hanging node resumes.
     GoOn(usize),
 }
 
-/// Deliveries that keep their order: between a shard and the lane of one node.
+/// A channel keeps its messages in order, as between two actors of one node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Channel {
     ShardToLane { node: usize, shard: usize },
@@ -58,7 +58,7 @@ pub(crate) enum Channel {
     EntropyToShard { node: usize, shard: usize },
 }
 
-/// Between two things that happen, so many microseconds count as busy at most.
+/// At most this many microseconds between two events count as busy time.
 const BUSY_US_MAX: u64 = 2_000;
 
 pub(crate) struct Cluster {
@@ -79,23 +79,23 @@ pub(crate) struct Cluster {
     pub(super) requests_left: u32,
     pub(super) requests_made: u64,
     pub(super) copies: Copies,
-    /// The layout of the node that has come farthest.
+    /// The most advanced layout of any node.
     pub(super) layout: View,
-    /// Below this version some node knows that all have retired.
+    /// Some node knows that all versions below this one have retired.
     pub(super) oldest_anywhere: u64,
-    /// What a node goes by that is down.
+    /// The layout of a node that is down.
     pub(super) no_layout: Layout,
     pub(super) versions: Versions,
     pub(super) operators: Operators,
-    /// Microseconds in which there was something to do.
+    /// Microseconds of busy time so far.
     pub(super) busy_us: u64,
     pub(super) page_limits: PageLimits,
-    /// Questions that nodes asked each other.
+    /// The number of requests between nodes so far.
     pub(super) calls_made: u64,
     pub(super) entropy_limits: EntropyLimits,
-    /// Until when anti-entropy is at work.
+    /// The time until which anti-entropy runs.
     pub(super) entropy_until_us: u64,
-    /// When the last passes that forget deletions began.
+    /// The time when the last tombstone collection passes began.
     pub(super) forgetting_us: u64,
 }
 
@@ -149,7 +149,7 @@ impl Cluster {
         for node in 0..self.machines.len() {
             self.open(node)?;
         }
-        // The first layout version takes the word of every node.
+        // The first layout version needs the vote of every node.
         let network = std::mem::replace(&mut self.network, Network::steady());
         let mut messages = 0;
         while !self.is_founded()? {
@@ -176,7 +176,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// The next thing happens; `false` if there is none.
+    /// Delivers the next event. Returns `false` if there is none.
     pub(super) fn go_on(&mut self) -> Result<bool, Violation> {
         let before_us = self.scheduler.now_us();
         let Some(message) = self.scheduler.next() else { return Ok(false) };
@@ -202,12 +202,12 @@ impl Cluster {
         }
     }
 
-    /// Whether clients have stopped making trouble and everything may come to rest.
+    /// Whether clients have sent their last request, so that faults end and the run can come to rest.
     pub(super) fn is_settling(&self) -> bool {
         self.requests_left == 0
     }
 
-    /// What a node's clock says.
+    /// A node's wall clock.
     pub(super) fn wall(&self, node: usize) -> WallMs {
         self.machines[node].wall(self.scheduler.now_us())
     }

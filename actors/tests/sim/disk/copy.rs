@@ -1,4 +1,4 @@
-//! Copies that somebody made of a node's folder.
+//! Backup copies of a node's directory.
 
 use super::{DiskStore, Durability, Environment};
 use crate::fuse::Fuse;
@@ -22,12 +22,12 @@ pub(crate) struct Copy {
 }
 
 impl Copy {
-    /// Its store, as a node would tell others of it that was given the copy.
+    /// The id and commit position that a node would report after restoring the copy.
     pub(crate) fn environment(&self) -> transport::Environment {
         transport::Environment { id: self.environment.header.environment, sequence: self.sequence }
     }
 
-    /// What the node kept of its memory.
+    /// The node's incarnation file.
     pub(crate) fn memory(&self) -> Option<&IncarnationRecord> {
         self.memory.as_ref()
     }
@@ -43,7 +43,7 @@ impl Copy {
         opened.ok().map(|(store, _)| store)
     }
 
-    /// Whether it was made of a folder that had been closed cleanly.
+    /// Whether the directory was closed cleanly when it was copied.
     pub(crate) fn is_closed(&self) -> bool {
         self.mark.is_some()
     }

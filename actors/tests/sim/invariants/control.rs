@@ -9,7 +9,7 @@ use troupe_actors::layout::{Incarnation, LayoutParameters};
 pub(crate) const DURABLE: &str = "what the control plane shows is durable, all of it and nothing else";
 pub(crate) const MADE: &str = "a change that was acknowledged is durable";
 
-/// The control plane shows itself to the gateway.
+/// Checks a snapshot that the control plane publishes.
 pub(crate) fn check_published(published: &ControlSnapshot, rows: &[Row]) -> Result<(), Violation> {
     let durable = stored(rows).map(|stored| view(&stored));
     require(DURABLE, durable.as_ref() == Some(&view(published)), || {
@@ -17,7 +17,7 @@ pub(crate) fn check_published(published: &ControlSnapshot, rows: &[Row]) -> Resu
     })
 }
 
-/// An operator is told that the change was made.
+/// Checks a change that is being acknowledged to an operator.
 pub(crate) fn check_made(command: &Command, rows: &[Row]) -> Result<(), Violation> {
     let is_made = stored(rows).is_some_and(|stored| holds(&stored, command));
     require(MADE, is_made, || format!("{command:?}"))
@@ -27,7 +27,7 @@ pub(crate) fn unreadable(error: &impl Display) -> Violation {
     Violation { invariant: "what the control plane left behind can be read", what: error.to_string() }
 }
 
-/// What a node would show that starts from these rows, once it has a secret.
+/// The snapshot that a node would publish if it started from these rows and had a secret.
 fn stored(rows: &[Row]) -> Option<Arc<ControlSnapshot>> {
     let mut core = ControlCore::load(NodeId([0; 32]), LayoutParameters::replicated(1), rows).ok()?;
     let start = Event::Start { token_key: [0; 32], incarnation: Incarnation(1), has_peers: false };
@@ -52,7 +52,7 @@ fn view(snapshot: &ControlSnapshot) -> View {
     (buckets, keys)
 }
 
-/// Whether a change shows. What it is about may have been gone before.
+/// Whether the snapshot reflects the change. Its target may have been deleted earlier.
 fn holds(snapshot: &ControlSnapshot, command: &Command) -> bool {
     let permissions = |key, bucket: &BucketId| snapshot.key_by_id(key).map(|key| key.permissions(*bucket));
     let any_of = |given: Permissions, asked: Permissions| {

@@ -9,7 +9,7 @@ use troupe_actors::store::range::KeyRange;
 
 pub(crate) const EXACT: &str = "the counters of a partition equal a full count";
 
-/// The index of a snapshot, against a full count of what the disk should hold.
+/// Checks the index of a snapshot against a full count by the oracle.
 pub(crate) fn check(oracle: &Oracle, held: &Held, snapshot: &impl Snapshot) -> Result<(), Violation> {
     let mut listed = BTreeMap::new();
     let scanned = snapshot.scan_partitions(BUCKET, &KeyRange::all(), &mut |key, state| {
@@ -27,7 +27,7 @@ pub(crate) fn check(oracle: &Oracle, held: &Held, snapshot: &impl Snapshot) -> R
     Ok(())
 }
 
-/// A row of the index, as a reader is shown it.
+/// Checks a row of the index that a reader receives.
 pub(crate) fn check_row(
     oracle: &Oracle,
     held: &Held,

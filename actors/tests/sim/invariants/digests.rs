@@ -9,7 +9,7 @@ use troupe_actors::store::{Snapshot, Store, StoreError};
 
 pub(crate) const EXACT: &str = "digests and numbers of rows are those of the rows";
 
-/// What a store keeps of its partitions and segments, against a full count of its rows.
+/// Checks a store's partition and segment digests against a full scan of its rows.
 pub(crate) fn check(store: &impl Store) -> Result<(), Violation> {
     let failed = |error: StoreError| Violation { invariant: EXACT, what: error.to_string() };
     let snapshot = store.snapshot().map_err(failed)?;

@@ -6,7 +6,7 @@ use troupe_actors::causality::{Dot, Item, Value};
 pub(crate) const ONCE: &str = "a dot is minted once, ever";
 pub(crate) const ALIVE: &str = "a new value is alive in the state that it was minted for";
 
-/// A shard merged these writes, in this order, into an item and is about to store it: names each write by its dot.
+/// Records the dot of each write that a shard applied to an item, in this order, and is about to store.
 pub(crate) fn check(
     oracle: &mut Oracle,
     at: ItemIndex,
@@ -26,7 +26,7 @@ pub(crate) fn check(
             None => unnamed.push((dot, value)),
         }
     }
-    // The order of minting: times only grow, whoever the actor is.
+    // Sort into minting order: times only grow, even across actors.
     unnamed.sort_by_key(|(dot, _)| dot.time);
     require(ALIVE, unnamed.len() == minted.len(), || {
         format!("{minted:?} of {at:?} were minted, and the new dots are {unnamed:?}")

@@ -1,4 +1,4 @@
-//! What must hold whatever happens, one property per file.
+//! The invariants of one node, one property per file.
 
 pub(crate) mod control;
 pub(crate) mod counters;
@@ -18,9 +18,9 @@ pub(crate) mod tokens;
 /// An invariant was broken.
 #[derive(Debug)]
 pub(crate) struct Violation {
-    /// The sentence that turned out wrong.
+    /// The invariant, as a sentence.
     pub(crate) invariant: &'static str,
-    /// How.
+    /// The details of the violation.
     pub(crate) what: String,
 }
 

@@ -12,20 +12,20 @@ pub(crate) const WHOLE: &str = "pages leave nothing out that was there all the t
 pub(crate) const WANTED: &str = "a page shows what the filter lets through, and nothing else";
 pub(crate) const LIMIT: &str = "a listing is as long as its limit if there is more";
 
-/// Follows one answer over its pages.
+/// Checks one answer across its pages.
 pub(crate) struct Watch {
     range: KeyRange,
-    /// `None`: what is to be shown is not for this watch to say.
+    /// `None` if this check does not decide which items belong in the answer.
     filter: Option<ItemFilter>,
     limit: Option<u64>,
     partition: usize,
     shown: Vec<String>,
-    /// What was to be shown at the time of every page; `None` before the first.
+    /// The keys that belonged in the answer at the time of every page. `None` before the first page.
     always: Option<BTreeSet<String>>,
 }
 
 impl Watch {
-    /// Of a range of items of one partition, or of the partitions themselves.
+    /// For a range of items of one partition, or for a range of partitions.
     pub(crate) fn new(
         partition: usize,
         range: KeyRange,
@@ -39,7 +39,7 @@ impl Watch {
         &self.range
     }
 
-    /// A page showed these keys.
+    /// Checks the keys of a page.
     pub(crate) fn page<'k>(&mut self, keys: impl Iterator<Item = &'k str>) -> Result<(), Violation> {
         for key in keys {
             let last = self.shown.last().map(String::as_str);
@@ -52,7 +52,7 @@ impl Watch {
         Ok(())
     }
 
-    /// Holds a page of items against what the disk has at this moment.
+    /// Checks a page of items against the disk's present contents.
     pub(crate) fn items(
         &mut self,
         oracle: &Oracle,
@@ -69,7 +69,7 @@ impl Watch {
         Ok(())
     }
 
-    /// Takes note of the partitions that there are at this moment.
+    /// Records the partitions that exist at this moment.
     pub(crate) fn partitions(&mut self, oracle: &Oracle, held: &Held) {
         let holds_something = |at: usize| counters::count(oracle, held, at).entries > 0;
         let there = (0..PARTITIONS.len()).filter(|at| holds_something(*at));
@@ -84,7 +84,7 @@ impl Watch {
         });
     }
 
-    /// The answer is complete, or goes on.
+    /// Checks the end of an answer, complete or truncated.
     pub(crate) fn end(&self, progress: &ReadProgress) -> Result<(), Violation> {
         let next = match progress {
             ReadProgress::More => return Ok(()),
@@ -113,7 +113,7 @@ fn is_wanted(oracle: &Oracle, held: &Held, at: ItemIndex, filter: &ItemFilter) -
         && (!filter.conflicts_only || values + usize::from(tombstones) > 1)
 }
 
-/// A page holds what no store can.
+/// A page could not be read.
 pub(crate) fn broken(error: &impl Display) -> Violation {
     Violation { invariant: "a page holds keys that were written", what: error.to_string() }
 }

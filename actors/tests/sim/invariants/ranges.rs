@@ -4,18 +4,18 @@ use crate::oracle::{Oracle, Writes};
 
 pub(crate) const FINAL: &str = "the follower of a range was shown the final state of every key";
 
-/// Answers of one range poll in a row that may repeat the same, with no commit in between: a snapshot may be ahead of
-/// the marker that was taken before it.
+/// How many consecutive answers of a range poll may repeat an item without a commit in between. A snapshot may be ahead
+/// of the marker that was taken before it.
 const REPEATS_MAX: u32 = 2;
 
-/// Everything has come to rest, and the follower of a range waits for more.
+/// Checks the copy of a follower that still waits when the run is at rest.
 pub(crate) fn check_view(
     oracle: &Oracle,
     item: ItemIndex,
     view: &Writes,
     live: &Writes,
 ) -> Result<(), Violation> {
-    // Deletions are forgotten, and an older image may hold them again.
+    // Tombstones are collected, and a restored disk may hold them again.
     let is_gone = oracle.are_deletions(view) && oracle.are_deletions(live);
     require(FINAL, view == live || is_gone, || format!("{item:?}: last shown {view:?}, is {live:?}"))
 }

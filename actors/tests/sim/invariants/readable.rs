@@ -6,7 +6,7 @@ use troupe_actors::causality::Item;
 pub(crate) const READABLE: &str =
     "a read shows every stored value that no later write's token covered, and nothing else";
 
-/// A read of what a disk holds.
+/// Checks a read against the oracle's view of the disk.
 pub(crate) fn check(
     oracle: &Oracle,
     held: &Held,

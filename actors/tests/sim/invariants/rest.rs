@@ -3,7 +3,7 @@ use crate::oracle::{Fate, Oracle, WriteId};
 use std::any::Any;
 use troupe_actors::store::CommitError;
 
-/// Messages of one run. Far beyond what any run needs: more of them is a loop.
+/// Far more messages than any run needs. Exceeding it means a livelock.
 const MESSAGES_MAX: u64 = 500_000;
 
 pub(crate) const SOUND: &str = "nothing panics";
@@ -20,19 +20,19 @@ pub(crate) fn check_pollers(in_core: usize, waiting: usize) -> Result<(), Violat
     require(FORGOTTEN, in_core == waiting, || format!("{in_core} pollers for {waiting} polls"))
 }
 
-/// Everything is over, nothing is broken, there is room, and a client writes once more.
+/// Checks the last writes, which are made after all faults have ended.
 pub(crate) fn check_taken(oracle: &Oracle, ids: &[WriteId]) -> Result<(), Violation> {
     let fates: Vec<Fate> = ids.iter().map(|id| oracle.tried(*id).fate).collect();
     let is_taken = fates.iter().all(|fate| *fate == Fate::Acknowledged);
     require("a node that has room takes writes", is_taken, || format!("{ids:?}: {fates:?}"))
 }
 
-/// Nothing is broken, there is room, and everything is brought into the tree.
+/// Checks the last checkpoint, which runs after all faults have ended.
 pub(crate) fn check_stored(outcome: &Result<(), CommitError>) -> Result<(), Violation> {
     require("a tree that has room takes what the journal holds", outcome.is_ok(), || format!("{outcome:?}"))
 }
 
-/// The disk is full, and whatever holds a value was deleted.
+/// Checks the deletions on a full disk.
 pub(crate) fn check_deleted(oracle: &Oracle, ids: &[WriteId]) -> Result<(), Violation> {
     let refused = ids.iter().find(|id| oracle.tried(**id).fate != Fate::Acknowledged);
     require(DELETABLE, refused.is_none(), || format!("{refused:?} of {ids:?}"))

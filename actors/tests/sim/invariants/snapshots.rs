@@ -5,7 +5,7 @@ use troupe_actors::store::Snapshot;
 
 pub(crate) const MOMENT: &str = "a snapshot is of one moment, whatever happens while it is taken";
 
-/// A snapshot was taken while a group was stored and a checkpoint went on.
+/// Checks a snapshot that was taken during a commit and a checkpoint.
 pub(crate) fn check(
     oracle: &Oracle,
     before: &Held,

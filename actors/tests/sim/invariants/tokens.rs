@@ -7,7 +7,7 @@ pub(crate) const BOUND: &str = "a token serves the item that it was issued for, 
 pub(crate) const EXACT: &str =
     "a token covers what its read showed, and nothing that its reader did not know";
 
-/// A token is given out by a read that showed `live` to a reader who knows `known`.
+/// Checks the token of a read that returned `live` to a reader that knows `known`.
 pub(crate) fn check(
     oracle: &Oracle,
     at: ItemIndex,
@@ -25,7 +25,7 @@ pub(crate) fn check(
     Ok(())
 }
 
-/// A node has opened a token for a write to `at`, or refused to.
+/// Checks that a node accepts a token for a write to `at` only if it was issued for that item.
 pub(crate) fn check_bound(at: ItemIndex, issued_for: ItemIndex, is_accepted: bool) -> Result<(), Violation> {
     require(BOUND, is_accepted == (at == issued_for), || {
         format!("a token of {issued_for:?} for {at:?}: accepted: {is_accepted}")

@@ -1,4 +1,4 @@
-//! What several replicas show of the items that changed.
+//! The replicas' states of the items that changed.
 
 use super::Changing;
 use crate::keyspace::ItemIndex;
@@ -10,7 +10,7 @@ use troupe_actors::replication::range_poll::core::ItemsRead;
 use troupe_actors::replication::range_read::merge::{HashPage, MergedPage, ReplicaPage};
 
 impl Changing {
-    /// States of these items were read at a replica that knew so much.
+    /// Records that these items were read at a replica with the histories `known`.
     pub(super) fn knows(&mut self, known: &Held, keys: &[SortKey]) {
         let keys: BTreeSet<&SortKey> = keys.iter().collect();
         let partition = self.partition;

@@ -1,4 +1,4 @@
-//! Replicas that are behind merge what a look has found.
+//! Read repair for range polls.
 
 use super::Place;
 use crate::cluster::frame::{Ask, Then};
@@ -46,7 +46,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// A replica merged what a look had found, or did not.
+    /// Handles the outcome of a repair at one replica.
     pub(in crate::cluster) fn changes_stored(
         &mut self,
         node: usize,

@@ -1,4 +1,4 @@
-//! What a shard makes of what anti-entropy tells it.
+//! Delivers anti-entropy's messages to a shard, and updates the oracle.
 
 use super::Told;
 use crate::cluster::invariants::{context, held};
@@ -10,7 +10,7 @@ use troupe_actors::antientropy::ShardTask;
 use troupe_actors::shard::{self, Removal, Transition};
 
 impl Cluster {
-    /// A shard is told something by anti-entropy.
+    /// Delivers one message from anti-entropy to a shard.
     pub(in crate::cluster) fn shard_is_told(
         &mut self,
         node: usize,
@@ -23,14 +23,14 @@ impl Cluster {
             }
             Told::RoundStored { end, known } => {
                 let process = self.machines[node].process.as_ref();
-                // What is learned of a copy that goes, or has gone, says nothing of the next one.
+                // A round with a copy that is being removed, or was removed, does not count for the next copy.
                 let counts = process.is_some_and(|process| {
                     process.entropy.core.task(SHARDS[shard]) != ShardTask::Remove
                         && process.shards[shard].clock().is_of_this_copy(end.began)
                 });
                 let items = || ItemIndex::all().filter(|at| counts && at.shard() == shard);
                 let before = self.machines[node].disk.held;
-                // Of items that were equal, the clock is going to say what the other replica knows to be dead.
+                // For equal items, the clock will now cover the writes that the other replica knows to be overwritten.
                 for at in items() {
                     self.machines[node].disk.held.join(at, known.of(at));
                     self.takes_as_shown(node, at)?;
@@ -38,7 +38,8 @@ impl Cluster {
                 }
                 self.note("node {}, shard {}: what a round brought is stored", &[node as u64, shard as u64]);
                 self.shard_steps(node, shard, shard::Event::RoundStored(end), Vec::new())?;
-                // But for what only the rows of the other replica tell, where these held the same values, or are forgotten.
+                // The exception is what only the other replica's rows record, if the rows held the same values or were
+                // collected.
                 for at in items() {
                     let learned = self.machines[node].disk.held.of(at).known.without(&before.of(at).known);
                     let unclaimed = context::unclaimed(self, node, at, learned);

@@ -11,7 +11,7 @@ pub(crate) const DURABLE: &str =
 pub(crate) const READ: &str =
     "what was acknowledged is at one replica of every read quorum that some node may ask";
 
-/// Whoever reads a shard finds what was promised of it. `ids` are the writes in question.
+/// Checks that every read of a shard finds the promised writes `ids`.
 pub(crate) fn check_readers(
     cluster: &Cluster,
     shard: usize,
@@ -42,8 +42,8 @@ pub(crate) fn check_readers(
     Ok(())
 }
 
-/// A node acknowledges a write at this moment that was meant for these sets of replicas. Those of versions that have retired may
-/// have dropped it; and what a replica had on a disk that is lost counts until the node knows of the loss.
+/// Checks a write at the moment when a node acknowledges it for these replica sets. Replicas of retired versions may
+/// have dropped it. A replica's lost disk counts until the node is notified of the loss.
 pub(crate) fn check(
     cluster: &Cluster,
     coordinator: usize,

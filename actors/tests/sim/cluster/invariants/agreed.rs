@@ -10,7 +10,7 @@ pub(crate) const ONE: &str = "a number names one layout version, at every node";
 pub(crate) const KNOWN: &str = "in calm, every node with a role knows what operators were told is done";
 pub(crate) const REVOKED: &str = "a revoked key opens nothing a minute later, at whichever node";
 
-/// What an operator was told: that a key is there from now on, or gone.
+/// An acknowledged change: a key exists from now on, or is revoked.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Promise {
     pub(crate) key: KeyId,
@@ -18,7 +18,7 @@ pub(crate) struct Promise {
     pub(crate) since_us: u64,
 }
 
-/// A node shows these versions.
+/// Checks the layout versions that a node publishes.
 pub(crate) fn check_versions(versions: &mut Versions, shown: &[Arc<LayoutVersion>]) -> Result<(), Violation> {
     for version in shown {
         let known = versions.entry(version.number).or_insert_with(|| Arc::clone(version));
@@ -34,7 +34,7 @@ fn shown(cluster: &Cluster, node: usize) -> Option<&Arc<ControlSnapshot>> {
     cluster.machines[node].process.as_ref()?.control.snapshot()
 }
 
-/// A node answers clients at this moment.
+/// Checks a node at the moment when it answers a client.
 pub(crate) fn check_revoked(cluster: &Cluster, node: usize) -> Result<(), Violation> {
     let Some(snapshot) = shown(cluster, node) else { return Ok(()) };
     let is_old = |promise: &&Promise| {
@@ -48,7 +48,7 @@ pub(crate) fn check_revoked(cluster: &Cluster, node: usize) -> Result<(), Violat
     }
 }
 
-/// Everything has come to rest.
+/// Checks every node's keys when the run is at rest.
 pub(crate) fn check_known(cluster: &Cluster) -> Result<(), Violation> {
     for node in (0..cluster.machines.len()).filter(|node| !cluster.lacks_role(*node)) {
         let Some(snapshot) = shown(cluster, node) else { continue };
@@ -63,7 +63,7 @@ pub(crate) fn check_known(cluster: &Cluster) -> Result<(), Violation> {
     Err(Violation { invariant: KNOWN, what: "the nodes show different keys".to_owned() })
 }
 
-/// Whether all nodes with a role show the same keys.
+/// Whether all nodes with a role have the same keys.
 pub(crate) fn is_same(cluster: &Cluster) -> bool {
     let keys = |node| {
         let snapshot = shown(cluster, node)?;

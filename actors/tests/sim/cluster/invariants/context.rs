@@ -9,10 +9,10 @@ use troupe_actors::causality::{CLOSED, Context};
 pub(crate) const TRUE: &str = "a replica claims to know nothing that it never took in";
 pub(crate) const WHOLE: &str = "a replica at rest knows everything that it took in";
 
-/// What a replica tells others of an item: the context of its state, filled with its shard clock.
+/// The context that a replica sends for an item: that of its state, filled with its shard clock.
 fn claims(cluster: &Cluster, node: usize, at: ItemIndex) -> Option<Context> {
     let machine = &cluster.machines[node];
-    // A replica that is removed tells others nothing.
+    // A replica that is being removed sends nothing.
     let held = machine.process.as_ref()?.entropy.core.task(SHARDS[at.shard()]);
     if held == ShardTask::Remove {
         return None;
@@ -36,8 +36,8 @@ fn named<'c>(
     dots.map(|(dot, id)| (id, context.covers(dot)))
 }
 
-/// Writes that clients were not promised, and that came after the replica had closed their actor: some have them, others say that they
-/// are dead.
+/// Unpromised writes that arrived after the replica had closed their actor. Some replicas hold them, and others treat
+/// them as overwritten.
 pub(crate) fn late(cluster: &Cluster, node: usize, at: ItemIndex) -> Writes {
     let Some(context) = claims(cluster, node, at) else { return Writes::default() };
     let promised = cluster.promises.of(at);
@@ -56,8 +56,8 @@ pub(crate) fn unclaimed(cluster: &Cluster, node: usize, at: ItemIndex, writes: W
     named.map(|(id, _)| id).collect()
 }
 
-/// Whatever a replica claims to know of an item, it knows. It may claim to know what clients were not promised and came
-/// too late: nobody mints for an actor any more that it has closed.
+/// Checks that a replica knows every write that its context claims. It may also claim unpromised writes that arrived
+/// too late, because a closed actor mints no more dots.
 pub(crate) fn check(cluster: &Cluster, node: usize, at: ItemIndex) -> Result<(), Violation> {
     let Some(context) = claims(cluster, node, at) else { return Ok(()) };
     let known = cluster.machines[node].disk.held.of(at).known;
@@ -66,7 +66,7 @@ pub(crate) fn check(cluster: &Cluster, node: usize, at: ItemIndex) -> Result<(),
         |id: WriteId| cluster.oracle.tried(id).dot.is_some_and(|dot| context.time_of(dot.actor) == CLOSED);
     let is_late = |id: WriteId| is_closed(id) && !promised.contains(id);
     let mut claimed = named(cluster, at, &context).filter(|(_, is_claimed)| *is_claimed);
-    // Nobody holds what was refused.
+    // No replica holds a refused write.
     let is_buried =
         |id: WriteId| cluster.oracle.buried.contains(id) || cluster.oracle.tried(id).fate == Fate::Refused;
     match claimed.find(|(id, _)| !known.contains(*id) && !is_late(*id) && !is_buried(*id)) {
@@ -78,7 +78,7 @@ pub(crate) fn check(cluster: &Cluster, node: usize, at: ItemIndex) -> Result<(),
     }
 }
 
-/// Nothing is under way: what a replica knows of an item, it claims to know.
+/// Checks, at rest, that a replica's context claims every write that it knows.
 pub(crate) fn check_at_rest(cluster: &Cluster, node: usize, at: ItemIndex) -> Result<(), Violation> {
     check(cluster, node, at)?;
     let Some(context) = claims(cluster, node, at) else { return Ok(()) };

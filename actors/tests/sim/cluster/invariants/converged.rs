@@ -14,7 +14,7 @@ pub(crate) const GONE: &str = "a node that has handed over a shard holds nothing
 pub(crate) const FORGOTTEN: &str = "in calm, old deletions that every replica knows of are forgotten";
 pub(crate) const SHORT: &str = "in calm, shard clocks know everything that was overwritten";
 
-/// The replicas of an item hold the same values, and repeat nothing that their clocks say.
+/// Checks that the replicas of an item hold the same values, and that their rows are stripped by their clocks.
 pub(crate) fn check(cluster: &Cluster, replicas: &[usize], at: ItemIndex) -> Result<(), Violation> {
     let item = |node: usize| stored_item(&cluster.machines[node].disk, at.key()).unwrap_or_default();
     let first = item(replicas[0]);
@@ -29,9 +29,9 @@ pub(crate) fn check(cluster: &Cluster, replicas: &[usize], at: ItemIndex) -> Res
             process.map(|process| process.shards[at.shard()].clock().advertised()).unwrap_or_default();
         let mut stripped = other.clone();
         stripped.strip(&clock);
-        // An actor that only an item at rest remembers is not looked after before somebody touches it.
+        // An actor that only an idle item names is not tracked until that item is touched.
         let mut tracked = stripped.branches().iter().filter(|branch| clock.time_of(branch.actor) > 0);
-        // A sole replica is compared with nobody, and never learns that the actor has ended that its predecessor minted under.
+        // A sole replica runs no rounds, so it never learns that the actor of a former replica has ended.
         let is_compared = replicas.len() > 1;
         if is_compared && tracked.any(|branch| branch.newest_time() != Some(branch.seen)) {
             let what = format!("{at:?} at node {node}: {stripped:?}, clock {clock:?}");
@@ -41,7 +41,7 @@ pub(crate) fn check(cluster: &Cluster, replicas: &[usize], at: ItemIndex) -> Res
     Ok(())
 }
 
-/// A deletion that the clocks of all replicas cover has no row any more.
+/// Checks that a tombstone has no row once the clocks of all replicas cover it.
 pub(crate) fn check_forgotten(cluster: &Cluster, replicas: &[usize], at: ItemIndex) -> Result<(), Violation> {
     let (mut left, mut is_known) = (Vec::new(), true);
     for node in replicas {
@@ -50,11 +50,11 @@ pub(crate) fn check_forgotten(cluster: &Cluster, replicas: &[usize], at: ItemInd
             continue;
         };
         let clock = process.shards[at.shard()].clock().advertised();
-        // A clock that was set back makes it young for a while. It has to be old before the last passes.
+        // A clock that was set back makes a tombstone young again. It must be old before the last passes.
         let then = cluster.machines[*node].wall(cluster.forgetting_us);
         let upto = Position(then.0.saturating_sub(2 * SHARD_LIMITS.tombstone_delay_ms));
         is_known &= may_collect(&item, changed, upto, &clock);
-        // A row without a dot is what a merge left that brought another replica's clock: it goes after a time of its own.
+        // A merge that brought only another replica's clock leaves a row without a dot. That row has its own delay.
         left.extend((item.sibling_count() > 0).then_some((*node, item)));
     }
     if left.is_empty() || !is_known {
@@ -63,7 +63,7 @@ pub(crate) fn check_forgotten(cluster: &Cluster, replicas: &[usize], at: ItemInd
     Err(Violation { invariant: FORGOTTEN, what: format!("{at:?}: {left:?}") })
 }
 
-/// Whoever gained a shard was compared with everybody who has it.
+/// Checks that every node that gained a shard was compared with all of its holders.
 pub(crate) fn check_gained(gaining: &[(usize, usize)]) -> Result<(), Violation> {
     if gaining.is_empty() {
         return Ok(());

@@ -5,7 +5,7 @@ use crate::oracle::{Held, Writes};
 
 pub(crate) const WAITS: &str = "in calm, a follower waits at some node for what comes next";
 
-/// All replicas hold the same by now.
+/// The live writes of an item. All replicas are equal by now.
 fn held(cluster: &Cluster, at: ItemIndex) -> &Held {
     let replica = cluster.layout.readers(at.shard())[0];
     &cluster.machines[replica].disk.held
@@ -19,7 +19,7 @@ pub(crate) fn check_asleep(cluster: &Cluster, at: ItemIndex, seen: &Writes) -> R
     polls::check_asleep(held(cluster, at), at, seen)
 }
 
-/// What the follower of a range was last shown of an item is what it is.
+/// Checks that the last state that a follower received is the item's final state.
 pub(crate) fn check_view(cluster: &Cluster, at: ItemIndex, view: &Writes) -> Result<(), Violation> {
     ranges::check_view(&cluster.oracle, at, view, &held(cluster, at).of(at).live())
 }

@@ -8,7 +8,7 @@ use crate::oracle::Oracle;
 pub(crate) const EXACT: &str =
     "a replica holds every value that it took in and that nothing it took in overwrote, and nothing else";
 
-/// What a replica's disk says of an item.
+/// Checks an item on a replica's disk.
 pub(crate) fn check(oracle: &Oracle, disk: &Disk, at: ItemIndex) -> Result<(), Violation> {
     let item = stored_item(disk, at.key()).unwrap_or_default();
     let (live, expected) = (shown(oracle, at, &item)?, disk.held.of(at).live());
@@ -20,7 +20,7 @@ pub(crate) fn check(oracle: &Oracle, disk: &Disk, at: ItemIndex) -> Result<(), V
     Err(Violation { invariant: EXACT, what })
 }
 
-/// What its index says.
+/// Checks a replica's index.
 pub(crate) fn check_index(oracle: &Oracle, disk: &Disk) -> Result<(), Violation> {
     match disk.store.snapshot() {
         Ok(snapshot) => counters::check(oracle, &disk.held, &snapshot)?,

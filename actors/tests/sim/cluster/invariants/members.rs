@@ -5,7 +5,7 @@ use troupe_actors::membership::MemberState;
 pub(crate) const UP: &str = "in calm, every node shows every running one as up";
 pub(crate) const DOWN: &str = "a node that ended or hangs is shown as down by every running one";
 
-/// Running nodes show the running ones as up, and the others as down.
+/// Checks that running nodes report the running ones as up, and the others as down.
 pub(crate) fn check(cluster: &Cluster) -> Result<(), Violation> {
     for node in 0..cluster.machines.len() {
         let (invariant, state) = match cluster.is_running(node) {
@@ -20,7 +20,7 @@ pub(crate) fn check(cluster: &Cluster) -> Result<(), Violation> {
     Ok(())
 }
 
-/// What each other node that runs shows of this one.
+/// The state that each other running node reports for this one.
 fn shown(cluster: &Cluster, node: usize) -> impl Iterator<Item = (usize, MemberState)> {
     let id = cluster.machines[node].id;
     let others =

@@ -1,4 +1,4 @@
-//! What must hold in a cluster whatever happens, one property per file.
+//! The invariants of a cluster, one property per file.
 
 pub(crate) mod acknowledged;
 pub(crate) mod agreed;

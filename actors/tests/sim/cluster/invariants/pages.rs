@@ -2,7 +2,7 @@ use crate::invariants::Violation;
 use crate::invariants::pages::ONCE;
 use crate::keyspace::ItemIndex;
 
-/// The next item of an answer comes behind all that were shown.
+/// Checks that the next item of an answer sorts after all earlier ones.
 pub(crate) fn check_next(
     shown: &[ItemIndex],
     at: Option<ItemIndex>,

@@ -9,7 +9,7 @@ pub(crate) const WRITTEN: &str = "a read shows values that were written to that 
 pub(crate) const ONCE: &str = "a write happens once";
 pub(crate) const ANSWERED: &str = "a cluster at rest answers every read";
 
-/// The writes that an item shows.
+/// The live writes of an item.
 pub(crate) fn shown(oracle: &Oracle, at: ItemIndex, item: &Item<'_>) -> Result<Writes, Violation> {
     let mut shown = Writes::default();
     for (dot, value) in item.siblings() {
@@ -28,7 +28,7 @@ pub(crate) fn shown(oracle: &Oracle, at: ItemIndex, item: &Item<'_>) -> Result<W
     Ok(shown)
 }
 
-/// A read that began when `promised` was, shows `live`.
+/// Checks a read that returns `live`, and that began when the writes `promised` were promised.
 pub(crate) fn check(
     oracle: &Oracle,
     at: ItemIndex,
@@ -36,7 +36,7 @@ pub(crate) fn check(
     live: &Writes,
 ) -> Result<(), Violation> {
     let covered = oracle.covered(at);
-    // A deletion need not be seen to have had its effect.
+    // A tombstone takes effect even if the read does not return it.
     let is_value = |id: &crate::oracle::WriteId| oracle.tried(*id).value.is_some();
     let due: Writes = promised.without(&covered).iter().filter(is_value).collect();
     let missing = due.without(live);
