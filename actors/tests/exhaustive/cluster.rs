@@ -5,7 +5,7 @@ mod fingerprint;
 mod reads;
 mod rounds;
 
-use crate::happening::Happening;
+use crate::step::Step;
 use fingerprint::SharedReplica;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
@@ -51,11 +51,11 @@ struct Disk {
 
 /// The requester that waits for a shard's answer.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-enum Asked {
+enum Requester {
     /// A writing client.
     Client { write: usize },
     /// The coordinator of a write, in one of its incarnations.
-    Coordinator { at: usize, life: u64, batch: u64 },
+    Coordinator { at: usize, incarnation: u64, batch: u64 },
     /// A round.
     Round {
         other: usize,
@@ -73,9 +73,9 @@ struct Replica {
     disk: Disk,
     image: Option<Disk>,
     pending: VecDeque<(BatchId, Vec<Write>)>,
-    asked: BTreeMap<u64, Asked>,
+    asked: BTreeMap<u64, Requester>,
     requests: u64,
-    life: u64,
+    incarnation: u64,
     /// The complete replicas that this one was compared with since it lost data.
     compared: BTreeSet<usize>,
 }
@@ -85,17 +85,17 @@ struct Replica {
 struct Message {
     to: usize,
     from: usize,
-    life: u64,
+    incarnation: u64,
     batch: u64,
     states: Rc<States>,
 }
 
 /// The states that one side of a round will receive.
 #[derive(Clone)]
-struct Half {
+struct RoundHalf {
     to: usize,
-    life: u64,
-    asked: Asked,
+    incarnation: u64,
+    asked: Requester,
     states: Rc<States>,
 }
 
@@ -123,7 +123,7 @@ impl View {
 
 /// The number of steps of each kind so far.
 #[derive(Clone, Copy, Default, Hash)]
-pub(crate) struct Spent {
+pub(crate) struct StepCounts {
     pub(crate) writes: usize,
     pub(crate) deletions: usize,
     pub(crate) rounds: usize,
@@ -137,42 +137,50 @@ pub(crate) struct Spent {
 pub(crate) struct Cluster {
     replicas: Vec<SharedReplica>,
     messages: Vec<Message>,
-    halves: Vec<Half>,
+    halves: Vec<RoundHalf>,
     writes: Vec<Promise>,
     /// The replica at which a read began, its state then, and the writes that were acknowledged then.
     read: Option<(usize, View, Vec<bool>)>,
-    spent: Spent,
-    lives: u64,
+    spent: StepCounts,
+    incarnations: u64,
     /// The acknowledgements that coordinators received, and those that they voided.
-    heard: BTreeSet<Heard>,
+    received: BTreeSet<Received>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-enum Heard {
+enum Received {
     /// The coordinator's incarnation, its batch, and the replica that stored it.
     Stored(u64, u64, usize),
     /// The coordinator's incarnation, the replica that restarted, and the number of rounds until then.
-    Reborn(u64, usize, usize),
+    Restarted(u64, usize, usize),
 }
 
-fn open(at: usize, meta: Option<ShardMeta>, life: u64) -> ShardCore {
-    let (shard, seed) = (partition().shard(), [u8::try_from(life).unwrap_or(u8::MAX); 32]);
-    ShardCore::open(shard, node(at), meta, Epoch(life), ShardLimits::default(), Fence::first(life), seed)
+fn open(at: usize, meta: Option<ShardMeta>, incarnation: u64) -> ShardCore {
+    let (shard, seed) = (partition().shard(), [u8::try_from(incarnation).unwrap_or(u8::MAX); 32]);
+    ShardCore::open(
+        shard,
+        node(at),
+        meta,
+        Epoch(incarnation),
+        ShardLimits::default(),
+        Fence::first(incarnation),
+        seed,
+    )
 }
 
 impl Cluster {
     /// Creates `copies` replicas of one item.
     pub(crate) fn new(copies: usize) -> Cluster {
         let replica = |at: usize| {
-            let life = at as u64 + 1;
+            let incarnation = at as u64 + 1;
             Replica {
-                core: open(at, None, life),
+                core: open(at, None, incarnation),
                 disk: Disk::default(),
                 image: None,
                 pending: VecDeque::new(),
                 asked: BTreeMap::new(),
                 requests: 0,
-                life,
+                incarnation,
                 compared: BTreeSet::new(),
             }
         };
@@ -182,9 +190,9 @@ impl Cluster {
             halves: Vec::new(),
             writes: Vec::new(),
             read: None,
-            spent: Spent::default(),
-            lives: copies as u64,
-            heard: BTreeSet::new(),
+            spent: StepCounts::default(),
+            incarnations: copies as u64,
+            received: BTreeSet::new(),
         }
     }
 
@@ -207,7 +215,7 @@ impl Cluster {
         }
     }
 
-    pub(crate) fn spent(&self) -> Spent {
+    pub(crate) fn spent(&self) -> StepCounts {
         self.spent
     }
 
@@ -234,68 +242,68 @@ impl Cluster {
     /// Every message, unless it is being merged or its receiver must wait for its disk first.
     pub(crate) fn messages_that_may_arrive(&self) -> Vec<usize> {
         let may_arrive = |number: &usize| {
-            let Message { to, from, life, batch, .. } = self.messages[*number];
-            let asked = Asked::Coordinator { at: from, life, batch };
+            let Message { to, from, incarnation, batch, .. } = self.messages[*number];
+            let asked = Requester::Coordinator { at: from, incarnation, batch };
             let Replica { pending, asked: waiting, .. } = &*self.replicas[to];
             pending.len() < 2 && !waiting.values().any(|other| *other == asked)
         };
         (0..self.messages.len()).filter(may_arrive).collect()
     }
 
-    pub(crate) fn happens(&mut self, happening: Happening) {
-        match happening {
-            Happening::Write { at, read_at, deletes } => self.write(at, read_at, deletes),
-            Happening::Commit { at } => self.commit(at),
-            Happening::Arrive { message } => {
-                let Message { to, from, life, batch, states } = self.messages[message].clone();
-                self.merge(to, &states, Asked::Coordinator { at: from, life, batch });
+    pub(crate) fn apply(&mut self, step: Step) {
+        match step {
+            Step::Write { at, read_at, deletes } => self.write(at, read_at, deletes),
+            Step::Commit { at } => self.commit(at),
+            Step::Arrive { message } => {
+                let Message { to, from, incarnation, batch, states } = self.messages[message].clone();
+                self.merge(to, &states, Requester::Coordinator { at: from, incarnation, batch });
             }
-            Happening::RoundBegins { a, b } => self.round_begins(a, b),
-            Happening::RoundArrives { half } => {
-                let Half { to, life, asked, states } = self.halves.remove(half);
-                if self.replicas[to].life == life {
+            Step::RoundBegins { a, b } => self.round_begins(a, b),
+            Step::RoundArrives { half } => {
+                let RoundHalf { to, incarnation, asked, states } = self.halves.remove(half);
+                if self.replicas[to].incarnation == incarnation {
                     self.merge(to, &states, asked);
                 }
             }
-            Happening::ReadBegins { at } => {
+            Step::ReadBegins { at } => {
                 self.spent.reads += 1;
                 let acknowledged = self.writes.iter().map(|write| write.is_acknowledged).collect();
                 self.read = Some((at, self.view(at), acknowledged));
             }
-            Happening::Crash { at } => {
+            Step::Crash { at } => {
                 self.spent.crashes += 1;
                 let disk = self.replicas[at].disk.clone();
                 self.starts(at, disk);
             }
-            Happening::Wipe { at } => {
+            Step::Wipe { at } => {
                 self.spent.wipes += 1;
                 self.starts(at, Disk::default());
-                self.has_lost_its_memory(at);
+                self.has_lost_data(at);
             }
-            Happening::Image { at } => {
+            Step::Image { at } => {
                 self.spent.images += 1;
                 self.replicas[at].image = Some(self.replicas[at].disk.clone());
             }
-            Happening::Restore { at } => {
+            Step::Restore { at } => {
                 let image = self.replicas[at].image.take().unwrap_or_default();
                 self.starts(at, image);
-                self.has_lost_its_memory(at);
+                self.has_lost_data(at);
             }
         }
     }
 
     fn starts(&mut self, at: usize, disk: Disk) {
-        self.lives += 1;
+        self.incarnations += 1;
         let replica = &mut *self.replicas[at];
-        replica.life = self.lives;
-        replica.core = open(at, disk.meta.clone(), self.lives);
+        replica.incarnation = self.incarnations;
+        replica.core = open(at, disk.meta.clone(), self.incarnations);
         replica.disk = disk;
         replica.pending.clear();
         replica.asked.clear();
         replica.compared.clear();
     }
 
-    fn has_lost_its_memory(&mut self, at: usize) {
+    fn has_lost_data(&mut self, at: usize) {
         self.learns(at, Event::Transition(Transition::DataLost));
         self.commit_all(at);
     }
@@ -308,7 +316,7 @@ impl Cluster {
         if let Some((a, b)) = read_at {
             let (a, b) = (self.view(a), self.view(b));
             context = self.merged(&a, &b).token_context();
-            for covered in self.shown_by(&a, &b) {
+            for covered in self.returned_by(&a, &b) {
                 self.writes[covered].covered_by.insert(number);
             }
         }
@@ -320,14 +328,14 @@ impl Cluster {
         let staged = replica.core.stage(NOW, &[write], plan, &mut |_| Ok(row.clone()));
         let staged = staged.expect("nothing refuses it");
         self.writes.push(Promise::default());
-        let request = self.asks(at, Asked::Client { write: number });
+        let request = self.asks(at, Requester::Client { write: number });
         self.feed(at, Event::Submit { request, staged });
         let actor = self.replicas[at].core.clock().actor();
         let minted = self.replicas[at].pending.back().and_then(|(_, writes)| newest_dot(writes, actor));
         self.writes[number].dot = minted;
     }
 
-    fn merge(&mut self, at: usize, states: &States, asked: Asked) {
+    fn merge(&mut self, at: usize, states: &States, asked: Requester) {
         let row = self.replicas[at].disk.row.clone();
         // No follower reads the position.
         let row = row.map(|item| StoredItem { changed: Position(0), item });
@@ -337,7 +345,7 @@ impl Cluster {
         self.feed(at, Event::Submit { request, staged });
     }
 
-    fn asks(&mut self, at: usize, asked: Asked) -> RequestId {
+    fn asks(&mut self, at: usize, asked: Requester) -> RequestId {
         let replica = &mut *self.replicas[at];
         replica.requests += 1;
         replica.asked.insert(replica.requests, asked);
@@ -377,8 +385,8 @@ impl Cluster {
                 Effect::SendMerge { batch, peers, states } => {
                     let states = Rc::new(states);
                     for to in (0..self.copies()).filter(|to| peers.contains(&node(*to))) {
-                        let (life, states) = (self.replicas[at].life, Rc::clone(&states));
-                        self.messages.push(Message { to, from: at, life, batch: batch.0, states });
+                        let (incarnation, states) = (self.replicas[at].incarnation, Rc::clone(&states));
+                        self.messages.push(Message { to, from: at, incarnation, batch: batch.0, states });
                     }
                 }
                 Effect::Answer { request, outcome } => {

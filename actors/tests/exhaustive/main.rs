@@ -10,29 +10,29 @@ mod effort;
 
 mod cluster;
 mod decree;
-mod happening;
 mod promises;
 mod search;
+mod step;
 
 use effort::tried;
-use happening::{Bounds, Happening};
 use search::search;
+use step::{Bounds, Step};
 use troupe_actors::mutation::Mutation;
 
 /// The start and bounds of a search, and the mutations that it must catch.
-struct Story {
+struct Scenario {
     name: &'static str,
     copies: usize,
     /// The steps before the search begins.
-    before: &'static [Happening],
+    before: &'static [Step],
     bounds: Bounds,
     /// The one that is caught soonest comes first. A short test run tries only that one.
-    mistakes: &'static [Mutation],
+    mutations: &'static [Mutation],
 }
 
-impl Story {
-    fn mistakes(&self) -> &[Mutation] {
-        &self.mistakes[..tried(self.mistakes.len(), 1)]
+impl Scenario {
+    fn mutations(&self) -> &[Mutation] {
+        &self.mutations[..tried(self.mutations.len(), 1)]
     }
 }
 
@@ -50,101 +50,101 @@ const NONE: Bounds = Bounds {
 
 /// The first node has written. The second node has stored the write and finished a round with the first, so its stored
 /// clock covers the write. The third node has received nothing.
-const COMPARED: &[Happening] = &[
-    Happening::Write { at: 0, read_at: None, deletes: false },
-    Happening::Commit { at: 0 },
-    Happening::Arrive { message: 0 },
-    Happening::Commit { at: 1 },
-    Happening::RoundBegins { a: 0, b: 1 },
-    Happening::RoundArrives { half: 1 },
+const COMPARED: &[Step] = &[
+    Step::Write { at: 0, read_at: None, deletes: false },
+    Step::Commit { at: 0 },
+    Step::Arrive { message: 0 },
+    Step::Commit { at: 1 },
+    Step::RoundBegins { a: 0, b: 1 },
+    Step::RoundArrives { half: 1 },
 ];
 
-const STORIES: &[Story] = &[
-    Story {
+const SCENARIOS: &[Scenario] = &[
+    Scenario {
         name: "two writes, one of them perhaps a deletion, and late messages",
         copies: 3,
         before: &[],
         bounds: Bounds { writes: 2, deletions: 1, steps: 30, ..NONE },
-        mistakes: &[
+        mutations: &[
             Mutation::MergeReplaces,
             Mutation::MergeAcknowledgedBeforeTheCommit,
             Mutation::MergeSentAsDelta,
             Mutation::OverlayIgnored,
         ],
     },
-    Story {
+    Scenario {
         name: "a write, a round, and a read that spans both",
         copies: 3,
         before: &[],
         bounds: Bounds { writes: 1, rounds: 1, reads: 1, steps: 12, ..NONE },
-        mistakes: &[Mutation::ClockOfWhatWasMinted],
+        mutations: &[Mutation::ClockOfWhatWasMinted],
     },
-    Story {
+    Scenario {
         name: "a write and a disk that is lost",
         copies: 3,
         before: &[],
         bounds: Bounds { writes: 1, rounds: 2, wipes: 1, steps: 9, ..NONE },
-        mistakes: &[Mutation::RecoveringReplicaVotes, Mutation::AckOfAnEarlierIncarnationCounted],
+        mutations: &[Mutation::RecoveringReplicaVotes, Mutation::AckOfAnEarlierIncarnationCounted],
     },
-    Story {
+    Scenario {
         name: "two writes and an older image",
         copies: 3,
         before: &[],
         bounds: Bounds { writes: 2, images: 1, steps: 9, ..NONE },
-        mistakes: &[Mutation::RecoveringReplicaVotes, Mutation::ActorIdReusedAfterDataLoss],
+        mutations: &[Mutation::RecoveringReplicaVotes, Mutation::ActorIdReusedAfterDataLoss],
     },
-    Story {
+    Scenario {
         name: "a second write after a round, and a crash",
         copies: 3,
         before: COMPARED,
         bounds: Bounds { writes: 2, crashes: 1, rounds: 1, is_ordered: true, steps: 8, ..NONE },
-        mistakes: &[
+        mutations: &[
             Mutation::StateSentStripped,
             Mutation::StrippedByAClockNotStored,
             Mutation::OwnClockLeftOutOfMerges,
         ],
     },
-    Story {
+    Scenario {
         name: "two replicas, of which each is read alone: two writes, a round, and a disk that is lost",
         copies: 2,
         before: &[],
         bounds: Bounds { writes: 2, deletions: 1, rounds: 2, wipes: 1, steps: 11, ..NONE },
-        mistakes: &[Mutation::RecoveringReplicaVotes, Mutation::MergeAcknowledgedBeforeTheCommit],
+        mutations: &[Mutation::RecoveringReplicaVotes, Mutation::MergeAcknowledgedBeforeTheCommit],
     },
-    Story {
+    Scenario {
         name: "two replicas, two writes and an older image",
         copies: 2,
         before: &[],
         bounds: Bounds { writes: 2, rounds: 1, images: 1, steps: 11, ..NONE },
-        mistakes: &[Mutation::RecoveringReplicaVotes],
+        mutations: &[Mutation::RecoveringReplicaVotes],
     },
-    Story {
+    Scenario {
         name: "four replicas, of which any two are read: a write and a disk that is lost",
         copies: 4,
         before: &[],
         bounds: Bounds { writes: 1, rounds: 2, wipes: 1, steps: 9, ..NONE },
-        mistakes: &[Mutation::RecoveringReplicaVotes, Mutation::MergeAcknowledgedBeforeTheCommit],
+        mutations: &[Mutation::RecoveringReplicaVotes, Mutation::MergeAcknowledgedBeforeTheCommit],
     },
 ];
 
 #[test]
 fn every_interleaving_keeps_every_promise() {
-    for story in STORIES {
-        let found = search(story.copies, story.before, story.bounds.scaled(), None);
-        println!("{}: {} states", story.name, found.states);
-        assert!(found.broken.is_none(), "{}: {}", story.name, found.broken.unwrap_or_default());
+    for scenario in SCENARIOS {
+        let found = search(scenario.copies, scenario.before, scenario.bounds.scaled(), None);
+        println!("{}: {} states", scenario.name, found.states);
+        assert!(found.broken.is_none(), "{}: {}", scenario.name, found.broken.unwrap_or_default());
     }
 }
 
 #[test]
-fn every_mistake_is_found() {
-    let missed: Vec<String> = STORIES
+fn every_mutation_is_caught() {
+    let missed: Vec<String> = SCENARIOS
         .iter()
-        .flat_map(|story| story.mistakes().iter().map(move |mistake| (story, *mistake)))
-        .filter_map(|(story, mistake)| {
-            let found = search(story.copies, story.before, story.bounds, Some(mistake));
-            println!("{}: {mistake:?}: {} states", story.name, found.states);
-            found.broken.is_none().then(|| format!("{}: {mistake:?}", story.name))
+        .flat_map(|scenario| scenario.mutations().iter().map(move |mutation| (scenario, *mutation)))
+        .filter_map(|(scenario, mutation)| {
+            let found = search(scenario.copies, scenario.before, scenario.bounds, Some(mutation));
+            println!("{}: {mutation:?}: {} states", scenario.name, found.states);
+            found.broken.is_none().then(|| format!("{}: {mutation:?}", scenario.name))
         })
         .collect();
     assert!(missed.is_empty(), "these break nothing: {missed:#?}");

@@ -1,7 +1,7 @@
 //! A depth-first search. It visits each state once, unless it reaches the state again in fewer steps.
 
 use crate::cluster::Cluster;
-use crate::happening::{Bounds, Happening, happenings};
+use crate::step::{Bounds, Step, possible_steps};
 use std::collections::hash_map::{Entry, HashMap};
 use troupe_actors::mutation::{Mutation, turn_on};
 
@@ -9,7 +9,7 @@ use troupe_actors::mutation::{Mutation, turn_on};
 const RESTS_EACH: u64 = 64;
 
 /// How a search ended.
-pub(crate) struct Found {
+pub(crate) struct SearchResult {
     /// How many different states there are.
     pub(crate) states: usize,
     /// The broken invariant, and the path to it.
@@ -26,21 +26,21 @@ struct Search {
 /// Visits every state within the bounds, starting from the state that `before` leads to.
 pub(crate) fn search(
     copies: usize,
-    before: &[Happening],
+    before: &[Step],
     bounds: Bounds,
-    mistake: Option<Mutation>,
-) -> Found {
-    turn_on(mistake);
+    mutation: Option<Mutation>,
+) -> SearchResult {
+    turn_on(mutation);
     let mut cluster = Cluster::new(copies);
-    before.iter().for_each(|happening| cluster.happens(*happening));
+    before.iter().for_each(|step| cluster.apply(*step));
     let mut search = Search { bounds, seen: HashMap::new(), broken: None };
     search.visit(&cluster, bounds.steps, &mut Vec::new());
     turn_on(None);
-    Found { states: search.seen.len(), broken: search.broken }
+    SearchResult { states: search.seen.len(), broken: search.broken }
 }
 
 impl Search {
-    fn visit(&mut self, cluster: &Cluster, steps_left: usize, path: &mut Vec<Happening>) {
+    fn visit(&mut self, cluster: &Cluster, steps_left: usize, path: &mut Vec<Step>) {
         let fingerprint = cluster.fingerprint();
         match self.seen.entry(fingerprint) {
             Entry::Occupied(seen) if *seen.get() >= steps_left => return,
@@ -49,7 +49,7 @@ impl Search {
         }
         let is_left_to_rest = fingerprint.is_multiple_of(RESTS_EACH);
         let rests = || if is_left_to_rest { cluster.becomes_equal() } else { Ok(()) };
-        if let Err(promise) = cluster.keeps_its_promises().and_then(|()| rests()) {
+        if let Err(promise) = cluster.check_invariants().and_then(|()| rests()) {
             let path: Vec<String> = path.iter().map(|step| format!("{step:?}")).collect();
             self.broken = Some(format!("{promise}, after {path:#?}"));
             return;
@@ -57,10 +57,10 @@ impl Search {
         if steps_left == 0 {
             return;
         }
-        for happening in happenings(cluster, self.bounds) {
+        for step in possible_steps(cluster, self.bounds) {
             let mut next = cluster.clone();
-            next.happens(happening);
-            path.push(happening);
+            next.apply(step);
+            path.push(step);
             self.visit(&next, steps_left - 1, path);
             path.pop();
             if self.broken.is_some() {

@@ -60,7 +60,7 @@ pub(crate) enum Reply {
 }
 
 /// Parameters that all clients of one run share. Many different runs find more bugs than one long run.
-pub(crate) struct Habits {
+pub(crate) struct Workload {
     /// The number of items that the clients use.
     items_in_use: usize,
     delete_percent: u64,
@@ -68,9 +68,9 @@ pub(crate) struct Habits {
     think_us_max: u64,
 }
 
-impl Habits {
-    pub(crate) fn drawn(random: &mut Random) -> Habits {
-        Habits {
+impl Workload {
+    pub(crate) fn drawn(random: &mut Random) -> Workload {
+        Workload {
             items_in_use: random.between(1, ITEM_COUNT as u64) as usize,
             delete_percent: *random.pick(&[5, 25, 60]),
             think_us_max: *random.pick(&[100, 1_000, 5_000, 20_000]),
@@ -99,7 +99,7 @@ pub(crate) struct Client {
 
 impl Client {
     /// A few clients of each kind.
-    pub(crate) fn crowd(random: &mut Random) -> Vec<Client> {
+    pub(crate) fn draw_all(random: &mut Random) -> Vec<Client> {
         let writers = random.between(1, 6) as usize;
         let pollers = random.below(3);
         let followers = random.below(3);
@@ -171,7 +171,7 @@ impl World {
             0..14 => Ask::Read(self.any_item()),
             14..22 if self.shape.has(Part::Ranges) => self.read_range(),
             22..26 if self.shape.has(Part::Ranges) => self.index(),
-            26..29 if self.shape.has(Part::RangeDeletions) && self.oracle.has_room(PAGE_WRITES_MAX) => {
+            26..29 if self.shape.has(Part::RangeDeletions) && self.oracle.has_capacity(PAGE_WRITES_MAX) => {
                 Ask::DeleteRange { partition: self.any_item().partition(), range: self.any_range() }
             }
             29..40 if self.shape.has(Part::Batches) => {
@@ -207,14 +207,14 @@ impl World {
     }
 
     fn write(&mut self, at: usize, count: usize) -> Ask {
-        if !self.oracle.has_room(count) {
+        if !self.oracle.has_capacity(count) {
             return self.index();
         }
         let mut writes = Vec::new();
         for _ in 0..count {
             let item = self.any_item();
             let token = self.any_token(at, item);
-            let is_delete = self.random.percent(self.habits.delete_percent);
+            let is_delete = self.random.percent(self.workload.delete_percent);
             // The node will refuse a token of another item.
             let own = token.as_ref().filter(|(issued_for, _)| *issued_for == item);
             let seen = own.map_or(Writes::default(), |(_, token)| token.seen);
@@ -257,10 +257,10 @@ impl World {
     }
 
     fn any_item(&mut self) -> ItemIndex {
-        ItemIndex(self.random.below(self.habits.items_in_use))
+        ItemIndex(self.random.below(self.workload.items_in_use))
     }
 
-    pub(crate) fn client_hears(
+    pub(crate) fn client_receives(
         &mut self,
         at: usize,
         request: RequestNumber,
@@ -270,7 +270,7 @@ impl World {
             return Ok(());
         }
         self.note("client {} has the answer to request {}", &[at as u64, request.0]);
-        let now = (self.commits, self.lives);
+        let now = (self.commits, self.boots);
         let client = &mut self.clients[at];
         client.waits_for = None;
         match reply {
@@ -280,7 +280,7 @@ impl World {
                 let was_first = follower.marker.is_none();
                 follower.marker = Some(marker);
                 // Until a shard is notified of a commit, its markers cannot cover that commit.
-                let repeats = !was_first && follower.answered_at == now && self.unheard == 0;
+                let repeats = !was_first && follower.answered_at == now && self.unnotified == 0;
                 follower.repeats = if repeats { follower.repeats + 1 } else { 0 };
                 follower.answered_at = now;
                 ranges::check_repeats(follower.repeats)?;
@@ -312,12 +312,12 @@ impl World {
         match self.random.below(100) {
             0..2 => self.random.between(1_000_000, 200_000_000),
             2..30 => 0,
-            _ => self.random.between(0, self.habits.think_us_max),
+            _ => self.random.between(0, self.workload.think_us_max),
         }
     }
 
     /// The disk stored a write to the item, so its followers must receive its state again.
-    pub(crate) fn forget_excuses(&mut self, item: ItemIndex) {
+    pub(crate) fn clear_excuses(&mut self, item: ItemIndex) {
         for follower in self.clients.iter_mut().filter_map(|client| client.follower.as_mut()) {
             follower.excuse(item, false);
         }

@@ -23,12 +23,12 @@ const NODE: NodeId = NodeId([0xaa; 32]);
 /// The control plane of one process.
 pub(crate) struct Control {
     core: ControlCore,
-    asked: BTreeMap<RequestId, Asked>,
+    asked: BTreeMap<RequestId, OpenCommand>,
     batches: u64,
 }
 
 /// A change that an operator waits for.
-struct Asked {
+struct OpenCommand {
     client: usize,
     request: RequestNumber,
     command: Command,
@@ -93,11 +93,11 @@ impl World {
         self.trace.explain(|| format!("{command:?}"));
         let Some(node) = &mut self.node else { return Ok(()) };
         let id = RequestId(request.0);
-        node.control.asked.insert(id, Asked { client, request, command: command.clone() });
+        node.control.asked.insert(id, OpenCommand { client, request, command: command.clone() });
         self.control_steps(Event::Command { request: id, command })
     }
 
-    pub(crate) fn control_hears(&mut self, outcome: Result<(), PersistError>) -> Result<(), Violation> {
+    pub(crate) fn control_persisted(&mut self, outcome: Result<(), PersistError>) -> Result<(), Violation> {
         self.control_steps(outcome.map_or_else(Event::PersistFailed, |()| Event::Persisted))
     }
 
@@ -108,14 +108,14 @@ impl World {
             match effect {
                 Effect::Persist { rows, grows } => self.persist_control(rows, grows),
                 Effect::Publish(snapshot) => {
-                    self.note("the control plane shows {} keys", &[snapshot.keys().len() as u64]);
+                    self.note("the control plane publishes {} keys", &[snapshot.keys().len() as u64]);
                     control::check_published(&snapshot, &self.control_rows())?;
                 }
                 // A single node has no peers.
                 Effect::Send { .. } | Effect::Report(_) => {}
                 Effect::Answer { request, result } => {
                     let asked = self.node.as_mut().and_then(|node| node.control.asked.remove(&request));
-                    let Some(Asked { client, request, command }) = asked else { continue };
+                    let Some(OpenCommand { client, request, command }) = asked else { continue };
                     self.note(
                         "request {}: the change is {?refused|made}",
                         &[request.0, u64::from(result.is_ok())],

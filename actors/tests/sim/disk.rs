@@ -11,7 +11,7 @@ use crate::journal::{DiskJournal, Records};
 use crate::keyspace::ItemIndex;
 use crate::ledger::Ledger;
 use crate::node::stored_item;
-use crate::oracle::{Held, WriteId};
+use crate::oracle::{Histories, WriteId};
 use crate::random::Random;
 use crate::space::Space;
 use crate::tree::DiskTree;
@@ -46,7 +46,7 @@ pub(crate) enum Fate {
     /// The whole directory was restored.
     FolderRestored,
     /// A bit flipped on a page of the tree, so lookups miss some item rows.
-    RowsHidden,
+    RowsLost,
     /// The machine went back to a snapshot of its disk. Inodes and change times do not reveal it.
     MachineRestored,
     /// The directory is lost, and the node creates an empty one.
@@ -92,7 +92,7 @@ pub(crate) struct Opened {
 pub(crate) struct Disk {
     pub(crate) store: Arc<DiskStore>,
     /// The oracle's view of the store's contents.
-    pub(crate) held: Held,
+    pub(crate) held: Histories,
     journal: DiskJournal,
     header: JournalHeader,
     durability: Durability,
@@ -103,7 +103,7 @@ pub(crate) struct Disk {
     witness: Option<CloseWitness>,
     file: FileIdentity,
     /// The file in which a cluster node keeps its own incarnation and its peers' commit positions.
-    pub(crate) memory: Option<IncarnationRecord>,
+    pub(crate) incarnation_file: Option<IncarnationRecord>,
     copies: Vec<Copy>,
 }
 
@@ -115,7 +115,7 @@ impl Disk {
         let (store, journal) = opened.expect("a new journal can be opened");
         Disk {
             store: Arc::new(store),
-            held: Held::default(),
+            held: Histories::default(),
             journal,
             header,
             durability,
@@ -125,7 +125,7 @@ impl Disk {
             mark: None,
             witness: None,
             file: FileIdentity { inode: 1, changed_ns: 0 },
-            memory: None,
+            incarnation_file: None,
             copies: Vec::new(),
         }
     }
@@ -168,7 +168,7 @@ impl Disk {
             mark: self.mark,
             witness: self.witness,
             file: self.file,
-            memory: self.memory.clone(),
+            incarnation_file: self.incarnation_file.clone(),
             sequence: self.store.last_commit().sequence,
         }
     }
@@ -212,15 +212,15 @@ impl Disk {
             Fate::Kept => {}
             Fate::EnvironmentRestored { in_place } => {
                 let file = self.other_file(in_place);
-                let memory = self.memory.clone();
-                found = Copy { witness: self.witness, file, memory, ..copy };
+                let incarnation_file = self.incarnation_file.clone();
+                found = Copy { witness: self.witness, file, incarnation_file, ..copy };
             }
             Fate::FolderRestored => found = Copy { file: self.other_file(false), ..copy },
             Fate::MachineRestored => found = copy,
-            Fate::RowsHidden => found.environment.tree = without_some_items(&found.environment.tree, which),
+            Fate::RowsLost => found.environment.tree = without_some_items(&found.environment.tree, which),
             Fate::Vanished => found = self.nothing(fresh),
         }
-        let Copy { environment, epoch, mark, witness, file, memory, .. } = found;
+        let Copy { environment, epoch, mark, witness, file, incarnation_file, .. } = found;
         let epoch = CloseEvidence { epoch, mark, witness, file: Some(file) }.epoch(fresh);
         self.fuse = Arc::new(Fuse::default());
         let opened = environment.open(epoch, self.durability, &self.fuse);
@@ -233,16 +233,16 @@ impl Disk {
         (self.header, self.ledger) = (environment.header, environment.ledger);
         // Recovered groups are visible to readers, so they must survive from now on.
         self.ledger.promise(self.store.last_commit().sequence);
-        (self.file, self.mark, self.witness, self.memory) = (file, None, None, memory);
+        (self.file, self.mark, self.witness, self.incarnation_file) = (file, None, None, incarnation_file);
         self.change_file();
-        if fate == Fate::RowsHidden {
-            self.forget_what_is_hidden();
+        if fate == Fate::RowsLost {
+            self.drop_lost_items();
         }
         Ok(Opened { goes_on: epoch != fresh, last })
     }
 
     /// Removes the items whose rows are missing from the oracle's view. An item with a live value must have a row.
-    fn forget_what_is_hidden(&mut self) {
+    fn drop_lost_items(&mut self) {
         for at in ItemIndex::all() {
             if !self.held.of(at).live().is_empty() && stored_item(self, at.key()).is_none() {
                 self.held.forget(at);
@@ -253,7 +253,15 @@ impl Disk {
     fn nothing(&mut self, fresh: Epoch) -> Copy {
         let header = JournalHeader { environment: fresh.0, ..self.header };
         let (environment, file) = (Environment::new(header), self.other_file(false));
-        Copy { environment, epoch: None, mark: None, witness: None, file, memory: None, sequence: 0 }
+        Copy {
+            environment,
+            epoch: None,
+            mark: None,
+            witness: None,
+            file,
+            incarnation_file: None,
+            sequence: 0,
+        }
     }
 
     /// The metadata of a file that was just written.
@@ -272,7 +280,7 @@ impl Disk {
     /// Commits one group, if there is space for it. The disk then holds `after`.
     pub(crate) fn commit(
         &mut self,
-        after: Held,
+        after: Histories,
         ids: &[WriteId],
         writes: &[&Write],
     ) -> Result<(), CommitError> {
@@ -284,26 +292,26 @@ impl Disk {
     /// Commits one group and runs checkpoint steps while a reader takes a snapshot.
     pub(crate) fn commit_under_a_reader(
         &mut self,
-        after: Held,
+        after: Histories,
         ids: &[WriteId],
         writes: Vec<Write>,
         steps: Vec<usize>,
     ) -> (Result<(), CommitError>, DiskSnapshot) {
         let group = self.begin_group(after, ids);
         let (store, outcome) = (Arc::clone(&self.store), Arc::new(Mutex::new(Ok(()))));
-        let told = Arc::clone(&outcome);
+        let shared = Arc::clone(&outcome);
         self.store.tree().interrupt(Box::new(move || {
             let committed = store.commit(&mut writes.iter());
             // A step that fails is tried again in the background.
             let _ = steps.iter().try_for_each(|rows| store.checkpoint_step(*rows).map(|_| ()));
-            *told.lock().expect("nothing panics while it holds this lock") = committed;
+            *shared.lock().expect("nothing panics while it holds this lock") = committed;
         }));
         let snapshot = self.store.snapshot().expect("a store in memory can be read");
         let outcome = outcome.lock().expect("nothing panics while it holds this lock").clone();
         (self.end_group(group, outcome), snapshot)
     }
 
-    fn begin_group(&mut self, after: Held, ids: &[WriteId]) -> u64 {
+    fn begin_group(&mut self, after: Histories, ids: &[WriteId]) -> u64 {
         let group = self.store.last_commit().sequence + 1;
         self.ledger.begin(group, after, ids);
         group
@@ -355,12 +363,12 @@ impl Disk {
 
     /// The disk fails within a few operations.
     pub(crate) fn fail_soon(&mut self, random: &mut Random, operations_max: u64) {
-        self.fuse.light(random.between(1, operations_max), random.next());
+        self.fuse.arm(random.between(1, operations_max), random.next());
     }
 
     /// Cancels a planned failure that has not happened yet.
     pub(crate) fn fail_no_more(&mut self) {
-        self.fuse.put_out();
+        self.fuse.disarm();
     }
 
     /// The first transaction of a store that has the mutation: items without their counters.

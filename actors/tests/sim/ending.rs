@@ -31,7 +31,7 @@ impl World {
         for partition in [0, PARTITION_COUNT - 1] {
             let item = ItemIndex::all().find(|item| item.partition() == partition);
             let Some(item) = item else { continue };
-            let (_, token) = self.look_at(item)?;
+            let (_, token) = self.check_item(item)?;
             let id = self.oracle.try_write(item, false, token.seen);
             writes.push((id, Some(SentToken::new(item, &token))));
         }
@@ -45,7 +45,7 @@ impl World {
     fn delete_one_by_one(&mut self, is_meant: fn(&Item<'static>) -> bool) -> Result<Vec<WriteId>, Violation> {
         let mut ids = Vec::new();
         for item in ItemIndex::all() {
-            let (stored, token) = self.look_at(item)?;
+            let (stored, token) = self.check_item(item)?;
             if is_meant(&stored) {
                 let id = self.oracle.try_write(item, true, token.seen);
                 let token = (!stored.is_empty()).then(|| SentToken::new(item, &token));

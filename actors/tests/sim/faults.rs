@@ -9,7 +9,7 @@ use crate::limits::SHARD_LIMITS;
 use crate::mailbox::Lane;
 use crate::node::Node;
 use crate::oracle::WriteId;
-use crate::polls::Wants;
+use crate::polls::PollTarget;
 use crate::shape::Part;
 use crate::space::Space;
 use crate::world::{Message, World};
@@ -22,8 +22,8 @@ use troupe_actors::store::{Epoch, Snapshot, Store};
 impl World {
     /// Opens the environment as a new process does.
     pub(crate) fn open_node(&mut self) -> Result<(), Violation> {
-        self.lives += 1;
-        self.unheard = 0;
+        self.boots += 1;
+        self.unnotified = 0;
         self.pace.begin();
         let mut shards = Vec::new();
         for shard in SHARDS.iter() {
@@ -42,15 +42,15 @@ impl World {
             control: Control::load(&self.control_rows())?,
             writing: BTreeMap::new(),
             requests_to_shards: 0,
-            forgetting: BTreeSet::new(),
+            collecting: BTreeSet::new(),
             open_parts: BTreeMap::new(),
             polls: BTreeMap::new(),
-            polls_made: self.lives << 32,
+            polls_made: self.boots << 32,
             streams: BTreeMap::new(),
             under_way: 0,
             is_stopping: false,
         });
-        self.note("node {} starts", &[self.lives]);
+        self.note("node {} starts", &[self.boots]);
         self.plan_upkeep();
         self.start_control()
     }
@@ -72,7 +72,7 @@ impl World {
             3..5 if self.shape.has(Part::Stops) => self.stop(),
             5..7 if self.shape.has(Part::FullDisks) => self.fill_disk(),
             7..9 => self.disk.set_space(Space::plenty()),
-            9 => self.turn_clock(),
+            9 => self.set_clock(),
             _ => {}
         }
         self.schedule_fault();
@@ -90,7 +90,7 @@ impl World {
     }
 
     /// The wall clock is set, forwards or backwards.
-    fn turn_clock(&mut self) {
+    fn set_clock(&mut self) {
         if !self.shape.has(Part::Clocks) {
             return;
         }
@@ -99,7 +99,7 @@ impl World {
             true => self.random.between(1_000_000, 2_000_000),
             false => self.clock_skew_ms.saturating_sub(self.random.between(1, 100)),
         };
-        self.note("somebody sets the clock: it is {} ms ahead", &[self.clock_skew_ms]);
+        self.note("the clock is set: it is {} ms ahead", &[self.clock_skew_ms]);
     }
 
     /// Kills the process, or cuts the machine's power. Uncommitted writes and all connections are lost. A power cut may
@@ -178,14 +178,14 @@ impl World {
             _ => Fate::Kept,
         };
         if self.random.percent(30) {
-            self.turn_clock();
+            self.set_clock();
         }
         let drawn = Epoch(self.random.next());
         let before = self.disk.held;
         let opened = self.disk.reopen(fate, which, drawn)?;
         self.note(OPENED, &[fate_number(fate), u64::from(opened.goes_on)]);
-        let is_unheard = |id: &WriteId| !self.oracle.ever_held.contains(*id);
-        let unheard: Vec<WriteId> = opened.last.into_iter().filter(is_unheard).collect();
+        let is_unnotified = |id: &WriteId| !self.oracle.ever_held.contains(*id);
+        let unnotified: Vec<WriteId> = opened.last.into_iter().filter(is_unnotified).collect();
         let changed = |at: &ItemIndex| before.of(*at) != self.disk.held.of(*at);
         let changed: Vec<ItemIndex> = ItemIndex::all().filter(changed).collect();
         if fate != Fate::Kept || !changed.is_empty() {
@@ -199,11 +199,11 @@ impl World {
                 follower.excuse(item, true);
             }
         }
-        if !unheard.is_empty() {
+        if !unnotified.is_empty() {
             coverage::reach(Situation::UnansweredWriteSurvivesCrash);
-            self.note("{} writes are there of which nobody has heard", &[unheard.len() as u64]);
+            self.note("{} writes were recovered whose commit never returned", &[unnotified.len() as u64]);
             self.commits += 1;
-            self.note_stored(&unheard)?;
+            self.note_stored(&unnotified)?;
         }
         self.open_node()?;
         self.check_disk()?;
@@ -214,13 +214,13 @@ impl World {
     /// Ends all faults. Clients have sent their last request.
     pub(crate) fn settle(&mut self) {
         self.disk.set_space(Space::plenty());
-        self.note("nothing goes wrong from now on", &[]);
+        self.note("all faults end", &[]);
     }
 
     pub(crate) fn check_disk(&mut self) -> Result<(), Violation> {
         self.check_counters()?;
         for item in ItemIndex::all() {
-            self.look_at(item)?;
+            self.check_item(item)?;
         }
         Ok(())
     }
@@ -235,10 +235,10 @@ impl World {
         rest::check_pollers(in_cores, node.polls.len())?;
         for poll in node.polls.values() {
             match &poll.wants {
-                Wants::Item { item, token } => {
+                PollTarget::Item { item, token } => {
                     polls::check_asleep(&self.disk.held, *item, &token.seen)?;
                 }
-                Wants::Range { .. } => self.check_follower(poll.client)?,
+                PollTarget::Range { .. } => self.check_follower(poll.client)?,
             }
         }
         Ok(())
@@ -255,7 +255,7 @@ impl World {
 }
 
 const OPENED: &str = "the environment is opened, {?as it was left|after an older one was put back|after the folder was put back|\
-     after the machine went back|after it was lost|with rows that nobody finds}: {?a new epoch|the epoch goes on}";
+     after the machine went back|after it was lost|with rows lost}: {?a new epoch|the epoch goes on}";
 
 fn fate_number(fate: Fate) -> u64 {
     match fate {
@@ -264,6 +264,6 @@ fn fate_number(fate: Fate) -> u64 {
         Fate::FolderRestored => 2,
         Fate::MachineRestored => 3,
         Fate::Vanished => 4,
-        Fate::RowsHidden => 5,
+        Fate::RowsLost => 5,
     }
 }

@@ -30,13 +30,13 @@ impl Default for Fuse {
 
 impl Fuse {
     /// Makes the disk fail after `operations` more operations.
-    pub(crate) fn light(&self, operations: u64, parts: u64) {
+    pub(crate) fn arm(&self, operations: u64, parts: u64) {
         self.left.store(operations as u32, Ordering::Relaxed);
         self.parts.store(parts, Ordering::Relaxed);
     }
 
     /// Cancels a failure that has not happened yet.
-    pub(crate) fn put_out(&self) {
+    pub(crate) fn disarm(&self) {
         if self.left.load(Ordering::Relaxed) > 0 {
             self.left.store(NEVER, Ordering::Relaxed);
         }

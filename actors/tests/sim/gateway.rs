@@ -2,12 +2,12 @@
 //! answers.
 
 use crate::client::{Ask, Reply};
-use crate::invariants::pages::Watch;
+use crate::invariants::pages::PageCheck;
 use crate::invariants::{Violation, readable, tokens};
 use crate::keyspace::{ItemIndex, PARTITIONS};
 use crate::node::{GroupOfWrites, Inside, stored_item};
 use crate::oracle::{Fate, WriteId};
-use crate::polls::Wants;
+use crate::polls::PollTarget;
 use crate::streams::{Source, Stream};
 use crate::token::Token;
 use crate::world::{Message, RequestNumber, World};
@@ -25,7 +25,7 @@ impl World {
         let is_accepting = self.node.as_ref().is_some_and(|node| !node.is_stopping);
         if !is_accepting {
             if let Ask::Write(writes) = ask {
-                writes.iter().for_each(|(id, _)| self.oracle.told(*id, Fate::Refused));
+                writes.iter().for_each(|(id, _)| self.oracle.record_outcome(*id, Fate::Refused));
             }
             self.reply(client, request, Reply::NotServed);
             return Ok(());
@@ -35,31 +35,31 @@ impl World {
             Ask::Write(writes) => match self.open_tokens(&writes)? {
                 Some(writes) => self.ask_shards(client, request, writes),
                 None => {
-                    writes.iter().for_each(|(id, _)| self.oracle.told(*id, Fate::Refused));
+                    writes.iter().for_each(|(id, _)| self.oracle.record_outcome(*id, Fate::Refused));
                     self.reply(client, request, Reply::Written);
                 }
             },
             Ask::Read(item) => self.inside(delay_us, Inside::Read { client, request, item }),
             Ask::ReadRange { partition, range, filter, limit } => {
                 let reader = ItemsReader::new(Selection::Range(range.clone()), filter.clone(), limit);
-                let watch = Watch::new(partition, range, Some(filter), limit);
+                let watch = PageCheck::new(partition, range, Some(filter), limit);
                 let source = Source::Items(reader);
                 self.open_stream(request, Stream { client, source, partition, watch });
             }
             Ask::Index { range, limit } => {
                 let source = Source::Index(LaneIndexReader::new(1, &range, limit));
-                let watch = Watch::new(0, range, None, limit);
+                let watch = PageCheck::new(0, range, None, limit);
                 self.open_stream(request, Stream { client, source, partition: 0, watch });
             }
             Ask::DeleteRange { partition, range } => {
                 let source = Source::Deletion(deletion(range.clone()));
-                let watch = Watch::new(partition, range, Some(ItemFilter::default()), None);
+                let watch = PageCheck::new(partition, range, Some(ItemFilter::default()), None);
                 self.open_stream(request, Stream { client, source, partition, watch });
             }
             Ask::Change(command) => self.ask_control(client, request, command)?,
-            Ask::PollItem(item, token) => self.poll(client, request, Wants::Item { item, token })?,
+            Ask::PollItem(item, token) => self.poll(client, request, PollTarget::Item { item, token })?,
             Ask::PollRange(partition, range, marker) => {
-                self.poll(client, request, Wants::Range { partition, range, marker })?;
+                self.poll(client, request, PollTarget::Range { partition, range, marker })?;
             }
         }
         Ok(())
@@ -115,7 +115,7 @@ impl World {
     }
 
     /// Reads one item and checks it against the oracle.
-    pub(crate) fn look_at(&mut self, at: ItemIndex) -> Result<(Item<'static>, Token), Violation> {
+    pub(crate) fn check_item(&mut self, at: ItemIndex) -> Result<(Item<'static>, Token), Violation> {
         let item = stored_item(&self.disk, at.key()).unwrap_or_default();
         readable::check(&self.oracle, &self.disk.held, at, &item)?;
         let history = self.disk.held.of(at);
@@ -130,7 +130,7 @@ impl World {
         request: RequestNumber,
         at: ItemIndex,
     ) -> Result<(), Violation> {
-        let (item, token) = self.look_at(at)?;
+        let (item, token) = self.check_item(at)?;
         self.note("item {} is read: {} values", &[at.0 as u64, item.sibling_count() as u64]);
         self.reply(client, request, Reply::Item(at, token));
         Ok(())

@@ -4,7 +4,7 @@ use crate::disk::Disk;
 use crate::invariants::{Violation, refused, snapshots};
 use crate::keyspace::{ItemIndex, SHARDS};
 use crate::node::{Inside, removed};
-use crate::oracle::{Held, WriteId};
+use crate::oracle::{Histories, WriteId};
 use crate::scheduler::Channel;
 use crate::shape::Part;
 use crate::world::World;
@@ -56,12 +56,12 @@ impl World {
         let delay_us = self.hop_us();
         let Some(node) = &mut self.node else { return };
         if node.lane.wakes() {
-            self.inside(delay_us, Inside::LaneTurn);
+            self.inside(delay_us, Inside::RunLane);
         }
     }
 
     /// Runs the lane's thread: first the mailbox, then the scheduled flush, until a commit blocks it.
-    pub(crate) fn lane_turn(&mut self) {
+    pub(crate) fn run_lane(&mut self) {
         if let Some(node) = &mut self.node {
             node.lane.turns();
         }
@@ -176,19 +176,19 @@ impl World {
     }
 
     /// The oracle's view of the disk after these batches.
-    fn held_after(&self, group: &[Batch<LaneBatch>]) -> Held {
+    fn held_after(&self, group: &[Batch<LaneBatch>]) -> Histories {
         let mut held = self.disk.held;
         for LaneBatch { ids, writes, .. } in group.iter().map(|batch| &batch.payload) {
             ids.iter().for_each(|id| self.oracle.apply(&mut held, *id));
             let forgotten = removed(writes);
-            forgotten.iter().filter_map(ItemIndex::of).for_each(|at| held.forget_deletion(at));
+            forgotten.iter().filter_map(ItemIndex::of).for_each(|at| held.collect_tombstone(at));
         }
         held
     }
 
     fn stored(&mut self, group: &[Batch<LaneBatch>]) -> Result<(), Violation> {
         self.commits += 1;
-        self.unheard += group.iter().filter(|batch| batch.payload.from != Sender::Control).count();
+        self.unnotified += group.iter().filter(|batch| batch.payload.from != Sender::Control).count();
         self.note_stored(&ids_of(group))?;
         if self.random.percent(20) {
             self.disk.copy();
@@ -202,7 +202,7 @@ impl World {
         for id in ids {
             refused::check_commit(&self.oracle, *id)?;
             self.oracle.stored(*id);
-            self.forget_excuses(self.oracle.tried(*id).item);
+            self.clear_excuses(self.oracle.tried(*id).item);
         }
         Ok(())
     }
@@ -220,7 +220,10 @@ impl World {
         }
         self.disk.fail_soon(&mut self.random, FAILING_OPERATIONS_MAX);
         if self.disk.commit(self.held_after(&group), &ids_of(&group), &writes_of(&group)).is_ok() {
-            self.note("a commit of {} batches is on disk, and nobody hears of it", &[group.len() as u64]);
+            self.note(
+                "a commit of {} batches is on disk, and its shard is never notified",
+                &[group.len() as u64],
+            );
             self.stored(&group)?;
         }
         Ok(())

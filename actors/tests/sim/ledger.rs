@@ -1,6 +1,6 @@
 //! The oracle's view of a journal: its contents after each group, and the groups that must survive a crash.
 
-use crate::oracle::{Held, WriteId};
+use crate::oracle::{Histories, WriteId};
 use std::collections::BTreeMap;
 
 /// The groups of one environment.
@@ -15,7 +15,7 @@ pub(crate) struct Ledger {
 /// The state after one group.
 #[derive(Clone)]
 pub(crate) struct Entry {
-    pub(crate) held: Held,
+    pub(crate) held: Histories,
     /// What the group wrote.
     pub(crate) ids: Vec<WriteId>,
 }
@@ -23,12 +23,12 @@ pub(crate) struct Entry {
 impl Ledger {
     /// The ledger of a new environment.
     pub(crate) fn new() -> Ledger {
-        let nothing = Entry { held: Held::default(), ids: Vec::new() };
+        let nothing = Entry { held: Histories::default(), ids: Vec::new() };
         Ledger { promised: 0, after: BTreeMap::from([(0, nothing)]) }
     }
 
     /// Records a group that is being committed. The disk holds `held` after it.
-    pub(crate) fn begin(&mut self, group: u64, held: Held, ids: &[WriteId]) {
+    pub(crate) fn begin(&mut self, group: u64, held: Histories, ids: &[WriteId]) {
         self.after.insert(group, Entry { held, ids: ids.to_vec() });
     }
 

@@ -34,7 +34,7 @@ pub(crate) struct Node {
     pub(crate) writing: BTreeMap<(usize, RequestId), GroupOfWrites>,
     pub(crate) requests_to_shards: u64,
     /// The open tombstone collection requests of each shard.
-    pub(crate) forgetting: BTreeSet<(usize, RequestId)>,
+    pub(crate) collecting: BTreeSet<(usize, RequestId)>,
     /// Parts of client requests that shards have not answered yet.
     pub(crate) open_parts: BTreeMap<RequestNumber, usize>,
     pub(crate) polls: BTreeMap<PollId, Poll>,
@@ -70,7 +70,7 @@ pub(crate) enum Inside {
     /// The lane gets a batch.
     Persist(Batch<LaneBatch>),
     /// The lane processes its mailbox.
-    LaneTurn,
+    RunLane,
     /// The items of a lane's transaction are on disk. Only a store with a mutation stops here.
     ItemsCommitted,
     /// The transaction of a lane is on disk, or will never be.
@@ -91,19 +91,19 @@ impl World {
     pub(crate) fn inside(&mut self, delay_us: u64, inside: Inside) {
         if let Some(node) = &mut self.node {
             node.under_way += 1;
-            self.scheduler.send(delay_us, Message::Inside(self.lives, inside));
+            self.scheduler.send(delay_us, Message::Inside(self.boots, inside));
         }
     }
 
     pub(crate) fn inside_on(&mut self, channel: Channel, delay_us: u64, inside: Inside) {
         if let Some(node) = &mut self.node {
             node.under_way += 1;
-            self.scheduler.send_on(channel, delay_us, Message::Inside(self.lives, inside));
+            self.scheduler.send_on(channel, delay_us, Message::Inside(self.boots, inside));
         }
     }
 
-    pub(crate) fn node_does(&mut self, life: u64, inside: Inside) -> Result<(), Violation> {
-        if life != self.lives {
+    pub(crate) fn node_handles(&mut self, boot: u64, inside: Inside) -> Result<(), Violation> {
+        if boot != self.boots {
             return Ok(());
         }
         let Some(node) = &mut self.node else { return Ok(()) };
@@ -111,19 +111,19 @@ impl World {
         match inside {
             Inside::Write { shard, group, writes } => self.shard_writes(shard, group, &writes),
             Inside::Persisted { shard, batch, outcome } => {
-                self.unheard -= usize::from(outcome.is_ok());
+                self.unnotified -= usize::from(outcome.is_ok());
                 self.note(
-                    "shard {} hears of batch {}: {?stored|no room|fenced|unknown}",
+                    "shard {} is notified of batch {}: {?stored|full|fenced|unknown}",
                     &[shard as u64, batch.0, outcome_number(&outcome)],
                 );
                 self.shard_steps(shard, Event::Persisted { batch, outcome }, &[])
             }
             Inside::ControlPersisted(outcome) => {
                 self.note(
-                    "the control plane hears: {?stored|no room|fenced|unknown}",
+                    "the control plane is notified: {?stored|full|fenced|unknown}",
                     &[outcome_number(&outcome)],
                 );
-                self.control_hears(outcome)
+                self.control_persisted(outcome)
             }
             Inside::Subscribe { shard, poll, watched } => {
                 self.note("shard {} gets poll {}", &[shard as u64, poll.0]);
@@ -137,15 +137,15 @@ impl World {
                 self.shard_steps(shard, Event::Unsubscribe { poll }, &[])
             }
             Inside::ChangesSince { shard, poll, marker } => {
-                self.shard_tells_changes(shard, poll, &marker);
+                self.shard_reports_changes(shard, poll, &marker);
                 Ok(())
             }
             Inside::Persist(batch) => {
                 self.lane_gets(batch);
                 Ok(())
             }
-            Inside::LaneTurn => {
-                self.lane_turn();
+            Inside::RunLane => {
+                self.run_lane();
                 Ok(())
             }
             Inside::ItemsCommitted => {
@@ -204,7 +204,7 @@ impl World {
                 }
                 Effect::SendMerge { .. } | Effect::ScheduleTick => {
                     let what = "there is no other replica".to_owned();
-                    return Err(Violation { invariant: "nothing is sent to nobody", what });
+                    return Err(Violation { invariant: "every message has a receiver", what });
                 }
                 Effect::Answer { request, outcome } => self.answer(shard, request, &outcome)?,
                 Effect::Wake { poll } => self.wake(poll),
@@ -236,7 +236,7 @@ impl World {
         outcome: &Result<(), WriteError>,
     ) -> Result<(), Violation> {
         let Some(node) = &mut self.node else { return Ok(()) };
-        if node.forgetting.remove(&(shard, request)) {
+        if node.collecting.remove(&(shard, request)) {
             return Ok(());
         }
         let Some(group) = node.writing.remove(&(shard, request)) else {
@@ -258,11 +258,11 @@ impl World {
                 Fate::Refused => refused::check_answer(&self.oracle, id)?,
                 Fate::Open => {}
             }
-            self.oracle.told(id, fate);
+            self.oracle.record_outcome(id, fate);
         }
         if fate != Fate::Acknowledged {
             // A deletion that was refused reads no further.
-            self.forget_stream(group.request);
+            self.drop_stream(group.request);
         }
         self.part_is_answered(group.client, group.request);
         Ok(())

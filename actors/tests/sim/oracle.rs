@@ -144,9 +144,9 @@ impl History {
 
 /// The histories of all items on one disk.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Held([History; ITEM_COUNT]);
+pub(crate) struct Histories([History; ITEM_COUNT]);
 
-impl Held {
+impl Histories {
     pub(crate) fn of(&self, item: ItemIndex) -> &History {
         &self.0[item.0]
     }
@@ -157,21 +157,21 @@ impl Held {
     }
 
     /// Collects the item's tombstone: every known write of the item is now overwritten.
-    pub(crate) fn forget_deletion(&mut self, item: ItemIndex) {
+    pub(crate) fn collect_tombstone(&mut self, item: ItemIndex) {
         self.0[item.0].covered = self.0[item.0].known;
     }
 
-    /// Accepts `shown` as the live ones among these writes. Some replicas still hold them and others know that they are
+    /// Accepts `returned` as the live ones among these writes. Some replicas still hold them and others know that they are
     /// overwritten, so either answer is valid until the replicas converge.
-    pub(crate) fn take_as_shown(&mut self, item: ItemIndex, unsure: &Writes, shown: &Writes) {
+    pub(crate) fn accept_as_live(&mut self, item: ItemIndex, unsure: &Writes, returned: &Writes) {
         let history = &mut self.0[item.0];
         let unsure = history.known.both(unsure);
         history.covered = history.covered.without(&unsure);
-        history.covered.extend(&unsure.without(shown));
+        history.covered.extend(&unsure.without(returned));
     }
 
     /// Removes these writes from the item's history. Other replicas still know them.
-    pub(crate) fn never_heard_of(&mut self, item: ItemIndex, writes: &Writes) {
+    pub(crate) fn remove_from_history(&mut self, item: ItemIndex, writes: &Writes) {
         let history = &mut self.0[item.0];
         *history = History { known: history.known.without(writes), covered: history.covered.without(writes) };
     }
@@ -212,7 +212,7 @@ impl Oracle {
         id
     }
 
-    pub(crate) fn has_room(&self, writes: usize) -> bool {
+    pub(crate) fn has_capacity(&self, writes: usize) -> bool {
         self.tried.len() + writes + LAST_WRITES <= WRITES_MAX
     }
 
@@ -247,7 +247,7 @@ impl Oracle {
         self.tried[id.0].dot = Some(dot);
     }
 
-    pub(crate) fn told(&mut self, id: WriteId, fate: Fate) {
+    pub(crate) fn record_outcome(&mut self, id: WriteId, fate: Fate) {
         self.tried[id.0].fate = fate;
         if fate == Fate::Acknowledged {
             self.acknowledged.insert(id);
@@ -255,7 +255,7 @@ impl Oracle {
     }
 
     /// Applies the write to a disk's histories.
-    pub(crate) fn apply(&self, held: &mut Held, id: WriteId) {
+    pub(crate) fn apply(&self, held: &mut Histories, id: WriteId) {
         let Tried { item, past, .. } = &self.tried[id.0];
         held.0[item.0].apply(id, past);
     }

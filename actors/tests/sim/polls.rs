@@ -1,7 +1,7 @@
 //! The simulated shell of a poll. The production core decides when to subscribe, read and wait.
 
 use crate::client::Reply;
-use crate::invariants::pages::Watch;
+use crate::invariants::pages::PageCheck;
 use crate::invariants::{Violation, polls};
 use crate::keyspace::{ItemIndex, PARTITIONS, shard_of};
 use crate::node::Inside;
@@ -21,10 +21,10 @@ pub(crate) struct Poll {
     pub(crate) client: usize,
     request: RequestNumber,
     shard: usize,
-    pub(crate) wants: Wants,
+    pub(crate) wants: PollTarget,
     core: PollCore,
     /// The changes that the last read found.
-    news: Option<Reply>,
+    unseen: Option<Reply>,
     is_subscribed: bool,
     /// The writes that were acknowledged when the poll's last read began.
     acknowledged: Writes,
@@ -32,25 +32,25 @@ pub(crate) struct Poll {
 
 /// What a poll waits for.
 #[derive(Clone)]
-pub(crate) enum Wants {
+pub(crate) enum PollTarget {
     /// A change of one item.
     Item { item: ItemIndex, token: Token },
     /// A change in a range.
     Range { partition: usize, range: KeyRange, marker: Option<SeenMarker> },
 }
 
-impl Wants {
+impl PollTarget {
     fn shard(&self) -> usize {
         match self {
-            Wants::Item { item, .. } => item.shard(),
-            Wants::Range { partition, .. } => shard_of(*partition),
+            PollTarget::Item { item, .. } => item.shard(),
+            PollTarget::Range { partition, .. } => shard_of(*partition),
         }
     }
 
     fn watched(&self) -> Watched {
         match self {
-            Wants::Item { item, .. } => Watched::Item(item.key().clone()),
-            Wants::Range { partition, range, .. } => {
+            PollTarget::Item { item, .. } => Watched::Item(item.key().clone()),
+            PollTarget::Range { partition, range, .. } => {
                 Watched::Range(PARTITIONS[*partition].hash, range.clone())
             }
         }
@@ -64,7 +64,7 @@ pub(crate) enum PollStep {
     /// A commit was signalled.
     Signalled,
     /// The shard has reported what changed.
-    Told(Changes),
+    Reported(Changes),
     /// The shard has collected tombstones since the client's marker.
     Expired,
     /// Its time is up.
@@ -78,7 +78,7 @@ impl World {
         &mut self,
         client: usize,
         request: RequestNumber,
-        wants: Wants,
+        wants: PollTarget,
     ) -> Result<(), Violation> {
         let Some(node) = &mut self.node else { return Ok(()) };
         node.polls_made += 1;
@@ -91,7 +91,7 @@ impl World {
             shard,
             wants,
             core,
-            news: None,
+            unseen: None,
             is_subscribed: false,
             acknowledged: Writes::default(),
         };
@@ -101,17 +101,17 @@ impl World {
             let end = if self.random.percent(10) { PollStep::HungUp } else { PollStep::TimeIsUp };
             self.inside(patience_us, Inside::Poll(id, end));
         }
-        self.poll_does(id, first)
+        self.run_poll_effect(id, first)
     }
 
     pub(crate) fn poll_steps(&mut self, id: PollId, step: PollStep) -> Result<(), Violation> {
         match step {
-            PollStep::Subscribed => self.poll_hears(id, Event::Subscribed),
-            PollStep::Signalled => self.poll_hears(id, Event::Signalled),
+            PollStep::Subscribed => self.poll_receives(id, Event::Subscribed),
+            PollStep::Signalled => self.poll_receives(id, Event::Signalled),
             // Polls keep waiting at the end of a run, so that missed wake-ups are detected.
             PollStep::TimeIsUp if self.is_settling() => Ok(()),
-            PollStep::TimeIsUp => self.poll_hears(id, Event::TimeIsUp),
-            PollStep::Told(changes) => {
+            PollStep::TimeIsUp => self.poll_receives(id, Event::TimeIsUp),
+            PollStep::Reported(changes) => {
                 self.read_changes(id, changes);
                 Ok(())
             }
@@ -127,19 +127,19 @@ impl World {
     }
 
     /// A read has finished.
-    pub(crate) fn looked(&mut self, id: PollId, has_changes: bool) -> Result<(), Violation> {
-        self.poll_hears(id, Event::ReadDone { has_changes })
+    pub(crate) fn poll_read_done(&mut self, id: PollId, has_changes: bool) -> Result<(), Violation> {
+        self.poll_receives(id, Event::ReadDone { has_changes })
     }
 
-    fn poll_hears(&mut self, id: PollId, event: Event) -> Result<(), Violation> {
+    fn poll_receives(&mut self, id: PollId, event: Event) -> Result<(), Violation> {
         let Some(poll) = self.node.as_mut().and_then(|node| node.polls.get_mut(&id)) else { return Ok(()) };
         match poll.core.step(event) {
-            Some(effect) => self.poll_does(id, effect),
+            Some(effect) => self.run_poll_effect(id, effect),
             None => Ok(()),
         }
     }
 
-    fn poll_does(&mut self, id: PollId, effect: Effect) -> Result<(), Violation> {
+    fn run_poll_effect(&mut self, id: PollId, effect: Effect) -> Result<(), Violation> {
         let Some(poll) = self.node.as_mut().and_then(|node| node.polls.get_mut(&id)) else { return Ok(()) };
         match effect {
             Effect::Subscribe => {
@@ -150,13 +150,13 @@ impl World {
                 self.inside_on(Channel::PollToShard(id.0), delay_us, subscribe);
                 Ok(())
             }
-            Effect::Read => self.look_for_news(id),
+            Effect::Read => self.read_for_poll(id),
             Effect::Wait => Ok(()),
             Effect::AnswerChanges => {
-                match poll.news.take() {
-                    Some(news) => self.end_poll(id, news),
+                match poll.unseen.take() {
+                    Some(unseen) => self.end_poll(id, unseen),
                     // The answer continues page by page, and ends with the reply.
-                    None => self.forget_poll(id),
+                    None => self.drop_poll(id),
                 }
                 Ok(())
             }
@@ -164,24 +164,24 @@ impl World {
         }
     }
 
-    fn look_for_news(&mut self, id: PollId) -> Result<(), Violation> {
+    fn read_for_poll(&mut self, id: PollId) -> Result<(), Violation> {
         let Some(poll) = self.node.as_mut().and_then(|node| node.polls.get_mut(&id)) else { return Ok(()) };
         poll.acknowledged = self.oracle.acknowledged;
         let shard = poll.shard;
         match poll.wants.clone() {
-            Wants::Item { item: at, token } => {
-                let (item, fresh) = self.look_at(at)?;
-                self.note("poll {} looks at item {}", &[id.0, at.0 as u64]);
+            PollTarget::Item { item: at, token } => {
+                let (item, fresh) = self.check_item(at)?;
+                self.note("poll {} reads item {}", &[id.0, at.0 as u64]);
                 let has_changes = !item.is_covered_by(&token.context);
                 if has_changes {
                     polls::check_answer(at, &self.disk.held.of(at).live(), &token.seen)?;
                     if let Some(poll) = self.node.as_mut().and_then(|node| node.polls.get_mut(&id)) {
-                        poll.news = Some(Reply::Item(at, fresh));
+                        poll.unseen = Some(Reply::Item(at, fresh));
                     }
                 }
-                self.looked(id, has_changes)
+                self.poll_read_done(id, has_changes)
             }
-            Wants::Range { marker, .. } => {
+            PollTarget::Range { marker, .. } => {
                 let marker = marker.unwrap_or_default();
                 let delay_us = self.hop_us();
                 self.inside(delay_us, Inside::ChangesSince { shard, poll: id, marker });
@@ -190,28 +190,28 @@ impl World {
         }
     }
 
-    pub(crate) fn shard_tells_changes(&mut self, shard: usize, id: PollId, marker: &SeenMarker) {
+    pub(crate) fn shard_reports_changes(&mut self, shard: usize, id: PollId, marker: &SeenMarker) {
         let now = self.wall();
         let Some(node) = &mut self.node else { return };
-        let Some(Poll { wants: Wants::Range { partition, range, .. }, .. }) = node.polls.get(&id) else {
+        let Some(Poll { wants: PollTarget::Range { partition, range, .. }, .. }) = node.polls.get(&id) else {
             return;
         };
         let changes = node.shards[shard].changes(now, PARTITIONS[*partition].hash, range, marker);
-        let step = changes.map_or(PollStep::Expired, PollStep::Told);
+        let step = changes.map_or(PollStep::Expired, PollStep::Reported);
         let delay_us = self.hop_us();
         self.inside(delay_us, Inside::Poll(id, step));
     }
 
     fn read_changes(&mut self, id: PollId, changes: Changes) {
         let Some(poll) = self.node.as_mut().and_then(|node| node.polls.get_mut(&id)) else { return };
-        let Wants::Range { partition, range, marker } = &poll.wants else { return };
+        let PollTarget::Range { partition, range, marker } = &poll.wants else { return };
         let (partition, is_first, request) = (*partition, marker.is_none(), poll.request);
-        let watch = Watch::new(partition, range.clone(), None, None);
+        let watch = PageCheck::new(partition, range.clone(), None, None);
         let client = poll.client;
         self.trace.explain(|| format!("{changes:?}"));
         let reader = ChangesReader::new(watch.range().clone(), changes);
         let timeline = self.timeline;
-        let source = Source::Changes { reader, is_first, poll: Some(id), news: Vec::new(), timeline };
+        let source = Source::Changes { reader, is_first, poll: Some(id), unseen: Vec::new(), timeline };
         self.open_stream(request, Stream { client, source, partition, watch });
     }
 
@@ -224,12 +224,14 @@ impl World {
 
     fn give_up(&mut self, id: PollId) -> Result<(), Violation> {
         let Some(poll) = self.node.as_ref().and_then(|node| node.polls.get(&id)) else { return Ok(()) };
-        let news = |at: ItemIndex, seen: &Writes| {
+        let unseen = |at: ItemIndex, seen: &Writes| {
             self.disk.held.of(at).live().without(seen).both(&poll.acknowledged)
         };
         match &poll.wants {
-            Wants::Item { item, token } => polls::check_not_modified(*item, &news(*item, &token.seen))?,
-            Wants::Range { partition, range, .. } => {
+            PollTarget::Item { item, token } => {
+                polls::check_not_modified(*item, &unseen(*item, &token.seen))?
+            }
+            PollTarget::Range { partition, range, .. } => {
                 if let Some(follower) = &self.clients[poll.client].follower {
                     let is_watched =
                         |at: &ItemIndex| at.is_in(*partition, range) && !follower.is_excused(*at);
@@ -238,7 +240,7 @@ impl World {
                         let is_gone =
                             self.oracle.are_deletions(follower.view(at)) && self.oracle.are_deletions(&live);
                         if !is_gone {
-                            polls::check_not_modified(at, &news(at, &follower.seen(at)))?;
+                            polls::check_not_modified(at, &unseen(at, &follower.seen(at)))?;
                         }
                     }
                 }
@@ -258,12 +260,12 @@ impl World {
     fn end_poll(&mut self, id: PollId, reply: Reply) {
         let Some(poll) = self.node.as_ref().and_then(|node| node.polls.get(&id)) else { return };
         let (client, request) = (poll.client, poll.request);
-        self.forget_poll(id);
-        self.forget_stream(request);
+        self.drop_poll(id);
+        self.drop_stream(request);
         self.reply(client, request, reply);
     }
 
-    fn forget_poll(&mut self, id: PollId) {
+    fn drop_poll(&mut self, id: PollId) {
         let Some(poll) = self.node.as_mut().and_then(|node| node.polls.remove(&id)) else { return };
         if poll.is_subscribed {
             let delay_us = self.hop_us();

@@ -52,7 +52,7 @@ impl World {
     /// Sends the returning clients' writes before any other request.
     pub(crate) fn clients_return(&mut self, tokens: Vec<(ItemIndex, Token)>) -> Result<(), Violation> {
         for (item, token) in tokens {
-            if !self.oracle.has_room(1) {
+            if !self.oracle.has_capacity(1) {
                 return self.crash();
             }
             let id = self.oracle.try_write(item, false, token.seen);

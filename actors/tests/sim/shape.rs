@@ -24,7 +24,7 @@ pub(crate) enum Part {
     Rounds,
     Rollbacks,
     Layouts,
-    Forgetting,
+    TombstoneCollection,
     Hangs,
     /// Any replication factor. Without this part it is three, and occasionally one or two.
     Factors,
@@ -52,7 +52,7 @@ impl Part {
         Part::ItemPollers,
         Part::Followers,
         Part::Operators,
-        Part::Forgetting,
+        Part::TombstoneCollection,
     ];
 
     /// The parts of a run of a cluster.
@@ -74,7 +74,7 @@ impl Part {
         Part::Ranges,
         Part::ItemPollers,
         Part::Followers,
-        Part::Forgetting,
+        Part::TombstoneCollection,
         Part::Hangs,
         Part::Factors,
         Part::Withdrawals,

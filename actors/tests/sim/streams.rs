@@ -3,7 +3,7 @@
 
 use crate::client::Reply;
 use crate::disk::Disk;
-use crate::invariants::pages::Watch;
+use crate::invariants::pages::PageCheck;
 use crate::invariants::{Violation, counters, pages, readable};
 use crate::keyspace::{BUCKET, ItemIndex, PARTITIONS};
 use crate::node::Inside;
@@ -27,7 +27,7 @@ pub(crate) struct Stream {
     pub(crate) source: Source,
     /// The partition of the items.
     pub(crate) partition: usize,
-    pub(crate) watch: Watch,
+    pub(crate) watch: PageCheck,
 }
 
 /// Where the pages come from.
@@ -39,14 +39,14 @@ pub(crate) enum Source {
         reader: ChangesReader,
         is_first: bool,
         poll: Option<PollId>,
-        news: Vec<(ItemIndex, History)>,
+        unseen: Vec<(ItemIndex, History)>,
         timeline: u64,
     },
     Deletion(ItemsReader),
 }
 
 /// The contents of one page.
-enum Shown {
+enum PageContents {
     Items(Vec<(ItemIndex, Item<'static>)>, ReadProgress),
     Partitions(Vec<(String, PartitionCounters)>, ReadProgress),
 }
@@ -59,7 +59,7 @@ impl World {
         self.next_page(request);
     }
 
-    pub(crate) fn forget_stream(&mut self, request: RequestNumber) {
+    pub(crate) fn drop_stream(&mut self, request: RequestNumber) {
         if let Some(node) = &mut self.node {
             node.streams.remove(&request);
         }
@@ -76,7 +76,7 @@ impl World {
         let stream = self.node.as_mut().and_then(|node| node.streams.remove(&request));
         let Some(mut stream) = stream else { return Ok(()) };
         match stream.source.read(&self.disk, stream.partition, limits) {
-            Shown::Items(items, progress) => {
+            PageContents::Items(items, progress) => {
                 self.note("request {}: a page of {} items", &[request.0, items.len() as u64]);
                 for (at, item) in &items {
                     readable::check(&self.oracle, &self.disk.held, *at, item)?;
@@ -85,9 +85,9 @@ impl World {
                 stream.watch.page(keys)?;
                 stream.watch.items(&self.oracle, &self.disk.held, &items)?;
                 stream.watch.end(&progress)?;
-                self.items_shown(request, stream, &items, &progress)
+                self.items_returned(request, stream, &items, &progress)
             }
-            Shown::Partitions(rows, progress) => {
+            PageContents::Partitions(rows, progress) => {
                 self.note("request {}: a page of {} partitions", &[request.0, rows.len() as u64]);
                 for (key, row) in &rows {
                     counters::check_row(&self.oracle, &self.disk.held, key, *row)?;
@@ -101,7 +101,7 @@ impl World {
         }
     }
 
-    fn items_shown(
+    fn items_returned(
         &mut self,
         request: RequestNumber,
         mut stream: Stream,
@@ -118,14 +118,14 @@ impl World {
                 self.deletion_goes_on(request, stream, writes, progress);
                 Ok(())
             }
-            Source::Changes { reader, is_first, poll, news, .. } => {
-                news.extend(items.iter().map(|(at, _)| (*at, *self.disk.held.of(*at))));
+            Source::Changes { reader, is_first, poll, unseen, .. } => {
+                unseen.extend(items.iter().map(|(at, _)| (*at, *self.disk.held.of(*at))));
                 let (has_items, is_last) = (reader.items.emitted() > 0, *progress != ReadProgress::More);
                 match (PollVerdict::of(has_items, is_last, *is_first), *poll) {
-                    (PollVerdict::Unchanged, Some(poll)) => self.looked(poll, false),
+                    (PollVerdict::Unchanged, Some(poll)) => self.poll_read_done(poll, false),
                     (PollVerdict::Respond, Some(answered)) => {
                         *poll = None;
-                        self.looked(answered, true)?;
+                        self.poll_read_done(answered, true)?;
                         self.go_on(request, stream, progress);
                         Ok(())
                     }
@@ -145,7 +145,7 @@ impl World {
         }
         let reply = match stream.source {
             Source::Items(_) | Source::Index(_) | Source::Deletion(_) => Reply::Listed,
-            Source::Changes { reader, news, timeline, .. } => Reply::Range(news, reader.marker, timeline),
+            Source::Changes { reader, unseen, timeline, .. } => Reply::Range(unseen, reader.marker, timeline),
         };
         self.reply(stream.client, request, reply);
     }
@@ -174,7 +174,7 @@ impl World {
         writes: Vec<(WriteId, Context)>,
         progress: &ReadProgress,
     ) {
-        if writes.is_empty() || !self.oracle.has_room(PAGE_WRITES_MAX) {
+        if writes.is_empty() || !self.oracle.has_capacity(PAGE_WRITES_MAX) {
             if writes.is_empty() {
                 return self.go_on(request, stream, progress);
             }
@@ -195,7 +195,7 @@ pub(crate) const PAGE_WRITES_MAX: usize = 16;
 
 impl Source {
     /// One page from a snapshot of this moment.
-    fn read(&mut self, disk: &Disk, partition: usize, limits: PageLimits) -> Shown {
+    fn read(&mut self, disk: &Disk, partition: usize, limits: PageLimits) -> PageContents {
         let snapshot = disk.store.snapshot().expect("a store in memory can be read");
         let mut budget = PageBudget::new(limits);
         let reader = match self {
@@ -216,7 +216,7 @@ impl Source {
                         LaneStep::End(Some(next)) => break ReadProgress::Limit(next),
                     }
                 };
-                return Shown::Partitions(rows, progress);
+                return PageContents::Partitions(rows, progress);
             }
         };
         let hash = PARTITIONS[partition].hash;
@@ -226,6 +226,6 @@ impl Source {
             let at = ItemIndex::of(&ItemKey { partition: hash, sort_key }).expect("an item that was written");
             items.push((at, item.clone().into_owned()));
         });
-        Shown::Items(items, progress.expect("a store in memory can be read"))
+        PageContents::Items(items, progress.expect("a store in memory can be read"))
     }
 }

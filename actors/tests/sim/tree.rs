@@ -8,13 +8,13 @@ use troupe_actors::store::rows::{Keyspace, RowChange};
 use troupe_actors::store::tree::{SpaceNeed, Tree};
 use troupe_actors::store::{CommitError, Epoch, FailureCause, StoreError};
 
-type Meanwhile = Box<dyn FnOnce() + Send>;
+type Hook = Box<dyn FnOnce() + Send>;
 
 pub(crate) struct DiskTree {
     rows: MemoryTree,
     space: Mutex<Space>,
     fuse: Arc<Fuse>,
-    meanwhile: Mutex<Option<Meanwhile>>,
+    meanwhile: Mutex<Option<Hook>>,
 }
 
 impl DiskTree {
@@ -40,7 +40,7 @@ impl DiskTree {
     }
 
     /// Runs `meanwhile` just before the next view is taken.
-    pub(crate) fn interrupt(&self, meanwhile: Meanwhile) {
+    pub(crate) fn interrupt(&self, meanwhile: Hook) {
         *lock(&self.meanwhile) = Some(meanwhile);
     }
 }

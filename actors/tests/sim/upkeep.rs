@@ -18,7 +18,7 @@ use troupe_actors::store::journalled::CheckpointStep;
 pub(crate) enum Upkeep {
     Checkpoint,
     Sync,
-    Forget,
+    CollectTombstones,
 }
 
 /// The pace of background work in this run.
@@ -59,28 +59,28 @@ impl World {
         if !self.pace.sync_is_planned && self.disk.durability() == Durability::Relaxed {
             self.pace.sync_is_planned = true;
             let interval_us = 1000 * RELAXED_SYNC_INTERVAL_MS;
-            self.scheduler.send(interval_us, Message::Upkeep(self.lives, Upkeep::Sync));
+            self.scheduler.send(interval_us, Message::Upkeep(self.boots, Upkeep::Sync));
         }
-        if !self.pace.pass_is_planned && self.shape.has(Part::Forgetting) {
+        if !self.pace.pass_is_planned && self.shape.has(Part::TombstoneCollection) {
             self.pace.pass_is_planned = true;
             let interval_us =
                 1000 * self.random.between(TOMBSTONE_PASS_INTERVAL_MS[0], TOMBSTONE_PASS_INTERVAL_MS[1]);
-            self.scheduler.send(interval_us, Message::Upkeep(self.lives, Upkeep::Forget));
+            self.scheduler.send(interval_us, Message::Upkeep(self.boots, Upkeep::CollectTombstones));
         }
     }
 
     fn plan_checkpoint_step(&mut self) {
         let delay_us = self.random.between(1, self.pace.step_us_max);
-        self.scheduler.send(delay_us, Message::Upkeep(self.lives, Upkeep::Checkpoint));
+        self.scheduler.send(delay_us, Message::Upkeep(self.boots, Upkeep::Checkpoint));
     }
 
-    pub(crate) fn upkeep(&mut self, life: u64, upkeep: Upkeep) -> Result<(), Violation> {
-        if life != self.lives || self.node.is_none() {
+    pub(crate) fn upkeep(&mut self, boot: u64, upkeep: Upkeep) -> Result<(), Violation> {
+        if boot != self.boots || self.node.is_none() {
             return Ok(());
         }
-        if upkeep == Upkeep::Forget {
+        if upkeep == Upkeep::CollectTombstones {
             self.pace.pass_is_planned = false;
-            return self.forget_deletions();
+            return self.collect_tombstones();
         }
         if self.random.percent(1) && self.shape.has(Part::BrokenDisks) && !self.is_settling() {
             self.disk.fail_soon(&mut self.random, 2);
@@ -92,7 +92,7 @@ impl World {
                 self.note("the journal is synced", &[]);
                 self.disk.sync()
             }
-            Upkeep::Forget => Ok(()),
+            Upkeep::CollectTombstones => Ok(()),
         };
         self.disk.fail_no_more();
         if let Err(CommitError::Broken(_)) = outcome {

@@ -1,6 +1,6 @@
 //! One run: a node, its disk and its clients, all driven by one seed.
 
-use crate::client::{Client, Habits};
+use crate::client::{Client, Workload};
 use crate::disk::{Disk, Durability};
 use crate::invariants::{Violation, rest};
 use crate::limits::{JOURNAL_BYTES, page_limits};
@@ -59,12 +59,12 @@ pub(crate) struct World {
     pub(crate) disk: Disk,
     pub(crate) node: Option<Node>,
     pub(crate) shape: Shape,
-    pub(crate) habits: Habits,
+    pub(crate) workload: Workload,
     pub(crate) page_limits: PageLimits,
     pub(crate) pace: Pace,
     pub(crate) clients: Vec<Client>,
     /// The number of times that the node has started.
-    pub(crate) lives: u64,
+    pub(crate) boots: u64,
     /// How far the wall clock is off.
     pub(crate) clock_skew_ms: u64,
     /// Requests that clients may still make.
@@ -75,7 +75,7 @@ pub(crate) struct World {
     /// Commits so far.
     pub(crate) commits: u64,
     /// The number of committed batches whose shard has not been notified yet.
-    pub(crate) unheard: usize,
+    pub(crate) unnotified: usize,
 }
 
 /// Runs one seed to its end.
@@ -94,17 +94,17 @@ pub(crate) fn run(seed: u64, mutation: Option<Mutation>, shape: &Shape, is_recor
         disk: Disk::new(epoch, durability, capacity),
         node: None,
         shape: shape.clone(),
-        habits: Habits::drawn(&mut random),
+        workload: Workload::drawn(&mut random),
         page_limits: page_limits(&mut random),
         pace: Pace::drawn(&mut random),
-        clients: Client::crowd(&mut random),
-        lives: 0,
+        clients: Client::draw_all(&mut random),
+        boots: 0,
         clock_skew_ms: random.between(1_000_000, 2_000_000),
         requests_left,
         requests_made: 0,
         timeline: 0,
         commits: 0,
-        unheard: 0,
+        unnotified: 0,
         random,
     };
     let violation = match catch_unwind(AssertUnwindSafe(|| world.live())) {
@@ -146,9 +146,9 @@ impl World {
     fn deliver(&mut self, message: Message) -> Result<(), Violation> {
         match message {
             Message::ClientActs(client) => self.client_acts(client),
-            Message::Reply(client, request, reply) => self.client_hears(client, request, reply),
-            Message::Inside(life, inside) => self.node_does(life, inside),
-            Message::Upkeep(life, upkeep) => self.upkeep(life, upkeep),
+            Message::Reply(client, request, reply) => self.client_receives(client, request, reply),
+            Message::Inside(boot, inside) => self.node_handles(boot, inside),
+            Message::Upkeep(boot, upkeep) => self.upkeep(boot, upkeep),
             Message::Fault => self.fault(),
             Message::Start => self.start(),
             Message::LastWrite(writes) => self.last_client_writes(writes),

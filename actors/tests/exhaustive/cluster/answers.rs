@@ -3,17 +3,17 @@
 use super::*;
 
 impl Cluster {
-    pub(super) fn answered(&mut self, at: usize, asked: Asked) {
+    pub(super) fn answered(&mut self, at: usize, asked: Requester) {
         match asked {
-            Asked::Client { write } => self.writes[write].is_acknowledged = true,
-            Asked::Coordinator { at: coordinator, life, batch } => {
-                if self.replicas[coordinator].life == life {
-                    self.heard.insert(Heard::Stored(life, batch, at));
+            Requester::Client { write } => self.writes[write].is_acknowledged = true,
+            Requester::Coordinator { at: coordinator, incarnation, batch } => {
+                if self.replicas[coordinator].incarnation == incarnation {
+                    self.received.insert(Received::Stored(incarnation, batch, at));
                     let (batch, peer) = (BatchId(batch), node(at));
                     self.feed(coordinator, Event::PeerAnswered { batch, peer, durable: true });
                 }
             }
-            Asked::Round { other, began, actor, committed, is_complete, under_way } => {
+            Requester::Round { other, began, actor, committed, is_complete, under_way } => {
                 let side = PeerSide { peer: node(other), actor, committed, is_complete };
                 let others = (0..self.copies()).filter(|peer| *peer != at).map(node).collect();
                 self.learns(

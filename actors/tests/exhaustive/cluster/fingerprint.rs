@@ -1,6 +1,6 @@
 //! The fingerprint that identifies a state.
 
-use super::{Cluster, Disk, Half, Message, Replica};
+use super::{Cluster, Disk, Message, Replica, RoundHalf};
 use std::cell::OnceCell;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::{Deref, DerefMut};
@@ -17,11 +17,11 @@ impl Cluster {
         for replica in &self.replicas {
             replica.fingerprint().hash(&mut hasher);
         }
-        for Message { to, from, life, batch, states } in &self.messages {
-            (to, from, life, batch, states.items[0].encoded(), states.clock.pairs()).hash(&mut hasher);
+        for Message { to, from, incarnation, batch, states } in &self.messages {
+            (to, from, incarnation, batch, states.items[0].encoded(), states.clock.pairs()).hash(&mut hasher);
         }
-        for Half { to, life, asked, states } in &self.halves {
-            (to, life, asked, states.items[0].encoded(), states.clock.pairs()).hash(&mut hasher);
+        for RoundHalf { to, incarnation, asked, states } in &self.halves {
+            (to, incarnation, asked, states.items[0].encoded(), states.clock.pairs()).hash(&mut hasher);
         }
         for write in &self.writes {
             (write.is_acknowledged, &write.covered_by, write.dot).hash(&mut hasher);
@@ -29,7 +29,7 @@ impl Cluster {
         if let Some((at, view, acknowledged)) = &self.read {
             (at, view.item.encode(), acknowledged).hash(&mut hasher);
         }
-        (self.spent, &self.heard).hash(&mut hasher);
+        (self.spent, &self.received).hash(&mut hasher);
         hasher.finish()
     }
 }
@@ -70,8 +70,8 @@ impl DerefMut for SharedReplica {
 impl Replica {
     fn fingerprint(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
-        let Replica { core, disk, image, pending, asked, life, compared, .. } = self;
-        (disk.row.as_ref().map(Item::encode), meta(disk), life).hash(&mut hasher);
+        let Replica { core, disk, image, pending, asked, incarnation, compared, .. } = self;
+        (disk.row.as_ref().map(Item::encode), meta(disk), incarnation).hash(&mut hasher);
         image.as_ref().map(|image| (image.row.as_ref().map(Item::encode), meta(image))).hash(&mut hasher);
         for (_, writes) in pending {
             for write in writes {

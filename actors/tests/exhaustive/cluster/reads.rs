@@ -10,7 +10,7 @@ impl Cluster {
     }
 
     /// Whether a read of these replicas returns a value or a tombstone.
-    pub(crate) fn shows_something(&self, (a, b): (usize, usize)) -> bool {
+    pub(crate) fn returns_something(&self, (a, b): (usize, usize)) -> bool {
         self.votes(a) && self.votes(b) && self.merged(&self.view(a), &self.view(b)).sibling_count() > 0
     }
 
@@ -29,7 +29,7 @@ impl Cluster {
     }
 
     /// The writes that a read of both returns.
-    pub(crate) fn shown_by(&self, a: &View, b: &View) -> BTreeSet<usize> {
+    pub(crate) fn returned_by(&self, a: &View, b: &View) -> BTreeSet<usize> {
         let merged = self.merged(a, b);
         let number = |dot: Dot| self.writes.iter().position(|write| write.dot == Some(dot));
         merged.siblings().filter_map(|(dot, _)| number(dot)).collect()

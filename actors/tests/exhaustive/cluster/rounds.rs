@@ -1,7 +1,7 @@
 //! Rounds of anti-entropy, and the state of a cluster after enough of them.
 
-use super::{Asked, Cluster, Half, Heard, node, partition, sort_key};
-use crate::happening::Happening;
+use super::{Cluster, Received, Requester, RoundHalf, node, partition, sort_key};
+use crate::step::Step;
 use std::rc::Rc;
 use troupe_actors::shard::{Event, ItemState, States};
 
@@ -10,14 +10,18 @@ impl Cluster {
         self.spent.rounds += 1;
         for (one, other) in [(a, b), (b, a)] {
             if !self.votes(one) {
-                self.heard.insert(Heard::Reborn(self.replicas[other].life, one, self.spent.rounds));
+                self.received.insert(Received::Restarted(
+                    self.replicas[other].incarnation,
+                    one,
+                    self.spent.rounds,
+                ));
                 self.learns(other, Event::PeerLostData { peer: node(one) });
             }
         }
         for (to, other) in [(a, b), (b, a)] {
             let shows = &self.replicas[other];
             let clock = shows.core.clock();
-            let asked = Asked::Round {
+            let asked = Requester::Round {
                 other,
                 began: self.replicas[to].core.clock().moment().0,
                 actor: clock.actor(),
@@ -29,20 +33,20 @@ impl Cluster {
             let state = ItemState::new(partition(), sort_key(), item.encode().into());
             let state = state.expect("it was encoded as an item");
             let states = Rc::new(States { clock: clock.advertised(), items: vec![state] });
-            self.halves.push(Half { to, life: self.replicas[to].life, asked, states });
+            self.halves.push(RoundHalf { to, incarnation: self.replicas[to].incarnation, asked, states });
         }
     }
 
     /// Delivers every message, commits every batch, and compares every pair of replicas, several times.
     pub(crate) fn comes_to_rest(&mut self) {
         for message in 0..self.messages.len() {
-            self.happens(Happening::Arrive { message });
+            self.apply(Step::Arrive { message });
         }
         for _ in 0..3 {
             for (a, b) in self.pairs() {
                 self.round_begins(a, b);
                 while !self.halves.is_empty() {
-                    self.happens(Happening::RoundArrives { half: 0 });
+                    self.apply(Step::RoundArrives { half: 0 });
                     (0..self.copies()).for_each(|at| self.commit_all(at));
                 }
             }

@@ -23,7 +23,7 @@ pub(super) struct Bounds {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Happening {
+pub(super) enum Step {
     /// An operator applies a unique change. The node abandons its earlier proposal.
     Apply { at: usize },
     /// A message arrives, for the first time or again.
@@ -146,37 +146,37 @@ impl Cluster {
         self.nodes[at] = Hashed::new(node);
     }
 
-    pub(super) fn happenings(&self, bounds: Bounds) -> Vec<Happening> {
+    pub(super) fn possible_steps(&self, bounds: Bounds) -> Vec<Step> {
         let mut next = Vec::new();
         if self.applies < bounds.applies {
             // The nodes are symmetric, so node 0 proposes first.
             let proposers = if self.applies == 0 { 0..1 } else { 0..2 };
-            next.extend(proposers.map(|at| Happening::Apply { at }));
+            next.extend(proposers.map(|at| Step::Apply { at }));
         }
         for message in 0..self.messages.len() {
-            next.push(Happening::Arrive { message });
+            next.push(Step::Arrive { message });
             if is_on(Mutation::AcceptorAnswersBeforePersist) && self.crashes < bounds.crashes {
-                next.push(Happening::ArriveUnstored { message });
+                next.push(Step::ArriveUnstored { message });
             }
         }
         if self.crashes < bounds.crashes {
             // Only a proposer loses state in a crash.
             let proposers = (0..NODES).filter(|at| self.nodes[*at].it.proposer.is_some());
-            next.extend(proposers.map(|at| Happening::Crash { at }));
+            next.extend(proposers.map(|at| Step::Crash { at }));
         }
         for (at, node) in self.nodes.iter().enumerate() {
             if self.losses < bounds.losses {
-                next.extend((0..node.it.earlier.len()).map(|state| Happening::Lose { at, state }));
+                next.extend((0..node.it.earlier.len()).map(|state| Step::Lose { at, state }));
             }
             let questions = node.it.recall.iter().flat_map(AcceptorRecovery::requests);
-            next.extend(questions.map(|(of, _)| Happening::Recall { at, of: self::at(of) }));
+            next.extend(questions.map(|(of, _)| Step::Recall { at, of: self::at(of) }));
         }
         next
     }
 
-    pub(super) fn happens(&mut self, happening: Happening) {
-        match happening {
-            Happening::Apply { at } => {
+    pub(super) fn apply(&mut self, step: Step) {
+        match step {
+            Step::Apply { at } => {
                 self.applies += 1;
                 let mine = decree(&format!("changes {}", self.applies));
                 let attempt = self.applies.into();
@@ -186,16 +186,16 @@ impl Cluster {
                 });
                 self.ask(at);
             }
-            Happening::Arrive { message } => self.arrive(&self.messages[message].clone().it),
-            Happening::ArriveUnstored { message } => {
+            Step::Arrive { message } => self.arrive(&self.messages[message].clone().it),
+            Step::ArriveUnstored { message } => {
                 let Message { from, to, body } = &self.messages[message].clone().it;
                 let answer = self.nodes[*to].it.acceptor.clone().answer(body.clone());
                 self.crash(*to);
                 answer.into_iter().for_each(|body| self.send(Message { from: *to, to: *from, body }));
             }
-            Happening::Crash { at } => self.crash(at),
-            Happening::Lose { at, state } => self.lose(at, state),
-            Happening::Recall { at, of } => self.recall(at, of),
+            Step::Crash { at } => self.crash(at),
+            Step::Lose { at, state } => self.lose(at, state),
+            Step::Recall { at, of } => self.recall(at, of),
         }
     }
 
@@ -282,25 +282,25 @@ impl Node {
 }
 
 /// Describes a path in words.
-pub(super) fn tell(before: &[Happening], way: &[Happening]) -> String {
+pub(super) fn tell(before: &[Step], way: &[Step]) -> String {
     let mut cluster = Cluster::default();
-    let mut story = String::new();
-    for happening in before.iter().chain(way) {
-        let what = match happening {
-            Happening::Apply { at } => format!("node {at} applies"),
-            Happening::Crash { at } => format!("node {at} crashes"),
-            Happening::Lose { at, state: 0 } => format!("node {at} starts with an empty disk"),
-            Happening::Lose { at, state } => format!("node {at} starts with its disk as of change {state}"),
-            Happening::Recall { at, of } => format!("node {at} asks node {of} what it may have promised"),
-            Happening::Arrive { message } => cluster.messages[*message].it.tell(),
-            Happening::ArriveUnstored { message } => {
+    let mut scenario = String::new();
+    for step in before.iter().chain(way) {
+        let what = match step {
+            Step::Apply { at } => format!("node {at} applies"),
+            Step::Crash { at } => format!("node {at} crashes"),
+            Step::Lose { at, state: 0 } => format!("node {at} starts with an empty disk"),
+            Step::Lose { at, state } => format!("node {at} starts with its disk as of change {state}"),
+            Step::Recall { at, of } => format!("node {at} asks node {of} what it may have promised"),
+            Step::Arrive { message } => cluster.messages[*message].it.tell(),
+            Step::ArriveUnstored { message } => {
                 format!("{}, whose answer is not stored before a crash", cluster.messages[*message].it.tell())
             }
         };
-        story += &format!("  {what}\n");
-        cluster.happens(*happening);
+        scenario += &format!("  {what}\n");
+        cluster.apply(*step);
     }
-    story
+    scenario
 }
 
 impl Message {

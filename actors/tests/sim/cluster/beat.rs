@@ -30,7 +30,7 @@ impl Cluster {
             return;
         }
         let (is_settling, requests, shortest_us) =
-            (self.is_settling(), self.requests_made, self.habits.beat_us());
+            (self.is_settling(), self.requests_made, self.workload.beat_us());
         let Some(process) = &mut self.machines[node].process else { return };
         let beat = &mut process.beat;
         if std::mem::replace(&mut beat.is_planned, true) {
@@ -52,8 +52,8 @@ impl Cluster {
         if let Some(process) = &mut self.machines[node].process {
             process.beat.is_planned = false;
         }
-        self.looks_at_links(node)?;
-        self.memory_ticks(node)?;
+        self.check_links(node)?;
+        self.data_loss_ticks(node)?;
         self.control_ticks(node)?;
         self.plan_beat(node);
         Ok(())
@@ -63,25 +63,25 @@ impl Cluster {
     pub(super) fn links_change(&mut self) {
         for node in 0..self.machines.len() {
             let delay_us = self.hop_us();
-            self.inside(node, delay_us, Inside::LooksAtLinks);
+            self.inside(node, delay_us, Inside::CheckLinks);
         }
     }
 
-    pub(super) fn looks_at_links(&mut self, node: usize) -> Result<(), Violation> {
+    pub(super) fn check_links(&mut self, node: usize) -> Result<(), Violation> {
         let linked = (0..self.machines.len()).filter(|other| *other != node && self.is_linked(node, *other));
-        let links: BTreeMap<usize, u64> = linked.map(|other| (other, self.machines[other].life)).collect();
+        let links: BTreeMap<usize, u64> = linked.map(|other| (other, self.machines[other].boot)).collect();
         let Some(process) = &mut self.machines[node].process else { return Ok(()) };
         let before = std::mem::replace(&mut process.beat.links, links.clone());
-        for (other, _) in before.iter().filter(|(other, life)| links.get(other) != Some(life)) {
+        for (other, _) in before.iter().filter(|(other, boot)| links.get(other) != Some(boot)) {
             let peer = self.node_id(*other);
             self.member_steps(node, membership::Event::LinkDown(peer));
-            self.memory_steps(node, incarnation::Event::LinkDown(peer))?;
+            self.data_loss_steps(node, incarnation::Event::LinkDown(peer))?;
             self.control_steps(node, control::Event::Link { peer, is_up: false })?;
         }
-        for (other, _) in links.iter().filter(|(other, life)| before.get(other) != Some(life)) {
+        for (other, _) in links.iter().filter(|(other, boot)| before.get(other) != Some(boot)) {
             let peer = self.node_id(*other);
             self.member_steps(node, membership::Event::LinkUp(peer));
-            self.memory_steps(node, incarnation::Event::LinkUp(peer))?;
+            self.data_loss_steps(node, incarnation::Event::LinkUp(peer))?;
             self.control_steps(node, control::Event::Link { peer, is_up: true })?;
         }
         Ok(())

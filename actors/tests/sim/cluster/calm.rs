@@ -1,6 +1,6 @@
 //! The end of a run: all nodes are up and linked, and every promised write must be readable through any node.
 
-use super::client::Wish;
+use super::client::ClientRequest;
 use super::invariants::{agreed, context, converged, held, readable};
 use super::world::Cluster;
 use crate::invariants::{Violation, rest};
@@ -11,11 +11,11 @@ use crate::shape::Part;
 /// Anti-entropy periods, each long enough to compare every pair of replicas. The first limit is for recovering all
 /// nodes and retiring all layout versions but one. The periods afterwards let former replicas remove their rows, and
 /// let ended actors be closed.
-const TIMES_UNTIL_WHOLE_MAX: u64 = 10;
-const TIMES_AFTERWARDS: u64 = 4;
+const PERIODS_UNTIL_RECOVERED_MAX: u64 = 10;
+const PERIODS_AFTERWARDS: u64 = 4;
 
 /// After this many periods, operators vouch for the disks of nodes that cannot decide whether they lost data.
-const TIMES_UNTIL_TRUSTED: u64 = 2;
+const PERIODS_UNTIL_TRUSTED: u64 = 2;
 
 /// Milliseconds that each period lasts beyond the interval between two comparisons.
 const CALM_MS: u64 = 600;
@@ -37,7 +37,7 @@ impl Cluster {
         rest::check_taken(&self.oracle, &last)?;
         self.read_everything()?;
         self.check_polls()?;
-        if self.has_newcomers() { self.newcomers_die() } else { self.everybody_is_shown() }
+        if self.has_newcomers() { self.newcomers_die() } else { self.check_membership() }
     }
 
     /// Checks a node's disk against the oracle.
@@ -52,38 +52,38 @@ impl Cluster {
 
     /// Runs anti-entropy until the replicas must have converged.
     fn compare_everything(&mut self) -> Result<(), Violation> {
-        for time in 0..TIMES_UNTIL_WHOLE_MAX {
-            self.everybody_compares()?;
-            if time == TIMES_UNTIL_TRUSTED {
+        for time in 0..PERIODS_UNTIL_RECOVERED_MAX {
+            self.run_anti_entropy()?;
+            if time == PERIODS_UNTIL_TRUSTED {
                 self.operators_trust()?;
             }
             if self.is_settled() && self.gaining().is_empty() {
                 break;
             }
         }
-        (0..TIMES_AFTERWARDS).try_for_each(|_| self.everybody_compares())?;
-        if !self.shape.has(Part::Forgetting) {
-            return self.everybody_compares();
+        (0..PERIODS_AFTERWARDS).try_for_each(|_| self.run_anti_entropy())?;
+        if !self.shape.has(Part::TombstoneCollection) {
+            return self.run_anti_entropy();
         }
         // A tombstone that a clock covers only after the first comparison is collected in the second iteration.
         for _ in 0..2 {
-            self.everybody_forgets()?;
-            self.everybody_compares()?;
+            self.collect_all_tombstones()?;
+            self.run_anti_entropy()?;
         }
         Ok(())
     }
 
     /// One pass marks tombstones and the next removes them. A sole replica closes ended actors in the first pass.
-    fn everybody_forgets(&mut self) -> Result<(), Violation> {
-        self.forgetting_us = self.scheduler.now_us();
+    fn collect_all_tombstones(&mut self) -> Result<(), Violation> {
+        self.collection_us = self.scheduler.now_us();
         for _ in 0..3 {
-            (0..self.machines.len()).try_for_each(|node| self.forgets_deletions(node))?;
+            (0..self.machines.len()).try_for_each(|node| self.collect_tombstones(node))?;
             self.come_to_rest()?;
         }
         Ok(())
     }
 
-    pub(super) fn everybody_compares(&mut self) -> Result<(), Violation> {
+    pub(super) fn run_anti_entropy(&mut self) -> Result<(), Violation> {
         self.entropy_works_for(1_000 * (2 * self.entropy_limits.interval_ms + CALM_MS));
         self.come_to_rest()
     }
@@ -97,8 +97,8 @@ impl Cluster {
             }
             for at in ItemIndex::all().filter(|at| at.shard() == shard) {
                 converged::check(self, &replicas, at)?;
-                if self.shape.has(Part::Forgetting) {
-                    converged::check_forgotten(self, &replicas, at)?;
+                if self.shape.has(Part::TombstoneCollection) {
+                    converged::check_collected(self, &replicas, at)?;
                 }
                 for node in &replicas {
                     context::check_at_rest(self, *node, at)?;
@@ -112,7 +112,7 @@ impl Cluster {
     pub(super) fn read_everything(&mut self) -> Result<(), Violation> {
         for at in ItemIndex::all() {
             let node = self.any_with_role();
-            self.asks(node, 0, Wish::Read(at))?;
+            self.asks(node, 0, ClientRequest::Read(at))?;
             self.come_to_rest()?;
             readable::check_answered(self.clients[0].waits())?;
         }
@@ -129,7 +129,7 @@ impl Cluster {
             let id = self.oracle.try_write(item, true, seen);
             let token = token.map(|token| crate::token::SentToken::new(item, &token));
             let node = self.any_with_role();
-            self.asks(node, 0, Wish::Write(vec![(id, token)]))?;
+            self.asks(node, 0, ClientRequest::Write(vec![(id, token)]))?;
             self.come_to_rest()?;
             ids.push(id);
         }

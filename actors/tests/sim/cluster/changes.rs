@@ -5,16 +5,16 @@ mod read;
 mod repair;
 
 use self::read::{hash_page, items_read};
+use super::change_reports::{ChangesAnswer, ChangesRequest};
 use super::client::Reply;
 use super::frame::{Ask, Then};
 use super::invariants::readable;
 use super::lane::Change;
 use super::machine::Inside;
-use super::tellers::{Question, Told};
 use super::world::Cluster;
 use crate::invariants::Violation;
 use crate::keyspace::{ItemIndex, PARTITIONS, SHARDS, shard_of};
-use crate::oracle::{Held, Writes};
+use crate::oracle::{Histories, Writes};
 use crate::world::RequestNumber;
 use std::sync::Arc;
 use troupe_actors::causality::SeenMarker;
@@ -28,7 +28,7 @@ use troupe_actors::replication::range_read::merge::{
 use troupe_actors::store::range::KeyRange;
 
 /// An open read of a range poll.
-pub(crate) struct Changing {
+pub(crate) struct OpenChangesRead {
     poll: RequestNumber,
     partition: usize,
     range: KeyRange,
@@ -39,7 +39,7 @@ pub(crate) struct Changing {
     promised: Vec<(ItemIndex, Writes)>,
     /// The replicas of the present step, and their answers.
     asked: Vec<NodeId>,
-    answers: Vec<Option<Told>>,
+    answers: Vec<Option<ChangesAnswer>>,
     missing: usize,
     /// Identifies the present step.
     step: u64,
@@ -49,14 +49,14 @@ pub(crate) struct Changing {
     /// Whether clients may rely on the result even for writes that were not acknowledged.
     is_promised: bool,
     /// The joined histories of the replicas whose states were read.
-    known: Box<Held>,
-    shown: Vec<(ItemIndex, Writes)>,
+    known: Box<Histories>,
+    returned: Vec<(ItemIndex, Writes)>,
 }
 
 /// The request that the replicas are answering.
 enum Phase {
     /// Asks which replicas can report changes.
-    Telling,
+    Reporting,
     Listing,
     Reading,
     /// Asks for the states of the items on which the replicas differ.
@@ -70,8 +70,8 @@ enum Phase {
 
 /// The read and the step that an answer belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Place {
-    look: RequestNumber,
+pub(crate) struct ChangesStep {
+    read_id: RequestNumber,
     step: u64,
     at: usize,
 }
@@ -81,7 +81,7 @@ impl Cluster {
         &mut self,
         node: usize,
         poll: RequestNumber,
-        look: RequestNumber,
+        read_id: RequestNumber,
         partition: usize,
         range: KeyRange,
         marker: Option<SeenMarker>,
@@ -89,10 +89,10 @@ impl Cluster {
         let layout = self.layout_of(node);
         let readers = Arc::clone(&layout.read_set(SHARDS[shard_of(partition)]).nodes);
         let items = ItemIndex::all().filter(|at| at.is_in(partition, &range));
-        let changing = Changing {
+        let changing = OpenChangesRead {
             poll,
             partition,
-            promised: items.map(|at| (at, self.promises.of(at).without(&self.unheard(at)))).collect(),
+            promised: items.map(|at| (at, self.promises.of(at).without(&self.unnotified(at)))).collect(),
             range: range.clone(),
             marker: marker.clone(),
             layout,
@@ -101,58 +101,62 @@ impl Cluster {
             missing: 0,
             step: 0,
             is_patient: true,
-            phase: Phase::Telling,
+            phase: Phase::Reporting,
             core: None,
             is_promised: false,
             known: Box::default(),
-            shown: Vec::new(),
+            returned: Vec::new(),
         };
         if let Some(process) = &mut self.machines[node].process {
-            process.changes.insert(look, changing);
+            process.changes.insert(read_id, changing);
         }
-        let question = Question::Since { partition, range, marker: marker.unwrap_or_default() };
+        let question = ChangesRequest::Since { partition, range, marker: marker.unwrap_or_default() };
         let asks = readers.iter().map(|reader| (*reader, question.clone())).collect();
         let patience_us = self.random.between(200, 50_000);
-        self.inside(node, patience_us, Inside::ChangesAreLate { look });
-        self.changes_ask(node, look, Phase::Telling, asks)
+        self.inside(node, patience_us, Inside::ChangesAreLate { read_id });
+        self.changes_ask(node, read_id, Phase::Reporting, asks)
     }
 
     /// Writes that readers already see on a disk, but whose shard has not been notified of the commit. The shard
     /// signals its followers once it is.
-    fn unheard(&self, at: ItemIndex) -> Writes {
+    fn unnotified(&self, at: ItemIndex) -> Writes {
         let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
         let changes = processes.flat_map(|process| &process.in_flight).flat_map(|sent| &sent.changes);
         let minted = changes.filter_map(Change::minted).filter(|id| self.oracle.tried(*id).item == at);
         minted.collect()
     }
 
-    fn changing(&mut self, node: usize, look: RequestNumber) -> Option<&mut Changing> {
-        self.machines[node].process.as_mut()?.changes.get_mut(&look)
+    fn changing(&mut self, node: usize, read_id: RequestNumber) -> Option<&mut OpenChangesRead> {
+        self.machines[node].process.as_mut()?.changes.get_mut(&read_id)
     }
 
     /// Sends the requests in parallel.
     fn changes_ask(
         &mut self,
         node: usize,
-        look: RequestNumber,
+        read_id: RequestNumber,
         phase: Phase,
-        asks: Vec<(NodeId, Question)>,
+        asks: Vec<(NodeId, ChangesRequest)>,
     ) -> Result<(), Violation> {
-        let Some(changing) = self.changing(node, look) else { return Ok(()) };
+        let Some(changing) = self.changing(node, read_id) else { return Ok(()) };
         changing.step += 1;
         changing.phase = phase;
         changing.asked = asks.iter().map(|(asked, _)| *asked).collect();
         changing.answers = asks.iter().map(|_| None).collect();
         changing.missing = asks.len();
         if asks.is_empty() {
-            return self.changes_go_on(node, look);
+            return self.changes_go_on(node, read_id);
         }
         let step = changing.step;
         for (at, (replica, question)) in asks.into_iter().enumerate() {
-            let (to, place) = (self.node_of(replica), Place { look, step, at });
+            let (to, place) = (self.node_of(replica), ChangesStep { read_id, step, at });
             if to == node {
                 let delay_us = self.hop_us();
-                self.inside(node, delay_us, Inside::TellsItself { place, question: Box::new(question) });
+                self.inside(
+                    node,
+                    delay_us,
+                    Inside::ReadChangesLocally { place, question: Box::new(question) },
+                );
             } else {
                 self.call(node, to, Ask::Changes(question), Then::Changes(place));
             }
@@ -163,36 +167,37 @@ impl Cluster {
     pub(super) fn changes_come(
         &mut self,
         node: usize,
-        place: Place,
-        told: Option<Told>,
+        place: ChangesStep,
+        report: Option<ChangesAnswer>,
     ) -> Result<(), Violation> {
-        let Some(changing) = self.changing(node, place.look).filter(|changing| changing.step == place.step)
+        let Some(changing) =
+            self.changing(node, place.read_id).filter(|changing| changing.step == place.step)
         else {
             return Ok(());
         };
-        changing.answers[place.at] = told;
+        changing.answers[place.at] = report;
         changing.missing -= 1;
-        self.changes_go_on(node, place.look)
+        self.changes_go_on(node, place.read_id)
     }
 
     /// Handles the hedge timer: if enough replicas have reported their changes, the read stops waiting for the others.
-    pub(super) fn changes_are_late(&mut self, node: usize, look: RequestNumber) -> Result<(), Violation> {
-        match self.changing(node, look) {
-            Some(changing) if matches!(changing.phase, Phase::Telling) => {
+    pub(super) fn changes_are_late(&mut self, node: usize, read_id: RequestNumber) -> Result<(), Violation> {
+        match self.changing(node, read_id) {
+            Some(changing) if matches!(changing.phase, Phase::Reporting) => {
                 changing.is_patient = false;
-                self.changes_go_on(node, look)
+                self.changes_go_on(node, read_id)
             }
             _ => Ok(()),
         }
     }
 
-    fn changes_go_on(&mut self, node: usize, look: RequestNumber) -> Result<(), Violation> {
-        let Some(changing) = self.changing(node, look) else { return Ok(()) };
+    fn changes_go_on(&mut self, node: usize, read_id: RequestNumber) -> Result<(), Violation> {
+        let Some(changing) = self.changing(node, read_id) else { return Ok(()) };
         let set = changing.layout.read_set(SHARDS[shard_of(changing.partition)]);
         let (needed, wanted) = (set.read_quorum, set.repair_quorum);
-        if matches!(changing.phase, Phase::Telling) {
-            if changing.answers.iter().flatten().any(|told| matches!(told, Told::Expired)) {
-                return self.changes_are_over(node, look, Reply::MarkerExpired);
+        if matches!(changing.phase, Phase::Reporting) {
+            if changing.answers.iter().flatten().any(|report| matches!(report, ChangesAnswer::Expired)) {
+                return self.changes_are_over(node, read_id, Reply::MarkerExpired);
             }
             let tellers = changing.answers.iter().flatten().count();
             if changing.missing > 0 && (changing.is_patient || tellers < wanted) {
@@ -205,24 +210,25 @@ impl Cluster {
         let asked = std::mem::take(&mut changing.asked);
         // Late answers are ignored.
         changing.step += 1;
-        let event = match std::mem::replace(&mut changing.phase, Phase::Telling) {
-            Phase::Telling => return self.changes_are_told(node, look, needed, answers),
-            Phase::Listing => {
-                Event::Listed(answers.into_iter().map(|told| told.and_then(Told::keys)).collect())
-            }
+        let event = match std::mem::replace(&mut changing.phase, Phase::Reporting) {
+            Phase::Reporting => return self.changes_are_reported(node, read_id, needed, answers),
+            Phase::Listing => Event::Listed(
+                answers.into_iter().map(|report| report.and_then(ChangesAnswer::keys)).collect(),
+            ),
             Phase::Reading => {
-                let pages: Vec<_> = answers.into_iter().map(|told| told.and_then(Told::page)).collect();
+                let pages: Vec<_> =
+                    answers.into_iter().map(|report| report.and_then(ChangesAnswer::page)).collect();
                 if let Some(lost) = pages.iter().position(Option::is_none) {
                     Event::Read(Err(asked[lost]))
                 } else {
-                    return self.pages_are_read(node, look, asked, pages.into_iter().flatten().collect());
+                    return self.pages_are_read(node, read_id, asked, pages.into_iter().flatten().collect());
                 }
             }
             Phase::Completing { first, differences, hashes } => {
                 let mut others = Vec::new();
                 let mut lost = None;
-                for (replica, told) in asked[1..].iter().zip(answers.into_iter().skip(1)) {
-                    match told.and_then(Told::page) {
+                for (replica, report) in asked[1..].iter().zip(answers.into_iter().skip(1)) {
+                    match report.and_then(ChangesAnswer::page) {
                         Some((page, known)) => {
                             changing.knows(&known, &differences.keys);
                             others.push(page);
@@ -240,26 +246,27 @@ impl Cluster {
                 }
             }
             Phase::Repairing => {
-                let is_stored = |told: &Option<Told>| matches!(told, Some(Told::Stored));
-                let stored = asked.into_iter().zip(&answers).filter(|(_, told)| is_stored(told));
+                let is_stored =
+                    |report: &Option<ChangesAnswer>| matches!(report, Some(ChangesAnswer::Stored));
+                let stored = asked.into_iter().zip(&answers).filter(|(_, report)| is_stored(report));
                 Event::Repaired(stored.map(|(replica, _)| replica).collect())
             }
         };
-        self.changes_step(node, look, event)
+        self.changes_step(node, read_id, event)
     }
 
-    fn changes_are_told(
+    fn changes_are_reported(
         &mut self,
         node: usize,
-        look: RequestNumber,
+        read_id: RequestNumber,
         needed: usize,
-        answers: Vec<Option<Told>>,
+        answers: Vec<Option<ChangesAnswer>>,
     ) -> Result<(), Violation> {
-        let tellers: Vec<_> = answers.into_iter().flatten().filter_map(Told::teller).collect();
+        let tellers: Vec<_> = answers.into_iter().flatten().filter_map(ChangesAnswer::teller).collect();
         if tellers.len() < needed {
-            return self.changes_fail(node, look);
+            return self.changes_fail(node, read_id);
         }
-        let Some(changing) = self.changing(node, look) else { return Ok(()) };
+        let Some(changing) = self.changing(node, read_id) else { return Ok(()) };
         let shard = SHARDS[shard_of(changing.partition)];
         let seen = changing.marker.clone().unwrap_or_default();
         let quorums = PollQuorums::of(&changing.layout, shard);
@@ -269,39 +276,41 @@ impl Cluster {
         let mut core = ChangesRead::new(changing.range.clone(), seen, tellers, quorums);
         let effects = core.next_page();
         changing.core = Some(core);
-        self.changes_do(node, look, effects)
+        self.run_changes_effects(node, read_id, effects)
     }
 
     /// The first replica returned states and the others returned hashes. Requests the states that differ.
     fn pages_are_read(
         &mut self,
         node: usize,
-        look: RequestNumber,
+        read_id: RequestNumber,
         asked: Vec<NodeId>,
-        pages: Vec<(ReplicaPage<'static>, Box<Held>)>,
+        pages: Vec<(ReplicaPage<'static>, Box<Histories>)>,
     ) -> Result<(), Violation> {
         let hashes: Vec<HashPage> = pages.iter().map(|(page, _)| hash_page(page)).collect();
         let Some((first, known)) = pages.into_iter().next() else { return Ok(()) };
         let found = differences(&first.page, &hashes[1..], false);
-        let Some(changing) = self.changing(node, look) else { return Ok(()) };
+        let Some(changing) = self.changing(node, read_id) else { return Ok(()) };
         let read = first.page.items.iter().filter_map(|(key, _)| SortKey::new(key).ok());
         let keys: Vec<SortKey> = read.chain(found.keys.iter().cloned()).collect();
         changing.knows(&known, &keys);
         if found.keys.is_empty() {
             let merged = merge_differences(first, &found, Vec::new(), false);
             let read = items_read(merged, asked.into_iter().zip(hashes).collect());
-            return self.changes_step(node, look, Event::Read(Ok(read)));
+            return self.changes_step(node, read_id, Event::Read(Ok(read)));
         }
-        let question =
-            Question::Page { partition: changing.partition, selection: Selection::Keys(found.keys.clone()) };
+        let question = ChangesRequest::Page {
+            partition: changing.partition,
+            selection: Selection::Keys(found.keys.clone()),
+        };
         // The request to the first replica is redundant. It keeps the answers in their positions.
         let asks = asked.into_iter().map(|replica| (replica, question.clone())).collect();
         let phase = Phase::Completing { first: Box::new(first), differences: found, hashes };
-        self.changes_ask(node, look, phase, asks)
+        self.changes_ask(node, read_id, phase, asks)
     }
 
-    fn changes_step(&mut self, node: usize, look: RequestNumber, event: Event) -> Result<(), Violation> {
-        let Some(changing) = self.changing(node, look) else { return Ok(()) };
+    fn changes_step(&mut self, node: usize, read_id: RequestNumber, event: Event) -> Result<(), Violation> {
+        let Some(changing) = self.changing(node, read_id) else { return Ok(()) };
         let is_lost = match &event {
             Event::Listed(lists) => lists.iter().any(Option::is_none),
             Event::Read(read) => read.is_err(),
@@ -312,29 +321,29 @@ impl Cluster {
         changing.is_promised &= !is_lost || read.read_quorum == read.write_quorum;
         let Some(core) = &mut changing.core else { return Ok(()) };
         let effects = core.step(event);
-        self.changes_do(node, look, effects)
+        self.run_changes_effects(node, read_id, effects)
     }
 
-    fn changes_do(
+    fn run_changes_effects(
         &mut self,
         node: usize,
-        look: RequestNumber,
+        read_id: RequestNumber,
         effects: Vec<Effect>,
     ) -> Result<(), Violation> {
         for effect in effects {
-            let Some(changing) = self.changing(node, look) else { return Ok(()) };
+            let Some(changing) = self.changing(node, read_id) else { return Ok(()) };
             let partition = changing.partition;
             match effect {
                 Effect::List(selection, since) => {
                     let ask = |(replica, since)| {
-                        (replica, Question::Changed { partition, selection: selection.clone(), since })
+                        (replica, ChangesRequest::Changed { partition, selection: selection.clone(), since })
                     };
-                    self.changes_ask(node, look, Phase::Listing, since.into_iter().map(ask).collect())?;
+                    self.changes_ask(node, read_id, Phase::Listing, since.into_iter().map(ask).collect())?;
                 }
                 Effect::Read(replicas, keys) => {
-                    let question = Question::Page { partition, selection: Selection::Keys(keys) };
+                    let question = ChangesRequest::Page { partition, selection: Selection::Keys(keys) };
                     let asks = replicas.into_iter().map(|replica| (replica, question.clone())).collect();
-                    self.changes_ask(node, look, Phase::Reading, asks)?;
+                    self.changes_ask(node, read_id, Phase::Reading, asks)?;
                 }
                 Effect::Repair(repairs) => {
                     changing.step += 1;
@@ -343,26 +352,26 @@ impl Cluster {
                     changing.answers = repairs.iter().map(|_| None).collect();
                     changing.missing = repairs.len();
                     let step = changing.step;
-                    self.changes_repair(node, look, step, repairs)?;
+                    self.changes_repair(node, read_id, step, repairs)?;
                 }
                 // No step has this number, so the answers are ignored.
-                Effect::RepairLater(repairs) => self.changes_repair(node, look, 0, repairs)?,
-                Effect::Emit(page) => self.changes_show(node, look, &page)?,
-                Effect::Expired => self.changes_are_over(node, look, Reply::MarkerExpired)?,
-                Effect::Unavailable => self.changes_fail(node, look)?,
+                Effect::RepairLater(repairs) => self.changes_repair(node, read_id, 0, repairs)?,
+                Effect::Emit(page) => self.changes_return(node, read_id, &page)?,
+                Effect::Expired => self.changes_are_over(node, read_id, Reply::MarkerExpired)?,
+                Effect::Unavailable => self.changes_fail(node, read_id)?,
             }
         }
         Ok(())
     }
 
-    fn changes_show(
+    fn changes_return(
         &mut self,
         node: usize,
-        look: RequestNumber,
+        read_id: RequestNumber,
         page: &ChangedPage,
     ) -> Result<(), Violation> {
         for (key, item) in &page.items {
-            let Some(changing) = self.changing(node, look) else { return Ok(()) };
+            let Some(changing) = self.changing(node, read_id) else { return Ok(()) };
             let partition = PARTITIONS[changing.partition].hash;
             let at =
                 SortKey::new(key).ok().and_then(|sort_key| ItemIndex::of(&ItemKey { partition, sort_key }));
@@ -370,40 +379,47 @@ impl Cluster {
                 invariant: readable::WRITTEN,
                 what: format!("{key} of partition {}", changing.partition),
             })?;
-            let live = readable::shown(&self.oracle, at, item)?;
-            if self.changing(node, look).is_some_and(|changing| changing.is_promised) {
+            let live = readable::returned(&self.oracle, at, item)?;
+            if self.changing(node, read_id).is_some_and(|changing| changing.is_promised) {
                 self.promises.keep_all(at, &live);
             }
-            if let Some(changing) = self.changing(node, look) {
-                changing.shown.push((at, live));
+            if let Some(changing) = self.changing(node, read_id) {
+                changing.returned.push((at, live));
             }
         }
-        let Some(changing) = self.changing(node, look) else { return Ok(()) };
+        let Some(changing) = self.changing(node, read_id) else { return Ok(()) };
         if page.is_last {
-            return self.changes_end(node, look);
+            return self.changes_end(node, read_id);
         }
         let effects = changing.core.as_mut().map(ChangesRead::next_page).unwrap_or_default();
-        self.changes_do(node, look, effects)
+        self.run_changes_effects(node, read_id, effects)
     }
 
-    fn changes_end(&mut self, node: usize, look: RequestNumber) -> Result<(), Violation> {
+    fn changes_end(&mut self, node: usize, read_id: RequestNumber) -> Result<(), Violation> {
         let process = self.machines[node].process.as_mut();
-        let Some(changing) = process.and_then(|process| process.changes.remove(&look)) else { return Ok(()) };
+        let Some(changing) = process.and_then(|process| process.changes.remove(&read_id)) else {
+            return Ok(());
+        };
         let marker = changing.core.map(|core| core.marker()).unwrap_or_default();
-        self.check_followed(node, changing.poll, &changing.promised, &changing.shown)?;
-        let has_news = !changing.shown.is_empty() || changing.marker.is_none();
-        let news = has_news.then_some(Reply::Changed(changing.shown, marker));
-        self.poll_has_changes(node, changing.poll, news)
+        self.check_followed(node, changing.poll, &changing.promised, &changing.returned)?;
+        let has_changes = !changing.returned.is_empty() || changing.marker.is_none();
+        let unseen = has_changes.then_some(Reply::Changed(changing.returned, marker));
+        self.poll_has_changes(node, changing.poll, unseen)
     }
 
-    fn changes_fail(&mut self, node: usize, look: RequestNumber) -> Result<(), Violation> {
-        self.changes_are_over(node, look, Reply::Unavailable)
+    fn changes_fail(&mut self, node: usize, read_id: RequestNumber) -> Result<(), Violation> {
+        self.changes_are_over(node, read_id, Reply::Unavailable)
     }
 
     /// Ends the read and its poll.
-    fn changes_are_over(&mut self, node: usize, look: RequestNumber, reply: Reply) -> Result<(), Violation> {
+    fn changes_are_over(
+        &mut self,
+        node: usize,
+        read_id: RequestNumber,
+        reply: Reply,
+    ) -> Result<(), Violation> {
         let process = self.machines[node].process.as_mut();
-        match process.and_then(|process| process.changes.remove(&look)) {
+        match process.and_then(|process| process.changes.remove(&read_id)) {
             Some(changing) => self.poll_ends(node, changing.poll, reply),
             None => Ok(()),
         }

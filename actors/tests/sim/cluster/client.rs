@@ -1,6 +1,6 @@
 //! Clients of a cluster. Each request goes to a random node, with a fresh token, a stale one, another item's, or none.
 
-use super::polls::Wants;
+use super::polls::PollTarget;
 use super::ranges::Range;
 use super::world::{Cluster, Message};
 use crate::follower::Follower;
@@ -15,11 +15,11 @@ use troupe_actors::causality::SeenMarker;
 use troupe_actors::store::range::KeyRange;
 
 /// A request.
-pub(crate) enum Wish {
+pub(crate) enum ClientRequest {
     Write(Vec<(WriteId, Option<SentToken>)>),
     Read(ItemIndex),
     Range(Range),
-    Poll(Wants),
+    Poll(PollTarget),
 }
 
 /// An answer.
@@ -44,7 +44,7 @@ pub(crate) enum Reply {
 }
 
 /// Parameters that all clients of one run share.
-pub(crate) struct Habits {
+pub(crate) struct Workload {
     items_in_use: usize,
     delete_percent: u64,
     read_percent: u64,
@@ -55,7 +55,7 @@ pub(crate) struct Habits {
     haste: u64,
 }
 
-impl Habits {
+impl Workload {
     /// How often a node restarts on a restored or empty disk.
     pub(super) fn rollback_percent(&self) -> u64 {
         self.rollback_percent
@@ -76,8 +76,8 @@ impl Habits {
         self.round_percent
     }
 
-    pub(super) fn drawn(random: &mut Random) -> Habits {
-        Habits {
+    pub(super) fn drawn(random: &mut Random) -> Workload {
+        Workload {
             items_in_use: random.between(1, ITEM_COUNT as u64) as usize,
             delete_percent: *random.pick(&[5, 25, 60]),
             read_percent: *random.pick(&[20, 40, 60]),
@@ -99,12 +99,12 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    pub(super) fn crowd(random: &mut Random) -> Vec<Client> {
+    pub(super) fn draw_all(random: &mut Random) -> Vec<Client> {
         let (others, followers) = (random.between(2, 6), random.below(3));
-        let mut crowd: Vec<Client> = (0..others).map(|_| Client::default()).collect();
+        let mut draw_all: Vec<Client> = (0..others).map(|_| Client::default()).collect();
         let follower = |_| Client { follower: Some(Follower::new(random)), ..Client::default() };
-        crowd.extend((0..followers).map(follower));
-        crowd
+        draw_all.extend((0..followers).map(follower));
+        draw_all
     }
 
     /// Whether the client still waits for an answer.
@@ -133,14 +133,14 @@ impl Cluster {
         if self.is_settling() {
             return Ok(());
         }
-        let is_read = self.random.percent(self.habits.read_percent);
+        let is_read = self.random.percent(self.workload.read_percent);
         let is_range = self.random.percent(25) && self.shape.has(Part::Ranges);
         let polls = self.random.percent(10) && self.shape.has(Part::ItemPollers);
         let polled = polls.then(|| self.clients[at].tokens.last().cloned()).flatten();
         let wish = match (polled, is_read) {
-            (Some((at, token)), _) => Wish::Poll(Wants::Item { at, token }),
-            (None, true) if is_range => Wish::Range(self.any_range()),
-            (None, true) => Wish::Read(self.any_item()),
+            (Some((at, token)), _) => ClientRequest::Poll(PollTarget::Item { at, token }),
+            (None, true) if is_range => ClientRequest::Range(self.any_range()),
+            (None, true) => ClientRequest::Read(self.any_item()),
             (None, false) => self.any_writes(at),
         };
         self.requests_left -= 1;
@@ -154,24 +154,24 @@ impl Cluster {
     }
 
     /// A client sends a request to a node.
-    pub(super) fn asks(&mut self, node: usize, client: usize, wish: Wish) -> Result<(), Violation> {
+    pub(super) fn asks(&mut self, node: usize, client: usize, wish: ClientRequest) -> Result<(), Violation> {
         self.requests_made += 1;
         let request = RequestNumber(self.requests_made);
         self.clients[client].waits_for = Some(request);
         self.request(node, client, request, wish)
     }
 
-    fn any_writes(&mut self, client: usize) -> Wish {
+    fn any_writes(&mut self, client: usize) -> ClientRequest {
         let is_batch = self.random.percent(25) && self.shape.has(Part::Batches);
         let count = if is_batch { self.random.between(2, 5) as usize } else { 1 };
-        if !self.oracle.has_room(count) {
-            return Wish::Read(self.any_item());
+        if !self.oracle.has_capacity(count) {
+            return ClientRequest::Read(self.any_item());
         }
         let mut writes = Vec::new();
         for _ in 0..count {
             let item = self.any_item();
             let token = self.any_token(client, item);
-            let is_delete = self.random.percent(self.habits.delete_percent);
+            let is_delete = self.random.percent(self.workload.delete_percent);
             // The node will refuse a token of another item.
             let own = token.as_ref().filter(|(issued_for, _)| *issued_for == item);
             let seen = own.map_or(Writes::default(), |(_, token)| token.seen);
@@ -183,7 +183,7 @@ impl Cluster {
             self.trace.explain(|| format!("over {seen:?}"));
             writes.push((id, token.map(|(issued_for, token)| SentToken::new(issued_for, &token))));
         }
-        Wish::Write(writes)
+        ClientRequest::Write(writes)
     }
 
     fn any_token(&mut self, client: usize, item: ItemIndex) -> Option<(ItemIndex, Token)> {
@@ -209,10 +209,10 @@ impl Cluster {
     }
 
     fn any_item(&mut self) -> ItemIndex {
-        ItemIndex(self.random.below(self.habits.items_in_use))
+        ItemIndex(self.random.below(self.workload.items_in_use))
     }
 
-    pub(super) fn client_hears(&mut self, at: usize, request: RequestNumber, reply: Reply) {
+    pub(super) fn client_receives(&mut self, at: usize, request: RequestNumber, reply: Reply) {
         let client = &mut self.clients[at];
         if client.waits_for != Some(request) {
             return;
@@ -220,7 +220,7 @@ impl Cluster {
         client.waits_for = None;
         match reply {
             Reply::Item(item, token) => client.tokens.push((item, token)),
-            Reply::Changed(changed, marker) => self.follower_hears(at, changed, marker),
+            Reply::Changed(changed, marker) => self.follower_receives(at, changed, marker),
             Reply::MarkerExpired => {
                 if let Some(follower) = &mut client.follower {
                     follower.begin_again();
@@ -238,7 +238,7 @@ impl Cluster {
         let delay_us = match self.random.below(100) {
             0..2 => self.random.between(1_000_000, 200_000_000),
             2..30 => 0,
-            _ => self.random.between(0, self.habits.think_us_max),
+            _ => self.random.between(0, self.workload.think_us_max),
         };
         self.scheduler.send(delay_us, Message::ClientActs(at));
     }

@@ -45,7 +45,8 @@ impl Control {
     }
 
     pub(super) fn layout(&self) -> Layout {
-        let snapshot = self.snapshot.as_ref().expect("a control plane that starts shows itself at once");
+        let snapshot =
+            self.snapshot.as_ref().expect("a control plane that starts publishes a snapshot at once");
         snapshot.layout.clone()
     }
 }
@@ -68,7 +69,7 @@ impl Cluster {
     pub(super) fn uptime_ms(&self, node: usize) -> u64 {
         let process = self.machines[node].process.as_ref();
         let started_us = process.map_or(self.busy_us, |process| process.control.started_us);
-        (self.busy_us - started_us) * self.habits.haste() / 1_000
+        (self.busy_us - started_us) * self.workload.haste() / 1_000
     }
 
     /// Whether a node serves clients: it runs, and has recently been in contact with a majority.
@@ -103,7 +104,12 @@ impl Cluster {
     }
 
     /// Handles a message from another node's control plane.
-    pub(super) fn control_is_told(&mut self, node: usize, from: usize, body: &[u8]) -> Result<(), Violation> {
+    pub(super) fn control_receives(
+        &mut self,
+        node: usize,
+        from: usize,
+        body: &[u8],
+    ) -> Result<(), Violation> {
         let envelope = Envelope::decode(body).ok_or_else(|| Violation {
             invariant: "what control planes send can be read",
             what: format!("{body:?}"),
@@ -111,7 +117,7 @@ impl Cluster {
         self.control_steps(node, Event::Received { from: self.node_id(from), envelope })
     }
 
-    pub(super) fn control_hears(
+    pub(super) fn control_persisted(
         &mut self,
         node: usize,
         outcome: Result<(), PersistError>,
@@ -129,9 +135,9 @@ impl Cluster {
         for effect in process.control.core.step(now, event) {
             match effect {
                 Effect::Persist { rows, grows } => self.persist_control(node, rows, grows),
-                Effect::Publish(snapshot) => self.control_shows(node, snapshot)?,
+                Effect::Publish(snapshot) => self.control_publishes(node, snapshot)?,
                 Effect::Answer { request: RequestId(request), result } => {
-                    self.operator_hears(node, request, &result)?;
+                    self.operator_receives(node, request, &result)?;
                 }
                 Effect::Send { to, envelope } => {
                     let to = self.node_of(to);
@@ -149,21 +155,21 @@ impl Cluster {
         held.map_or(Ok(()), |held| self.control_steps(node, Event::LayoutsInUse(held)))
     }
 
-    fn control_shows(&mut self, node: usize, snapshot: Arc<ControlSnapshot>) -> Result<(), Violation> {
+    fn control_publishes(&mut self, node: usize, snapshot: Arc<ControlSnapshot>) -> Result<(), Violation> {
         agreed::check_versions(&mut self.versions, &snapshot.layout_history)?;
-        let shown = snapshot.layout.clone();
+        let returned = snapshot.layout.clone();
         let Some(process) = &mut self.machines[node].process else { return Ok(()) };
         let control = &mut process.control;
         control.snapshot = Some(snapshot);
         let of = |layouts: &PublishedLayouts| layouts.newest().map(|layout| (layout.newest, layout.reads_by));
         let before = of(&control.layouts);
-        if control.layouts.publish(&shown) {
+        if control.layouts.publish(&returned) {
             let now = of(&control.layouts).unwrap_or_default();
-            self.looks_at_layout(&shown);
+            self.record_layout(&returned);
             if before != Some(now) {
-                self.note("node {} goes by layout version {}, and reads by {}", &[node as u64, now.0, now.1]);
+                self.note("node {} uses layout version {}, and reads by {}", &[node as u64, now.0, now.1]);
             }
-            drop(shown);
+            drop(returned);
             if before.is_some_and(|(_, reads_by)| reads_by != now.1) {
                 self.check_promises()?;
             }

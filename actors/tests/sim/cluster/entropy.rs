@@ -1,17 +1,17 @@
 //! The simulated shell of anti-entropy: ticks, links, requests, and notifications to shards. The core and the stores
 //! are the production ones.
 
-mod told;
+mod to_shard;
 
-use super::frame::{Answer as Reply, Ask, CallNumber, Then};
+use super::frame::{Ask, CallNumber, PeerAnswer as Reply, Then};
 use super::machine::Inside;
-use super::waited::Moments;
+use super::sent_histories::Moments;
 use super::world::{Channel, Cluster};
 use crate::invariants::Violation;
 use crate::keyspace::{ItemIndex, SHARDS};
-use crate::oracle::{Held as Known, History};
+use crate::local_shards::{LocalShards, number_of};
+use crate::oracle::{Histories as Known, History};
 use crate::random::Random;
-use crate::seen::{Seen, number_of};
 use crate::shape::Part;
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_actors::antientropy::{
@@ -38,28 +38,28 @@ pub(crate) struct Entropy {
     requests: BTreeMap<RequestId, (usize, CallNumber)>,
     requests_made: u64,
     /// How other replicas opened rounds, in requests and in answers.
-    sides: BTreeMap<(usize, usize, Way), Vec<Shown>>,
+    sides: BTreeMap<(usize, usize, Direction), Vec<RoundOpening>>,
     moments: Moments,
 }
 
 /// How a replica opened a round, and its histories then.
-type Shown = (ComparisonSide, Box<Known>);
+type RoundOpening = (ComparisonSide, Box<Known>);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum Way {
-    Question,
-    Answer,
+enum Direction {
+    Request,
+    Response,
 }
 
 /// The sender of a message, and the oracle's view of its disk at that time.
 #[derive(Clone)]
-pub(crate) struct Sender {
+pub(crate) struct EntropySender {
     from: usize,
     known: Box<Known>,
 }
 
 /// A message from anti-entropy to a local shard. These messages keep their order.
-pub(crate) enum Told {
+pub(crate) enum ShardInput {
     Merge { merge: MergeId, states: States, known: Vec<(ItemIndex, History)> },
     RoundStored { end: RoundEnd, known: Box<Known> },
     Transition(Transition),
@@ -110,12 +110,17 @@ impl Entropy {
     }
 
     /// Records the other replica's histories when it opens a round.
-    fn remember(&mut self, event: &Event, sender: &Sender, asked: Option<&[ShardIndex]>) {
-        let (way, sides): (Way, Vec<(ShardIndex, ComparisonSide)>) = match event {
-            Event::Asked { question: EntropyRequest::Compare(sides), .. } => (Way::Question, sides.clone()),
+    fn remember(&mut self, event: &Event, sender: &EntropySender, asked: Option<&[ShardIndex]>) {
+        let (way, sides): (Direction, Vec<(ShardIndex, ComparisonSide)>) = match event {
+            Event::Asked { question: EntropyRequest::Compare(sides), .. } => {
+                (Direction::Request, sides.clone())
+            }
             Event::Answered { answer: Some(EntropyResponse::Compared(_, sides)), .. } => {
                 let sides = asked.unwrap_or_default().iter().zip(sides);
-                (Way::Answer, sides.filter_map(|(shard, side)| Some((*shard, side.clone()?))).collect())
+                (
+                    Direction::Response,
+                    sides.filter_map(|(shard, side)| Some((*shard, side.clone()?))).collect(),
+                )
             }
             _ => return,
         };
@@ -133,7 +138,7 @@ impl Entropy {
         &self,
         peer: usize,
         shard: usize,
-        way: Way,
+        way: Direction,
         end: &PeerSide,
         began: Option<&ComparisonSide>,
     ) -> Option<Box<Known>> {
@@ -149,7 +154,7 @@ impl Entropy {
 impl Cluster {
     /// Sometimes starts a period of anti-entropy.
     pub(super) fn wake_entropy(&mut self) {
-        if self.random.percent(self.habits.round_percent()) && self.shape.has(Part::Rounds) {
+        if self.random.percent(self.workload.round_percent()) && self.shape.has(Part::Rounds) {
             let awake_us = self.random.between(AWAKE_US[0], AWAKE_US[1]);
             self.entropy_works_for(awake_us);
         }
@@ -196,8 +201,8 @@ impl Cluster {
         self.entropy_steps(node, Event::Tick, None, None)?;
         // The end of a run schedules its own passes. A replica that collects tombstones during the last round would
         // differ from the others.
-        if self.random.percent(10) && self.shape.has(Part::Forgetting) && !self.is_settling() {
-            self.forgets_deletions(node)?;
+        if self.random.percent(10) && self.shape.has(Part::TombstoneCollection) && !self.is_settling() {
+            self.collect_tombstones(node)?;
         }
         self.plan_tick(node);
         Ok(())
@@ -207,10 +212,10 @@ impl Cluster {
     fn follow_shards(&mut self, node: usize, recovering: &BTreeSet<ShardIndex>) -> Result<(), Violation> {
         self.entropy_steps(node, Event::StatusChanged, None, None)?;
         let Some(process) = &self.machines[node].process else { return Ok(()) };
-        let voided: Vec<NodeId> = process.memory.answered().collect();
+        let voided: Vec<NodeId> = process.data_loss.answered().collect();
         // A node may report the same loss again while a shard recovers. Here it always does.
         for shard in &process.entropy.recovering() - recovering {
-            self.tell_shard(node, shard, Told::Transition(Transition::DataLost));
+            self.send_to_shard(node, shard, ShardInput::Transition(Transition::DataLost));
         }
         voided.into_iter().try_for_each(|peer| self.entropy_steps(node, Event::Voided { peer }, None, None))
     }
@@ -221,7 +226,7 @@ impl Cluster {
         node: usize,
         call: CallNumber,
         body: &[u8],
-        sender: &Sender,
+        sender: &EntropySender,
     ) -> Result<(), Violation> {
         let Some(process) = &mut self.machines[node].process else { return Ok(()) };
         let question = EntropyRequest::decode(body).map_err(malformed)?;
@@ -250,8 +255,8 @@ impl Cluster {
         self.entropy_steps(node, Event::Answered { ask, answer, bytes }, sender.as_ref(), Some(asked))
     }
 
-    fn sender(&self, node: usize) -> Sender {
-        Sender { from: node, known: Box::new(self.machines[node].disk.held) }
+    fn sender(&self, node: usize) -> EntropySender {
+        EntropySender { from: node, known: Box::new(self.machines[node].disk.held) }
     }
 
     /// Feeds an event to the core and runs the effects. `sender` sent the message in the event, and `asked` are the
@@ -260,7 +265,7 @@ impl Cluster {
         &mut self,
         node: usize,
         event: Event,
-        sender: Option<&Sender>,
+        sender: Option<&EntropySender>,
         asked: Option<&[ShardIndex]>,
     ) -> Result<(), Violation> {
         let (now_ms, votes) = (self.scheduler.now_us() / 1_000, self.votes(node));
@@ -275,7 +280,7 @@ impl Cluster {
             Event::Asked { question: EntropyRequest::Finish { asker, .. }, .. } => Some(asker.clone()),
             _ => None,
         };
-        let shards = Seen { store: &machine.disk.store, shards: &process.shards, votes: &votes };
+        let shards = LocalShards { store: &machine.disk.store, shards: &process.shards, votes: &votes };
         let replica = StoredReplica { shards };
         for effect in process.entropy.core.step(now_ms, event, &replica) {
             match effect {
@@ -312,10 +317,10 @@ impl Cluster {
                         Some((at, *sender?.known.of(at)))
                     };
                     let known = states.items.iter().filter_map(known).collect();
-                    self.tell_shard(node, shard, Told::Merge { merge, states, known });
+                    self.send_to_shard(node, shard, ShardInput::Merge { merge, states, known });
                 }
                 Effect::RoundStored { shard, end } => {
-                    let way = if is_asked { Way::Question } else { Way::Answer };
+                    let way = if is_asked { Direction::Request } else { Direction::Response };
                     let peer = self.node_of(end.side.peer);
                     let process = self.machines[node].process.as_ref();
                     let known = process.and_then(|process| {
@@ -325,22 +330,22 @@ impl Cluster {
                         invariant: "a round that has ended had begun",
                         what: format!("{end:?}"),
                     })?;
-                    self.tell_shard(node, shard, Told::RoundStored { end, known });
+                    self.send_to_shard(node, shard, ShardInput::RoundStored { end, known });
                 }
                 Effect::Transition { shard, transition } => {
                     self.trace.explain(|| format!("node {node}, shard {shard}: {transition:?}"));
-                    self.tell_shard(node, shard, Told::Transition(transition));
+                    self.send_to_shard(node, shard, ShardInput::Transition(transition));
                 }
-                Effect::Remove { shard } => self.tell_shard(node, shard, Told::Remove),
+                Effect::Remove { shard } => self.send_to_shard(node, shard, ShardInput::Remove),
             }
         }
         Ok(())
     }
 
-    fn tell_shard(&mut self, node: usize, shard: ShardIndex, told: Told) {
+    fn send_to_shard(&mut self, node: usize, shard: ShardIndex, input: ShardInput) {
         let (shard, delay_us) = (number_of(shard), self.hop_us());
         let channel = Channel::EntropyToShard { node, shard };
-        self.inside_on(channel, node, delay_us, Inside::EntropyTells { shard, told: Box::new(told) });
+        self.inside_on(channel, node, delay_us, Inside::EntropyToShard { shard, input: Box::new(input) });
     }
 
     pub(super) fn stores_row(&mut self, node: usize, shard: usize) -> Result<(), Violation> {
@@ -352,9 +357,9 @@ impl Cluster {
     }
 
     /// Reports the end of a merge or a removal to anti-entropy.
-    pub(super) fn entropy_hears(&mut self, node: usize, event: Event) {
+    pub(super) fn notify_entropy(&mut self, node: usize, event: Event) {
         let delay_us = self.hop_us();
-        self.inside(node, delay_us, Inside::EntropyHears(Box::new(event)));
+        self.inside(node, delay_us, Inside::EntropyCompletion(Box::new(event)));
     }
 }
 

@@ -1,6 +1,6 @@
 //! Faults of a cluster, and the restarts that follow them.
 
-use super::memory::Loss;
+use super::data_loss::Loss;
 use super::world::{Cluster, Message};
 use crate::disk::{Copy, Fate};
 use crate::invariants::{Violation, refused};
@@ -12,10 +12,10 @@ use troupe_actors::store::Epoch;
 use troupe_actors::transport::Environment;
 
 /// How many microseconds anti-entropy runs to recover a node that lost data.
-const RETURN_US: u64 = 1_000_000;
+const RECOVERY_US: u64 = 1_000_000;
 
 /// One start in this many finds that the disk has lost rows.
-const HIDING_STARTS: u64 = 17;
+const ROW_LOSS_STARTS: u64 = 17;
 
 impl Cluster {
     pub(super) fn schedule_fault(&mut self) {
@@ -44,7 +44,7 @@ impl Cluster {
             }
             6 | 9 if self.shape.has(Part::Layouts) => self.layout_changes()?,
             12 | 13 if self.shape.has(Part::Operators) => self.keys_change()?,
-            8 if self.shape.has(Part::Clocks) => self.turn_clock(node),
+            8 if self.shape.has(Part::Clocks) => self.set_clock(node),
             11 if self.shape.has(Part::FullDisks) => self.fill_disk(node),
             _ => {}
         }
@@ -69,14 +69,14 @@ impl Cluster {
         self.note("node {} is cut off: {?inwards|outwards|both ways}", &[node as u64, kind as u64]);
     }
 
-    fn turn_clock(&mut self, node: usize) {
+    fn set_clock(&mut self, node: usize) {
         let machine = &mut self.machines[node];
         machine.skew_ms = match self.random.percent(50) {
             true => self.random.between(1_000_000, 1_100_000),
             false => machine.skew_ms.saturating_sub(self.random.between(1, 100)),
         };
         let skew_ms = machine.skew_ms;
-        self.note("somebody sets the clock of node {}: it is {} ms ahead", &[node as u64, skew_ms]);
+        self.note("the clock of node {} is set: it is {} ms ahead", &[node as u64, skew_ms]);
     }
 
     /// Kills the process, or cuts the machine's power.
@@ -122,7 +122,7 @@ impl Cluster {
 
     fn ends(&mut self, node: usize) {
         self.lose_connections(node);
-        self.machines[node].has_told_all = self.is_even();
+        self.machines[node].has_spread_all = self.is_control_spread();
         self.machines[node].ended_in_doubt = self.machines[node].is_in_doubt();
         self.machines[node].process = None;
         self.machines[node].waiting = None;
@@ -138,8 +138,8 @@ impl Cluster {
         }
         let (fresh, which) = (Epoch(self.random.next()), self.random.below(16));
         let fate = match self.fate(node, which) {
-            Fate::Kept if fresh.0.is_multiple_of(HIDING_STARTS) && self.may_hide_rows(node) => {
-                Fate::RowsHidden
+            Fate::Kept if fresh.0.is_multiple_of(ROW_LOSS_STARTS) && self.may_lose_rows(node) => {
+                Fate::RowsLost
             }
             fate => fate,
         };
@@ -151,15 +151,15 @@ impl Cluster {
             refused::check_commit(&self.oracle, id)?;
             self.oracle.stored(id);
         }
-        if fate == Fate::RowsHidden {
-            self.note("node {} comes back with a disk that hides rows", &[node as u64]);
+        if fate == Fate::RowsLost {
+            self.note("node {} comes back with a disk that lost rows", &[node as u64]);
             self.machines[node].loss = Some(Loss { held, known_at: BTreeSet::new() });
         }
         self.open(node)?;
-        self.looks_through(node)?;
-        ItemIndex::all().try_for_each(|at| self.takes_as_shown(node, at))?;
+        self.run_row_check(node)?;
+        ItemIndex::all().try_for_each(|at| self.accept_disk_state(node, at))?;
         self.check_replica(node)?;
-        if !matches!(fate, Fate::Kept | Fate::RowsHidden) {
+        if !matches!(fate, Fate::Kept | Fate::RowsLost) {
             self.note(
                 "node {} comes back with {?an older|an empty} disk, which ends at {} instead of {}",
                 &[node as u64, u64::from(fate == Fate::Vanished), has.sequence, had.sequence],
@@ -169,7 +169,7 @@ impl Cluster {
             coverage::reach_if(Situation::NodeRestartsOnOlderDisk, || is_less && fate != Fate::Vanished);
             self.machines[node].loss = is_less.then(|| Loss { held, known_at: BTreeSet::new() });
             if self.random.percent(50) && self.shape.has(Part::Rounds) {
-                self.entropy_works_for(RETURN_US);
+                self.entropy_works_for(RECOVERY_US);
             }
         }
         Ok(())
@@ -179,7 +179,7 @@ impl Cluster {
     /// recovered, because the two may be the only holders of a write. No disk is lost after a layout change has begun,
     /// or if no peer could detect the loss.
     fn fate(&mut self, node: usize, which: usize) -> Fate {
-        let is_drawn = self.random.percent(self.habits.rollback_percent());
+        let is_drawn = self.random.percent(self.workload.rollback_percent());
 
         let may = is_drawn && self.may_lose(node) && self.shape.has(Part::Rollbacks);
         let fate = match self.random.below(3) {
@@ -198,13 +198,13 @@ impl Cluster {
     fn may_lose(&self, node: usize) -> bool {
         self.layout.copies_min() > 1
             && self.machines.iter().all(|machine| machine.loss.is_none() && !machine.is_in_doubt())
-            && self.machines[node].has_told_all
+            && self.machines[node].has_spread_all
             && !self.operators.is_spreading
             && !self.is_settling()
     }
 
     /// Rows go missing only where other replicas can restore them.
-    fn may_hide_rows(&self, node: usize) -> bool {
+    fn may_lose_rows(&self, node: usize) -> bool {
         self.may_lose(node) && self.shape.has(Part::BrokenDisks)
     }
 
@@ -214,8 +214,8 @@ impl Cluster {
         let copy = disk.any_copy(which).filter(|_| fate != Fate::Vanished);
         let store = copy.map_or(Environment { id: 0, sequence: 0 }, Copy::environment);
         let file = match fate {
-            Fate::EnvironmentRestored { .. } => disk.memory.as_ref(),
-            _ => copy.and_then(Copy::memory),
+            Fate::EnvironmentRestored { .. } => disk.incarnation_file.as_ref(),
+            _ => copy.and_then(Copy::incarnation_file),
         };
         store == disk.environment() || self.is_noticed(node, store, file)
     }
@@ -225,6 +225,6 @@ impl Cluster {
         self.network.settle();
         self.free_disks();
         self.wake_hanging();
-        self.note("nothing goes wrong from now on", &[]);
+        self.note("all faults end", &[]);
     }
 }

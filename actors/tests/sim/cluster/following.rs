@@ -1,8 +1,8 @@
 //! Clients that follow a range through random nodes. They must receive the final state of every item.
 
-use super::client::Wish;
+use super::client::ClientRequest;
 use super::invariants::{followed, readable};
-use super::polls::Wants;
+use super::polls::PollTarget;
 use super::world::Cluster;
 use crate::invariants::Violation;
 use crate::keyspace::ItemIndex;
@@ -12,16 +12,16 @@ use troupe_actors::causality::SeenMarker;
 
 impl Cluster {
     /// A follower's next request. `None` if the client is not a follower.
-    pub(super) fn follow(&mut self, client: usize) -> Option<Wish> {
+    pub(super) fn follow(&mut self, client: usize) -> Option<ClientRequest> {
         let follower = self.clients[client].follower.as_ref()?;
-        Some(Wish::Poll(Wants::Range {
+        Some(ClientRequest::Poll(PollTarget::Range {
             partition: follower.partition,
             range: follower.range.clone(),
             marker: follower.marker.clone(),
         }))
     }
 
-    pub(super) fn follower_hears(
+    pub(super) fn follower_receives(
         &mut self,
         client: usize,
         changed: Vec<(ItemIndex, Writes)>,
@@ -74,8 +74,8 @@ impl Cluster {
         for machine in &self.machines {
             for poll in machine.process.iter().flat_map(|process| process.polls.values()) {
                 match &poll.wants {
-                    Wants::Item { at, token } => followed::check_asleep(self, *at, &token.seen)?,
-                    Wants::Range { partition, range, .. } => {
+                    PollTarget::Item { at, token } => followed::check_asleep(self, *at, &token.seen)?,
+                    PollTarget::Range { partition, range, .. } => {
                         let Some(follower) = &self.clients[poll.client].follower else { continue };
                         for at in ItemIndex::all().filter(|at| at.is_in(*partition, range)) {
                             followed::check_view(self, at, follower.view(at))?;

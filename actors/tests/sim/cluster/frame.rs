@@ -1,11 +1,11 @@
 //! Messages between nodes: requests, their answers, and one-way messages.
 
-use super::changes::Place;
-use super::entropy::Sender;
+use super::change_reports::{ChangesAnswer, ChangesRequest};
+use super::changes::ChangesStep;
+use super::entropy::EntropySender;
 use super::machine::Inside;
 use super::ranges::{PageAsk, PageNumber};
 use super::shards::Origin;
-use super::tellers::{Question, Told};
 use super::world::{Cluster, Message};
 use crate::invariants::Violation;
 use crate::keyspace::ItemIndex;
@@ -37,17 +37,17 @@ pub(crate) struct CallNumber(pub(crate) u64);
 pub(crate) struct Frame {
     from: usize,
     /// The sender's process. A message of an earlier process is dropped once a later one is connected.
-    life: u64,
+    boot: u64,
     to: usize,
     /// The receiver's process that the sender was connected to.
-    to_life: u64,
+    to_boot: u64,
     body: Body,
 }
 
 #[derive(Clone)]
 enum Body {
     Ask(CallNumber, Ask),
-    Answer(CallNumber, Answer),
+    Answer(CallNumber, PeerAnswer),
     Tell(Tell),
 }
 
@@ -80,14 +80,14 @@ pub(crate) enum Ask {
     /// Subscribes to commits.
     Subscribe { poll: u64, watched: WireWatched<'static> },
     /// What changed in a range.
-    Changes(Question),
+    Changes(ChangesRequest),
     /// An encoded anti-entropy request.
-    Entropy(Vec<u8>, Sender),
+    Entropy(Vec<u8>, EntropySender),
 }
 
 /// An answer.
 #[derive(Clone)]
-pub(crate) enum Answer {
+pub(crate) enum PeerAnswer {
     /// The outcome of the writes.
     Coordinated(Result<(), WriteError>),
     /// Whether the states are durable.
@@ -101,9 +101,9 @@ pub(crate) enum Answer {
     /// Whether the replica signals commits, and may vote.
     Subscribed(bool),
     /// The changes. `None` if the replica may not vote.
-    Changes(Option<Told>),
+    Changes(Option<ChangesAnswer>),
     /// An encoded anti-entropy answer.
-    Entropy(Vec<u8>, Sender),
+    Entropy(Vec<u8>, EntropySender),
 }
 
 /// The operation that resumes when a request is answered or times out.
@@ -122,9 +122,9 @@ pub(crate) enum Then {
     /// Polls that wait for a replica's signals.
     Subscribed { poll: u64 },
     /// A read of the changes in a range.
-    Changes(Place),
+    Changes(ChangesStep),
     /// A repair by such a read.
-    ChangesStored(Place),
+    ChangesStored(ChangesStep),
     /// Anti-entropy, which asked about these shards.
     Entropy(AskId, Vec<ShardIndex>),
 }
@@ -155,7 +155,7 @@ impl Cluster {
     }
 
     /// Answers another node.
-    pub(super) fn answer_call(&mut self, from: usize, to: usize, call: CallNumber, answer: Answer) {
+    pub(super) fn answer_call(&mut self, from: usize, to: usize, call: CallNumber, answer: PeerAnswer) {
         self.post(from, to, &Body::Answer(call, answer));
     }
 
@@ -165,24 +165,24 @@ impl Cluster {
     }
 
     fn post(&mut self, from: usize, to: usize, body: &Body) {
-        let (life, to_life) = (self.machines[from].life, self.machines[to].life);
+        let (boot, to_boot) = (self.machines[from].boot, self.machines[to].boot);
         let is_doubled = body.may_come_twice() && self.random.percent(5);
         let is_steady = !self.shape.has(Part::LostMessages)
             || matches!(body, Body::Tell(Tell::Signal { .. } | Tell::Unsubscribe { .. }));
         for _ in 0..1 + u64::from(is_doubled) {
             let delay_us = self.network.travel_us(&mut self.random, from, to, is_steady);
             if let Some(delay_us) = delay_us {
-                let frame = Frame { from, life, to, to_life, body: body.clone() };
+                let frame = Frame { from, boot, to, to_boot, body: body.clone() };
                 self.scheduler.send(delay_us, Message::Frame(frame));
             }
         }
     }
 
     pub(super) fn frame_arrives(&mut self, frame: Frame) -> Result<(), Violation> {
-        let Frame { from, life, to, to_life, body } = frame;
+        let Frame { from, boot, to, to_boot, body } = frame;
         let sender = &self.machines[from];
         // The link was cut in the meantime, or a newer connection replaced it.
-        let is_over = sender.process.is_some() && sender.life != life;
+        let is_over = sender.process.is_some() && sender.boot != boot;
         if is_over || self.network.is_cut(from, to) || self.machines[to].process.is_none() {
             return Ok(());
         }
@@ -190,8 +190,8 @@ impl Cluster {
             Body::Ask(call, ask) => self.asked(to, from, call, ask),
             Body::Answer(call, answer) => self.goes_on(to, call, Some(answer)),
             // A request may reach a later process of the receiver. A one-way message may not.
-            Body::Tell(_) if self.machines[to].life != to_life => Ok(()),
-            Body::Tell(tell) => self.told(to, from, &tell),
+            Body::Tell(_) if self.machines[to].boot != to_boot => Ok(()),
+            Body::Tell(tell) => self.tell_arrives(to, from, &tell),
         }
     }
 
@@ -200,38 +200,38 @@ impl Cluster {
             Ask::Coordinate { shard, version, writes } => {
                 let layout = self.layout_of(node);
                 if layout.version().number < version || !self.is_holder(node, shard) {
-                    let refused = Answer::Coordinated(Err(WriteError::NoCoordinator));
+                    let refused = PeerAnswer::Coordinated(Err(WriteError::NoCoordinator));
                     self.answer_call(node, from, call, refused);
                     return Ok(());
                 }
                 self.coordinate(node, shard, Origin::Node { from, call }, layout, writes)
             }
             Ask::Merge { shard, .. } if !self.is_holder(node, shard) => {
-                self.answer_call(node, from, call, Answer::Merged(false));
+                self.answer_call(node, from, call, PeerAnswer::Merged(false));
                 Ok(())
             }
             Ask::Merge { shard, states, known } => {
                 self.merge(node, shard, Origin::Node { from, call }, &states, known)
             }
             Ask::State(at) => {
-                let answer = Answer::State(self.show(node, at)?.map(Box::new));
+                let answer = PeerAnswer::State(self.show(node, at)?.map(Box::new));
                 self.answer_call(node, from, call, answer);
                 Ok(())
             }
             Ask::Hash(at) => {
-                let hash = self.show(node, at)?.map(|(shown, _)| shown.item.state_hash());
-                self.answer_call(node, from, call, Answer::Hash(hash));
+                let hash = self.show(node, at)?.map(|(returned, _)| returned.item.state_hash());
+                self.answer_call(node, from, call, PeerAnswer::Hash(hash));
                 Ok(())
             }
             Ask::Page(ask) => {
-                let page = self.show_page(node, &ask);
-                self.answer_call(node, from, call, Answer::Page(page));
+                let page = self.replica_page(node, &ask);
+                self.answer_call(node, from, call, PeerAnswer::Page(page));
                 Ok(())
             }
-            Ask::Subscribe { poll, watched } => self.asked_to_signal(node, from, call, poll, watched),
+            Ask::Subscribe { poll, watched } => self.subscription_requested(node, from, call, poll, watched),
             Ask::Changes(question) => {
-                let told = self.tells(node, &question);
-                self.answer_call(node, from, call, Answer::Changes(told));
+                let report = self.report_changes(node, &question);
+                self.answer_call(node, from, call, PeerAnswer::Changes(report));
                 Ok(())
             }
             Ask::Entropy(body, sender) => self.entropy_asked(node, call, &body, &sender),
@@ -243,17 +243,17 @@ impl Cluster {
         &mut self,
         node: usize,
         call: CallNumber,
-        answer: Option<Answer>,
+        answer: Option<PeerAnswer>,
     ) -> Result<(), Violation> {
         let process = self.machines[node].process.as_mut();
         let Some((peer, then)) = process.and_then(|process| process.calls.remove(&call)) else {
             return Ok(());
         };
-        let durable = matches!(answer, Some(Answer::Merged(true)));
+        let durable = matches!(answer, Some(PeerAnswer::Merged(true)));
         match then {
             Then::Coordinated { request, shard } => {
                 let outcome = match answer {
-                    Some(Answer::Coordinated(outcome)) => Attempt::Remote(outcome),
+                    Some(PeerAnswer::Coordinated(outcome)) => Attempt::Remote(outcome),
                     _ => Attempt::NoAnswer(RequestError::Unknown(UnknownOutcome::Deadline)),
                 };
                 self.coordination_goes_on(node, request, shard, outcome)
@@ -263,15 +263,15 @@ impl Cluster {
                 self.shard_steps(node, shard, Event::PeerAnswered { batch, peer, durable }, Vec::new())
             }
             Then::Repaired { request } => self.repaired(node, request, peer, durable),
-            Then::Read { request } => self.read_hears(node, request, peer, answer),
+            Then::Read { request } => self.read_receives(node, request, peer, answer),
             Then::Page { request, page } => self.page_came(node, request, page, answer),
             Then::Subscribed { poll } => {
-                let is_subscribed = matches!(answer, Some(Answer::Subscribed(true)));
-                self.signals_are_promised(node, peer, poll, is_subscribed)
+                let is_subscribed = matches!(answer, Some(PeerAnswer::Subscribed(true)));
+                self.subscription_answered(node, peer, poll, is_subscribed)
             }
             Then::Changes(place) => {
-                let told = if let Some(Answer::Changes(told)) = answer { told } else { None };
-                self.changes_come(node, place, told)
+                let report = if let Some(PeerAnswer::Changes(report)) = answer { report } else { None };
+                self.changes_come(node, place, report)
             }
             Then::ChangesStored(place) => self.changes_stored(node, place, durable),
             Then::Entropy(ask, asked) => self.entropy_answered(node, ask, &asked, answer),

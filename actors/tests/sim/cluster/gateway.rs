@@ -1,6 +1,6 @@
 //! The gateway of a node: it opens tokens, finds a coordinator for writes and a replica for reads, and answers clients.
 
-use super::client::{Reply, Wish};
+use super::client::{ClientRequest, Reply};
 use super::frame::{Ask, Then};
 use super::invariants::agreed;
 use super::machine::Inside;
@@ -17,7 +17,7 @@ use troupe_actors::replication::write::core::{Attempt, Coordination, Effect, can
 use troupe_actors::transport::{NotSent, RequestError};
 
 /// The writes to one shard while they search for a coordinator.
-pub(crate) struct Coordinating {
+pub(crate) struct OpenCoordination {
     writes: Vec<(WriteId, Context)>,
     core: Coordination,
     /// Held until the write ends.
@@ -38,28 +38,28 @@ impl Cluster {
         node: usize,
         client: usize,
         request: RequestNumber,
-        wish: Wish,
+        wish: ClientRequest,
     ) -> Result<(), Violation> {
         if !self.serves(node) {
-            if let Wish::Write(writes) = wish {
-                writes.iter().for_each(|(id, _)| self.oracle.told(*id, Fate::Refused));
+            if let ClientRequest::Write(writes) = wish {
+                writes.iter().for_each(|(id, _)| self.oracle.record_outcome(*id, Fate::Refused));
             }
             self.reply(client, request, Reply::NotServed);
             return Ok(());
         }
         agreed::check_revoked(self, node)?;
         match wish {
-            Wish::Write(writes) => match self.open_tokens(&writes)? {
+            ClientRequest::Write(writes) => match self.open_tokens(&writes)? {
                 Some(writes) => self.write(node, client, request, writes),
                 None => {
-                    writes.iter().for_each(|(id, _)| self.oracle.told(*id, Fate::Refused));
+                    writes.iter().for_each(|(id, _)| self.oracle.record_outcome(*id, Fate::Refused));
                     self.reply(client, request, Reply::Written);
                     Ok(())
                 }
             },
-            Wish::Range(of) => self.range_begins(node, client, request, of),
-            Wish::Read(at) => self.read_begins(node, Asker::Client(client), request, at),
-            Wish::Poll(wants) => self.poll_begins(node, client, request, wants),
+            ClientRequest::Range(of) => self.range_begins(node, client, request, of),
+            ClientRequest::Read(at) => self.read_begins(node, Asker::Client(client), request, at),
+            ClientRequest::Poll(wants) => self.poll_begins(node, client, request, wants),
         }
     }
 
@@ -121,7 +121,7 @@ impl Cluster {
         let candidates = candidates(&layout, SHARDS[shard], |nodes| self.reachable(node, nodes));
         let (core, effect) = Coordination::start(candidates, &layout.read_set(SHARDS[shard]).nodes);
         if let Some(process) = &mut self.machines[node].process {
-            process.coordinating.insert((request, shard), Coordinating { writes, core, layout });
+            process.coordinating.insert((request, shard), OpenCoordination { writes, core, layout });
         }
         self.coordination_steps(node, request, shard, effect)
     }
@@ -215,7 +215,7 @@ impl Cluster {
             if fate == Fate::Refused {
                 refused::check_answer(&self.oracle, *id)?;
             }
-            self.oracle.told(*id, fate);
+            self.oracle.record_outcome(*id, fate);
             if fate == Fate::Acknowledged {
                 self.promises.keep(self.oracle.tried(*id).item, *id);
             }

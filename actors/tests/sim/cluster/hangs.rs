@@ -1,7 +1,7 @@
 //! Hanging nodes and busy shards. A hanging process neither runs nor ends, as after `SIGSTOP`: its incoming messages
 //! and its own pending steps wait. At a busy shard a write waits in the queue while everything else continues.
 
-use super::members::Happening;
+use super::members::MemberEvent;
 use super::world::{Cluster, Message};
 use crate::invariants::Violation;
 use crate::random::Random;
@@ -38,7 +38,7 @@ pub(crate) struct Hangs {
 #[derive(Default)]
 pub(crate) struct Waiting {
     messages: Vec<Message>,
-    pub(super) as_member: Vec<Happening>,
+    pub(super) as_member: Vec<MemberEvent>,
 }
 
 impl Hangs {
@@ -68,7 +68,7 @@ impl Cluster {
         let delay_us = random.between(1, delay_us_max);
         if self.is_running(node) {
             self.hangs(node);
-            self.scheduler.send(delay_us, Message::GoOn(node));
+            self.scheduler.send(delay_us, Message::Resume(node));
         }
     }
 
@@ -85,7 +85,7 @@ impl Cluster {
     }
 
     /// Queues a message for a hanging node. Returns any other message.
-    pub(super) fn unless_it_waits(&mut self, message: Message) -> Option<Message> {
+    pub(super) fn queue_if_hanging(&mut self, message: Message) -> Option<Message> {
         let node = match &message {
             Message::Frame(frame) => frame.receiver(),
             Message::Inside(node, ..) => *node,
@@ -93,7 +93,7 @@ impl Cluster {
             | Message::Reply(..)
             | Message::Fault
             | Message::Start(_)
-            | Message::GoOn(_) => return Some(message),
+            | Message::Resume(_) => return Some(message),
         };
         match &mut self.machines[node].waiting {
             Some(waiting) => {
@@ -105,17 +105,17 @@ impl Cluster {
     }
 
     /// Resumes a hanging node, and delivers the messages that waited for it.
-    pub(super) fn goes_on_running(&mut self, node: usize) -> Result<(), Violation> {
+    pub(super) fn resume(&mut self, node: usize) -> Result<(), Violation> {
         let Some(waiting) = self.machines[node].waiting.take() else { return Ok(()) };
-        self.note("node {} goes on", &[node as u64]);
-        waiting.as_member.into_iter().for_each(|happening| self.member_goes_on(happening));
+        self.note("node {} resumes", &[node as u64]);
+        waiting.as_member.into_iter().for_each(|event| self.member_goes_on(event));
         waiting.messages.into_iter().try_for_each(|message| self.deliver(message))
     }
 
     /// Resumes all hanging nodes at once.
     pub(super) fn wake_hanging(&mut self) {
         for node in (0..self.machines.len()).filter(|node| self.machines[*node].waiting.is_some()) {
-            self.scheduler.send(0, Message::GoOn(node));
+            self.scheduler.send(0, Message::Resume(node));
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The lane of a node: groups of batches, committed to its disk.
 
-use super::invariants::readable::shown;
+use super::invariants::readable::returned;
 use super::invariants::{context, held};
 use super::machine::Inside;
 use super::shards::InFlight;
@@ -8,7 +8,7 @@ use super::world::{Channel, Cluster};
 use crate::invariants::{Violation, refused};
 use crate::keyspace::ItemIndex;
 use crate::node::stored_item;
-use crate::oracle::{Held, History, Oracle, WriteId};
+use crate::oracle::{Histories, History, Oracle, WriteId};
 use crate::shape::Part;
 use std::collections::BTreeSet;
 use troupe_actors::store::journalled::CheckpointStep;
@@ -43,31 +43,31 @@ pub(crate) enum Change {
     /// The node no longer holds the shard.
     Dropped(ItemIndex),
     /// The item's tombstone is collected.
-    Forgotten(ItemIndex),
+    Collected(ItemIndex),
 }
 
 impl Change {
     pub(super) fn minted(&self) -> Option<WriteId> {
         match self {
             Change::Write(id) => Some(*id),
-            Change::Join(..) | Change::Dropped(_) | Change::Forgotten(_) => None,
+            Change::Join(..) | Change::Dropped(_) | Change::Collected(_) => None,
         }
     }
 
     /// Applies the change to a disk's histories.
-    fn apply(&self, oracle: &Oracle, held: &mut Held) {
+    fn apply(&self, oracle: &Oracle, held: &mut Histories) {
         match self {
             Change::Write(id) => oracle.apply(held, *id),
             Change::Join(at, history) => held.join(*at, history),
             Change::Dropped(at) => held.forget(*at),
-            Change::Forgotten(at) => held.forget_deletion(*at),
+            Change::Collected(at) => held.collect_tombstone(*at),
         }
     }
 
     fn item(&self, oracle: &Oracle) -> ItemIndex {
         match self {
             Change::Write(id) => oracle.tried(*id).item,
-            Change::Join(at, _) | Change::Dropped(at) | Change::Forgotten(at) => *at,
+            Change::Join(at, _) | Change::Dropped(at) | Change::Collected(at) => *at,
         }
     }
 }
@@ -84,12 +84,12 @@ impl Cluster {
         let delay_us = self.hop_us();
         let Some(process) = &mut self.machines[node].process else { return };
         if process.lane.wakes() {
-            self.inside(node, delay_us, Inside::LaneTurn);
+            self.inside(node, delay_us, Inside::RunLane);
         }
     }
 
     /// Runs the lane's thread until a commit blocks it.
-    pub(super) fn lane_turn(&mut self, node: usize) {
+    pub(super) fn run_lane(&mut self, node: usize) {
         if let Some(process) = &mut self.machines[node].process {
             process.lane.turns();
         }
@@ -172,7 +172,7 @@ impl Cluster {
         let changes = || group.iter().flat_map(|batch| &batch.payload.changes);
         let mut held = self.machines[node].disk.held;
         for change in changes() {
-            if let Change::Forgotten(at) = change {
+            if let Change::Collected(at) = change {
                 self.oracle.buried.extend(&held.of(*at).known);
             }
             change.apply(&self.oracle, &mut held);
@@ -202,7 +202,7 @@ impl Cluster {
         self.plan_checkpoint(node);
         self.copy_now_and_then(node);
         for at in touched {
-            self.takes_as_shown(node, at)?;
+            self.accept_disk_state(node, at)?;
             held::check(&self.oracle, &self.machines[node].disk, at)?;
             context::check(self, node, at)?;
         }
@@ -211,27 +211,27 @@ impl Cluster {
 
     /// For tombstones that some replica collected and for writes that arrived too late, the oracle accepts what the
     /// disk holds.
-    pub(super) fn takes_as_shown(&mut self, node: usize, at: ItemIndex) -> Result<(), Violation> {
+    pub(super) fn accept_disk_state(&mut self, node: usize, at: ItemIndex) -> Result<(), Violation> {
         let mut unsure = context::late(self, node, at);
         unsure.extend(&self.oracle.buried);
         let disk = &mut self.machines[node].disk;
         if !disk.held.of(at).known.both(&unsure).is_empty() {
             let item = stored_item(disk, at.key()).unwrap_or_default();
-            disk.held.take_as_shown(at, &unsure, &shown(&self.oracle, at, &item)?);
+            disk.held.accept_as_live(at, &unsure, &returned(&self.oracle, at, &item)?);
         }
         Ok(())
     }
 
     /// Updates the oracle after a process whose shard clock could not be stored. What only that clock recorded is lost,
     /// and rows that were stored later do not record it.
-    pub(super) fn forgets_with_its_clock(&mut self, node: usize) {
+    pub(super) fn lose_unstored_clock(&mut self, node: usize) {
         if !std::mem::take(&mut self.machines[node].lacks_a_row) {
             return;
         }
         for at in ItemIndex::all() {
             let known = self.machines[node].disk.held.of(at).known;
             let forgotten = context::unclaimed(self, node, at, known);
-            self.machines[node].disk.held.never_heard_of(at, &forgotten);
+            self.machines[node].disk.held.remove_from_history(at, &forgotten);
         }
     }
 
@@ -247,7 +247,7 @@ impl Cluster {
         }
         self.machines[node].disk.fail_soon(&mut self.random, FAILING_OPERATIONS_MAX);
         if self.commit(node, &group).is_ok() {
-            self.note("node {}: a commit is on disk, and nobody hears of it", &[node as u64]);
+            self.note("node {}: a commit is on disk, and its shard is never notified", &[node as u64]);
             self.stored(node, &group)?;
         }
         Ok(())

@@ -71,7 +71,7 @@ impl Cluster {
     }
 
     /// Updates the simulator's summary when a node publishes a layout.
-    pub(super) fn looks_at_layout(&mut self, layout: &Layout) {
+    pub(super) fn record_layout(&mut self, layout: &Layout) {
         let (oldest, newest) = (layout.oldest_live(), layout.version().number);
         self.oldest_anywhere = self.oldest_anywhere.max(oldest);
         coverage::reach_if(Situation::ThreeLiveVersions, || oldest + 2 <= newest);

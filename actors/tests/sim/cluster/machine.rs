@@ -1,20 +1,20 @@
 //! A machine: its disk and clock, and the successive processes that run on it.
 
 use super::beat::Beat;
-use super::changes::{Changing, Place};
+use super::change_reports::ChangesRequest;
+use super::changes::{ChangesStep, OpenChangesRead};
 use super::control::Control;
-use super::entropy::{Entropy, Told};
-use super::frame::{Answer, CallNumber, Then};
-use super::gateway::{Coordinating, Request};
+use super::data_loss::{DataLossCheck, DataLossStep, Loss};
+use super::entropy::{Entropy, ShardInput};
+use super::frame::{CallNumber, PeerAnswer, Then};
+use super::gateway::{OpenCoordination, Request};
 use super::hangs::Waiting;
 use super::lane::Stored;
 use super::members::Member;
-use super::memory::{Later, Loss, Memory};
 use super::polls::Poll;
-use super::ranges::{PageAsk, PageNumber, Ranging};
-use super::read::{Part, Reading};
+use super::ranges::{OpenRangeRead, PageAsk, PageNumber};
+use super::read::{ReadKind, Reading};
 use super::shards::{InFlight, Origin, Writing};
-use super::tellers::Question;
 use super::watch::Watching;
 use super::world::Cluster;
 use crate::disk::{Disk, Durability};
@@ -45,10 +45,10 @@ pub(crate) struct Machine {
     /// The messages that wait for the process, if it hangs.
     pub(super) waiting: Option<Waiting>,
     /// The number of its present process, counted from 1.
-    pub(super) life: u64,
+    pub(super) boot: u64,
     pub(super) checkpoint_is_planned: bool,
     /// While it is down: whether its control plane had spread all of its changes to the other nodes.
-    pub(super) has_told_all: bool,
+    pub(super) has_spread_all: bool,
     /// The data that it lost and has not recovered yet.
     pub(super) loss: Option<Loss>,
     /// Whether its last process was [in doubt](Machine::is_in_doubt), and no later process has recovered.
@@ -74,15 +74,15 @@ pub(crate) struct Process {
     /// Open requests of clients.
     pub(super) requests: BTreeMap<RequestNumber, Request>,
     /// Writes that search for a coordinator.
-    pub(super) coordinating: BTreeMap<(RequestNumber, usize), Coordinating>,
+    pub(super) coordinating: BTreeMap<(RequestNumber, usize), OpenCoordination>,
     pub(super) reads: BTreeMap<RequestNumber, Reading>,
-    pub(super) ranges: BTreeMap<RequestNumber, Ranging>,
+    pub(super) ranges: BTreeMap<RequestNumber, OpenRangeRead>,
     pub(super) polls: BTreeMap<RequestNumber, Poll>,
     pub(super) watching: Watching,
     /// Open reads of range polls.
-    pub(super) changes: BTreeMap<RequestNumber, Changing>,
+    pub(super) changes: BTreeMap<RequestNumber, OpenChangesRead>,
     pub(super) entropy: Entropy,
-    pub(super) memory: Memory,
+    pub(super) data_loss: DataLossCheck,
     pub(super) member: Member,
     pub(super) control: Control,
     pub(super) beat: Beat,
@@ -93,25 +93,25 @@ pub(crate) enum Inside {
     /// A shard of this node coordinates writes of one of its own clients.
     Coordinate { shard: usize, request: RequestNumber, writes: Vec<(WriteId, Context)> },
     /// An item read accesses the local store.
-    Look { request: RequestNumber, part: Part },
+    ReadLocally { request: RequestNumber, part: ReadKind },
     /// A range read accesses the local store.
-    LookAtRange { request: RequestNumber, page: PageNumber, ask: PageAsk },
+    ReadRangeLocally { request: RequestNumber, page: PageNumber, ask: PageAsk },
     /// A read takes longer than usual.
     Late { request: RequestNumber },
     /// An event may have occurred that a poll waits for.
-    PollRings { request: RequestNumber },
+    WakePoll { request: RequestNumber },
     /// A poll's client has waited long enough.
     PollTimeIsUp { request: RequestNumber },
     /// The link to another node is lost.
     LinkIsLost { peer: usize },
     /// A range poll reads the changes in the local store.
-    TellsItself { place: Place, question: Box<Question> },
+    ReadChangesLocally { place: ChangesStep, question: Box<ChangesRequest> },
     /// The answers to a range poll take longer than usual.
-    ChangesAreLate { look: RequestNumber },
+    ChangesAreLate { read_id: RequestNumber },
     /// The lane gets a batch.
     Persist(Batch<Stored>),
     /// The lane processes its mailbox.
-    LaneTurn,
+    RunLane,
     /// A commit is on the disk, or will never be.
     Committed,
     /// The lane's thread resumes after a commit.
@@ -129,17 +129,17 @@ pub(crate) enum Inside {
     /// A tick for anti-entropy.
     EntropyTick,
     /// A message from anti-entropy to a shard.
-    EntropyTells { shard: usize, told: Box<Told> },
+    EntropyToShard { shard: usize, input: Box<ShardInput> },
     /// A merge or a removal that anti-entropy requested has ended.
-    EntropyHears(Box<antientropy::Event>),
+    EntropyCompletion(Box<antientropy::Event>),
     /// A removal that was refused is tried again.
     Removes(usize),
     /// A tick for the control plane and for data loss detection.
     Beat,
     /// Links came or went.
-    LooksAtLinks,
+    CheckLinks,
     /// The next step of data loss detection.
-    Remembers(Later),
+    DataLoss(DataLossStep),
     /// The process exits because its environment failed.
     Exit,
 }
@@ -158,9 +158,9 @@ impl Machine {
             disk: Disk::new(Epoch(random.next()), Durability::Commit, capacity),
             process: None,
             waiting: None,
-            life: 0,
+            boot: 0,
             checkpoint_is_planned: false,
-            has_told_all: false,
+            has_spread_all: false,
             loss: None,
             ended_in_doubt: false,
             lacks_a_row: false,
@@ -187,7 +187,7 @@ impl Cluster {
         let rows = self.control_rows(node)?;
         let machine = &mut self.machines[node];
         let control = Control::load(machine.id, self.copies.configured(), &rows, self.busy_us)?;
-        machine.life += 1;
+        machine.boot += 1;
         machine.checkpoint_is_planned = false;
         let (mut shards, mut held) = (Vec::new(), Vec::new());
         for shard in SHARDS.iter() {
@@ -204,7 +204,8 @@ impl Cluster {
             shards.push(core);
         }
         let (store, fresh_id) = (machine.disk.environment(), self.random.next());
-        let memory = Memory::open(&mut machine.disk.memory, store, machine.life, fresh_id);
+        let data_loss =
+            DataLossCheck::open(&mut machine.disk.incarnation_file, store, machine.boot, fresh_id);
         let member = self.members.newcomer(machine);
         machine.process = Some(Process {
             shards,
@@ -220,15 +221,15 @@ impl Cluster {
             polls: BTreeMap::new(),
             watching: Watching::default(),
             changes: BTreeMap::new(),
-            entropy: Entropy::new(machine.id, machine.life, self.entropy_limits, held),
-            memory,
+            entropy: Entropy::new(machine.id, machine.boot, self.entropy_limits, held),
+            data_loss,
             member,
             control,
             beat: Beat::default(),
         });
-        let life = machine.life;
-        self.note("node {} starts its life {}", &[node as u64, life]);
-        self.forgets_with_its_clock(node);
+        let boot = machine.boot;
+        self.note("node {} starts, boot {}", &[node as u64, boot]);
+        self.lose_unstored_clock(node);
         self.control_starts(node)?;
         self.plan_checkpoint(node);
         self.plan_tick(node);
@@ -238,8 +239,8 @@ impl Cluster {
         Ok(())
     }
 
-    pub(super) fn node_does(&mut self, node: usize, life: u64, inside: Inside) -> Result<(), Violation> {
-        if self.machines[node].life != life || self.machines[node].process.is_none() {
+    pub(super) fn node_handles(&mut self, node: usize, boot: u64, inside: Inside) -> Result<(), Violation> {
+        if self.machines[node].boot != boot || self.machines[node].process.is_none() {
             return Ok(());
         }
         match inside {
@@ -250,26 +251,26 @@ impl Cluster {
                 self.planned_by(node, request, shard),
                 writes,
             ),
-            Inside::Look { request, part } => self.look_here(node, request, part),
-            Inside::LookAtRange { request, page, ask } => {
-                let answer = Answer::Page(self.show_page(node, &ask));
+            Inside::ReadLocally { request, part } => self.read_locally(node, request, part),
+            Inside::ReadRangeLocally { request, page, ask } => {
+                let answer = PeerAnswer::Page(self.replica_page(node, &ask));
                 self.page_came(node, request, page, Some(answer))
             }
             Inside::Late { request } => self.read_steps(node, request, Read::Late),
-            Inside::PollRings { request } => self.poll_rings(node, request),
+            Inside::WakePoll { request } => self.wake_poll(node, request),
             Inside::PollTimeIsUp { request } => self.poll_time_is_up(node, request),
             Inside::LinkIsLost { peer } => self.link_is_lost(node, peer),
-            Inside::TellsItself { place, question } => {
-                let told = self.tells(node, &question);
-                self.changes_come(node, place, told)
+            Inside::ReadChangesLocally { place, question } => {
+                let input = self.report_changes(node, &question);
+                self.changes_come(node, place, input)
             }
-            Inside::ChangesAreLate { look } => self.changes_are_late(node, look),
+            Inside::ChangesAreLate { read_id } => self.changes_are_late(node, read_id),
             Inside::Persist(batch) => {
                 self.lane_gets(node, batch);
                 Ok(())
             }
-            Inside::LaneTurn => {
-                self.lane_turn(node);
+            Inside::RunLane => {
+                self.run_lane(node);
                 Ok(())
             }
             Inside::Committed => self.committed(node),
@@ -277,8 +278,8 @@ impl Cluster {
                 self.commit_returned(node, outcome);
                 Ok(())
             }
-            Inside::Persisted { shard, batch, outcome } => self.shard_hears(node, shard, batch, outcome),
-            Inside::ControlPersisted(outcome) => self.control_hears(node, outcome),
+            Inside::Persisted { shard, batch, outcome } => self.shard_persisted(node, shard, batch, outcome),
+            Inside::ControlPersisted(outcome) => self.control_persisted(node, outcome),
             Inside::Tick(shard) => self.shard_steps(node, shard, Event::Tick, Vec::new()),
             Inside::Deadline(call) => self.goes_on(node, call, None),
             Inside::Checkpoint => {
@@ -286,12 +287,12 @@ impl Cluster {
                 Ok(())
             }
             Inside::EntropyTick => self.entropy_ticks(node),
-            Inside::EntropyTells { shard, told } => self.shard_is_told(node, shard, *told),
-            Inside::EntropyHears(event) => self.entropy_steps(node, *event, None, None),
+            Inside::EntropyToShard { shard, input } => self.shard_receives(node, shard, *input),
+            Inside::EntropyCompletion(event) => self.entropy_steps(node, *event, None, None),
             Inside::Removes(shard) => self.removes(node, shard),
             Inside::Beat => self.beats(node),
-            Inside::LooksAtLinks => self.looks_at_links(node),
-            Inside::Remembers(later) => self.remembers(node, later),
+            Inside::CheckLinks => self.check_links(node),
+            Inside::DataLoss(later) => self.remembers(node, later),
             Inside::Exit => self.crash(node),
         }
     }

@@ -18,22 +18,22 @@ const TICK_US: [u64; 2] = [250_000, 350_000];
 
 /// The most microseconds until all nodes report each other's true state. Some nodes announce themselves to members that
 /// they consider down only twice a minute.
-const SHOWN_US_MAX: u64 = 60_000_000;
+const CONVERGENCE_US_MAX: u64 = 60_000_000;
 
 /// Microseconds between two checks of the reported states.
-const LOOK_US: u64 = 1_000_000;
+const CHECK_INTERVAL_US: u64 = 1_000_000;
 
 /// The scheduler and the random stream of membership.
 pub(crate) struct Members {
     random: Random,
-    scheduler: Scheduler<Happening, ()>,
+    scheduler: Scheduler<MemberEvent, ()>,
 }
 
-pub(crate) enum Happening {
+pub(crate) enum MemberEvent {
     /// A message arrives. Each end is a node and the number of its process.
     Arrives { from: (usize, u64), to: (usize, u64), message: Message },
     /// A tick for one process of a node.
-    Ticks { node: usize, life: u64 },
+    Ticks { node: usize, boot: u64 },
 }
 
 /// The membership core of one process.
@@ -54,45 +54,45 @@ impl Members {
         Member { core: MembershipCore::new(own, About::default(), self.random.next()) }
     }
 
-    fn plan_tick(&mut self, node: usize, life: u64) {
+    fn plan_tick(&mut self, node: usize, boot: u64) {
         let delay_us = self.random.between(TICK_US[0], TICK_US[1]);
-        self.scheduler.send(delay_us, Happening::Ticks { node, life });
+        self.scheduler.send(delay_us, MemberEvent::Ticks { node, boot });
     }
 }
 
 impl Cluster {
     /// Runs all membership events that are due by `until_us`.
     pub(super) fn members_go_on(&mut self, until_us: u64) {
-        while let Some(happening) = self.members.scheduler.next_until(until_us) {
-            let (Happening::Arrives { to: (node, _), .. } | Happening::Ticks { node, .. }) = happening;
+        while let Some(event) = self.members.scheduler.next_until(until_us) {
+            let (MemberEvent::Arrives { to: (node, _), .. } | MemberEvent::Ticks { node, .. }) = event;
             match &mut self.machines[node].waiting {
-                Some(waiting) => waiting.as_member.push(happening),
-                None => self.member_goes_on(happening),
+                Some(waiting) => waiting.as_member.push(event),
+                None => self.member_goes_on(event),
             }
         }
     }
 
-    pub(super) fn member_goes_on(&mut self, happening: Happening) {
-        match happening {
-            Happening::Arrives { from, to, message } => self.member_is_told(from, to, message),
-            Happening::Ticks { node, life } if self.is_alive(node, life) => {
+    pub(super) fn member_goes_on(&mut self, event: MemberEvent) {
+        match event {
+            MemberEvent::Arrives { from, to, message } => self.member_receives(from, to, message),
+            MemberEvent::Ticks { node, boot } if self.is_alive(node, boot) => {
                 self.member_steps(node, Event::Tick);
-                self.members.plan_tick(node, life);
+                self.members.plan_tick(node, boot);
             }
-            Happening::Ticks { .. } => {}
+            MemberEvent::Ticks { .. } => {}
         }
     }
 
     pub(super) fn member_starts(&mut self, node: usize) {
-        self.members.plan_tick(node, self.machines[node].life);
+        self.members.plan_tick(node, self.machines[node].boot);
     }
 
-    fn is_alive(&self, node: usize, life: u64) -> bool {
-        self.machines[node].process.is_some() && self.machines[node].life == life
+    fn is_alive(&self, node: usize, boot: u64) -> bool {
+        self.machines[node].process.is_some() && self.machines[node].boot == boot
     }
 
-    fn member_is_told(&mut self, from: (usize, u64), to: (usize, u64), message: Message) {
-        let is_over = self.machines[from.0].life != from.1 || self.network.is_cut(from.0, to.0);
+    fn member_receives(&mut self, from: (usize, u64), to: (usize, u64), message: Message) {
+        let is_over = self.machines[from.0].boot != from.1 || self.network.is_cut(from.0, to.0);
         if is_over || !self.is_alive(to.0, to.1) {
             return;
         }
@@ -115,18 +115,18 @@ impl Cluster {
             match effect {
                 Effect::Tell { to, message } => {
                     let to = self.node_of(to);
-                    let (life, to_life) = (self.machines[node].life, self.machines[to].life);
+                    let (boot, to_boot) = (self.machines[node].boot, self.machines[to].boot);
                     let travel_us = self.network.travel_us(&mut self.members.random, node, to, false);
                     if let Some(travel_us) = travel_us {
-                        let (from, to) = ((node, life), (to, to_life));
-                        self.members.scheduler.send(travel_us, Happening::Arrives { from, to, message });
+                        let (from, to) = ((node, boot), (to, to_boot));
+                        self.members.scheduler.send(travel_us, MemberEvent::Arrives { from, to, message });
                     }
                 }
                 // Ticks are periodic here.
                 Effect::WakeAt(_) => {}
                 Effect::Changed(members) => self.trace.explain(|| {
                     let states = members.iter().map(|(node, member)| (node.0[0] - 1, member.state));
-                    format!("{} s: node {node} shows {:?}", now_us / 1_000_000, states.collect::<Vec<_>>())
+                    format!("{} s: node {node} reports {:?}", now_us / 1_000_000, states.collect::<Vec<_>>())
                 }),
                 Effect::Dropped { from, why } => {
                     self.trace
@@ -137,26 +137,26 @@ impl Cluster {
     }
 
     /// Checks that running nodes report each other as up, and a crashed or hanging node as down until it is back.
-    pub(super) fn everybody_is_shown(&mut self) -> Result<(), Violation> {
-        self.is_shown_in_time()?;
+    pub(super) fn check_membership(&mut self) -> Result<(), Violation> {
+        self.await_membership()?;
         let node = self.random.below(self.machines.len());
         if self.random.percent(50) {
             self.crash(node)?;
         } else {
             self.hangs(node);
         }
-        self.is_shown_in_time()?;
+        self.await_membership()?;
         self.start(node)?;
-        self.goes_on_running(node)?;
+        self.resume(node)?;
         self.come_to_rest()?;
-        self.is_shown_in_time()
+        self.await_membership()
     }
 
-    fn is_shown_in_time(&mut self) -> Result<(), Violation> {
+    fn await_membership(&mut self) -> Result<(), Violation> {
         let mut now_us = self.members.scheduler.now_us();
-        let end_us = now_us + SHOWN_US_MAX;
+        let end_us = now_us + CONVERGENCE_US_MAX;
         while now_us < end_us && members::check(self).is_err() {
-            now_us += LOOK_US;
+            now_us += CHECK_INTERVAL_US;
             self.members_go_on(now_us);
         }
         members::check(self)

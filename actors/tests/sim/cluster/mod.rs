@@ -15,10 +15,12 @@
 
 mod beat;
 mod calm;
+mod change_reports;
 mod changes;
 mod client;
 mod control;
 mod copies;
+mod data_loss;
 mod entropy;
 mod faults;
 mod following;
@@ -29,10 +31,8 @@ mod hangs;
 pub(crate) mod invariants;
 mod lane;
 mod layout;
-mod looks;
 mod machine;
 mod members;
-mod memory;
 mod network;
 mod newcomers;
 mod operators;
@@ -40,10 +40,10 @@ mod polls;
 mod promises;
 mod ranges;
 mod read;
+mod removal;
+mod row_check;
+mod sent_histories;
 mod shards;
-mod stored;
-mod tellers;
-mod waited;
 mod watch;
 mod world;
 

@@ -109,7 +109,7 @@ impl Cluster {
         }
         self.newcomers.dead.clone_from(&spare);
         spare.iter().try_for_each(|node| self.crash(*node))?;
-        self.everybody_compares()?;
+        self.run_anti_entropy()?;
         if !self.layout_of(0).never_read().is_empty() {
             self.write_once_more()?;
             self.newcomers.is_read_required = true;
@@ -120,7 +120,7 @@ impl Cluster {
                 if self.layout.newest == version {
                     self.control_ticks(0)?;
                     self.withdraw(0)?;
-                    self.everybody_compares()?;
+                    self.run_anti_entropy()?;
                 }
             }
             self.end_change()?;
@@ -141,13 +141,13 @@ impl Cluster {
 
     fn end_change(&mut self) -> Result<(), Violation> {
         for _ in 0..COMPARISONS_MAX {
-            self.everybody_compares()?;
+            self.run_anti_entropy()?;
             if self.is_settled() {
                 break;
             }
         }
         // The voters change after the older version has retired.
-        self.everybody_compares()?;
+        self.run_anti_entropy()?;
         converged::check_retired(self)
     }
 }

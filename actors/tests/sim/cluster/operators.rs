@@ -49,7 +49,7 @@ impl Cluster {
     }
 
     /// The answer to an operator.
-    pub(super) fn operator_hears(
+    pub(super) fn operator_receives(
         &mut self,
         node: usize,
         request: u64,
@@ -185,7 +185,7 @@ impl Cluster {
 
     /// Whether every node has all of the operators' changes. Until then a lost disk may hold the only copy of an
     /// acknowledged change, or of a vote for a layout version.
-    pub(super) fn is_even(&mut self) -> bool {
+    pub(super) fn is_control_spread(&mut self) -> bool {
         if self.operators.is_spreading {
             let all_up = self.machines.iter().all(|machine| machine.process.is_some());
             self.operators.is_spreading =

@@ -19,11 +19,11 @@ use troupe_actors::store::range::KeyRange;
 /// An open poll.
 pub(crate) struct Poll {
     pub(super) client: usize,
-    pub(super) wants: Wants,
+    pub(super) wants: PollTarget,
     core: PollCore,
     pub(super) watch: Watch,
     /// The changes that the last read found.
-    news: Option<Reply>,
+    unseen: Option<Reply>,
     /// Whether the poll is idle, so that the next event resumes it.
     pub(super) waits: bool,
     is_out_of_time: bool,
@@ -31,25 +31,25 @@ pub(crate) struct Poll {
 
 /// What a poll waits for.
 #[derive(Clone)]
-pub(crate) enum Wants {
+pub(crate) enum PollTarget {
     /// A change of one item.
     Item { at: ItemIndex, token: Token },
     /// A change in a range.
     Range { partition: usize, range: KeyRange, marker: Option<SeenMarker> },
 }
 
-impl Wants {
+impl PollTarget {
     pub(super) fn shard(&self) -> usize {
         match self {
-            Wants::Item { at, .. } => at.shard(),
-            Wants::Range { partition, .. } => shard_of(*partition),
+            PollTarget::Item { at, .. } => at.shard(),
+            PollTarget::Range { partition, .. } => shard_of(*partition),
         }
     }
 
     pub(super) fn watched(&self) -> Watched {
         match self {
-            Wants::Item { at, .. } => Watched::Item(at.key().clone()),
-            Wants::Range { partition, range, .. } => {
+            PollTarget::Item { at, .. } => Watched::Item(at.key().clone()),
+            PollTarget::Range { partition, range, .. } => {
                 Watched::Range(PARTITIONS[*partition].hash, range.clone())
             }
         }
@@ -62,11 +62,11 @@ impl Cluster {
         node: usize,
         client: usize,
         request: RequestNumber,
-        wants: Wants,
+        wants: PollTarget,
     ) -> Result<(), Violation> {
         let (core, first) = PollCore::start();
         let watch = Watch::default();
-        let poll = Poll { client, wants, core, watch, news: None, waits: false, is_out_of_time: false };
+        let poll = Poll { client, wants, core, watch, unseen: None, waits: false, is_out_of_time: false };
         if let Some(process) = &mut self.machines[node].process {
             process.polls.insert(request, poll);
         }
@@ -74,14 +74,14 @@ impl Cluster {
             let patience_us = self.random.between(1_000, 2_000_000);
             self.inside(node, patience_us, Inside::PollTimeIsUp { request });
         }
-        self.poll_does(node, request, first)
+        self.run_poll_effect(node, request, first)
     }
 
     pub(super) fn poll_of(&mut self, node: usize, request: RequestNumber) -> Option<&mut Poll> {
         self.machines[node].process.as_mut()?.polls.get_mut(&request)
     }
 
-    pub(super) fn poll_hears(
+    pub(super) fn poll_receives(
         &mut self,
         node: usize,
         request: RequestNumber,
@@ -89,29 +89,34 @@ impl Cluster {
     ) -> Result<(), Violation> {
         let Some(poll) = self.poll_of(node, request) else { return Ok(()) };
         let effect = poll.core.step(event).unwrap_or(Effect::Wait);
-        self.poll_does(node, request, effect)
+        self.run_poll_effect(node, request, effect)
     }
 
-    fn poll_does(&mut self, node: usize, request: RequestNumber, effect: Effect) -> Result<(), Violation> {
+    fn run_poll_effect(
+        &mut self,
+        node: usize,
+        request: RequestNumber,
+        effect: Effect,
+    ) -> Result<(), Violation> {
         match effect {
             Effect::Subscribe => self.watch_begins(node, request),
-            Effect::Read => self.poll_looks(node, request),
+            Effect::Read => self.poll_reads(node, request),
             Effect::Wait => {
                 if let Some(poll) = self.poll_of(node, request) {
                     poll.waits = true;
                 }
-                self.poll_rings(node, request)
+                self.wake_poll(node, request)
             }
             Effect::AnswerChanges => {
-                let news = self.poll_of(node, request).and_then(|poll| poll.news.take());
-                self.poll_ends(node, request, news.unwrap_or(Reply::NotModified))
+                let unseen = self.poll_of(node, request).and_then(|poll| poll.unseen.take());
+                self.poll_ends(node, request, unseen.unwrap_or(Reply::NotModified))
             }
             Effect::AnswerNotModified => self.poll_ends(node, request, Reply::NotModified),
         }
     }
 
     /// Resumes a waiting poll if an event is pending for it.
-    pub(super) fn poll_rings(&mut self, node: usize, request: RequestNumber) -> Result<(), Violation> {
+    pub(super) fn wake_poll(&mut self, node: usize, request: RequestNumber) -> Result<(), Violation> {
         let shard = self.poll_of(node, request).map(|poll| poll.wants.shard());
         let layout = self.layout_of(node);
         let readers = shard.map(|shard| &layout.read_set(SHARDS[shard]).nodes);
@@ -127,7 +132,7 @@ impl Cluster {
             return Ok(());
         };
         poll.waits = false;
-        self.poll_hears(node, request, event)
+        self.poll_receives(node, request, event)
     }
 
     /// Wakes all polls after a layout change. The former read replicas will soon receive no writes, and then signal
@@ -137,7 +142,7 @@ impl Cluster {
         let polls: Vec<_> = process.into_iter().flat_map(|process| process.polls.keys().copied()).collect();
         for request in polls {
             let delay_us = self.hop_us();
-            self.inside(node, delay_us, Inside::PollRings { request });
+            self.inside(node, delay_us, Inside::WakePoll { request });
         }
     }
 
@@ -149,18 +154,18 @@ impl Cluster {
         if let Some(poll) = self.poll_of(node, request) {
             poll.is_out_of_time = true;
         }
-        self.poll_rings(node, request)
+        self.wake_poll(node, request)
     }
 
-    fn poll_looks(&mut self, node: usize, request: RequestNumber) -> Result<(), Violation> {
+    fn poll_reads(&mut self, node: usize, request: RequestNumber) -> Result<(), Violation> {
         let Some(poll) = self.poll_of(node, request) else { return Ok(()) };
         let wants = poll.wants.clone();
         self.requests_made += 1;
-        let look = RequestNumber(self.requests_made);
+        let read_id = RequestNumber(self.requests_made);
         match wants {
-            Wants::Item { at, .. } => self.read_begins(node, Asker::Poll(request), look, at),
-            Wants::Range { partition, range, marker } => {
-                self.changes_begin(node, request, look, partition, range, marker)
+            PollTarget::Item { at, .. } => self.read_begins(node, Asker::Poll(request), read_id, at),
+            PollTarget::Range { partition, range, marker } => {
+                self.changes_begin(node, request, read_id, partition, range, marker)
             }
         }
     }
@@ -175,18 +180,18 @@ impl Cluster {
         (live, is_promised): (&Writes, bool),
     ) -> Result<(), Violation> {
         let Some(poll) = self.poll_of(node, request) else { return Ok(()) };
-        let Wants::Item { at, token } = poll.wants.clone() else { return Ok(()) };
+        let PollTarget::Item { at, token } = poll.wants.clone() else { return Ok(()) };
         let has_changes = has_changes(&token);
         if has_changes {
             polls::check_answer(at, live, &token.seen)?;
-            poll.news = Some(Reply::Item(at, fresh));
+            poll.unseen = Some(Reply::Item(at, fresh));
             if is_promised {
                 self.promises.keep_all(at, live);
             }
         } else {
             polls::check_not_modified(at, &live.without(&token.seen))?;
         }
-        self.poll_hears(node, request, Event::ReadDone { has_changes })
+        self.poll_receives(node, request, Event::ReadDone { has_changes })
     }
 
     /// Handles a poll's read of its range.
@@ -194,12 +199,12 @@ impl Cluster {
         &mut self,
         node: usize,
         request: RequestNumber,
-        news: Option<Reply>,
+        unseen: Option<Reply>,
     ) -> Result<(), Violation> {
         let Some(poll) = self.poll_of(node, request) else { return Ok(()) };
-        let has_changes = news.is_some();
-        poll.news = news;
-        self.poll_hears(node, request, Event::ReadDone { has_changes })
+        let has_changes = unseen.is_some();
+        poll.unseen = unseen;
+        self.poll_receives(node, request, Event::ReadDone { has_changes })
     }
 
     pub(super) fn poll_ends(

@@ -1,7 +1,7 @@
 //! Reads of a range of a partition, page by page. Each page is merged from a read quorum.
 
 use super::client::Reply;
-use super::frame::{Answer, Ask, Then};
+use super::frame::{Ask, PeerAnswer, Then};
 use super::invariants::{pages, readable};
 use super::machine::Inside;
 use super::world::Cluster;
@@ -42,7 +42,7 @@ pub(crate) struct PageAsk {
 pub(crate) struct PageNumber(u64);
 
 /// An open range read.
-pub(crate) struct Ranging {
+pub(crate) struct OpenRangeRead {
     pub(super) client: usize,
     of: Range,
     reader: ItemsReader,
@@ -52,7 +52,7 @@ pub(crate) struct Ranging {
     /// The number of replicas that have not returned their page.
     missing: usize,
     pages: Vec<ReplicaPage<'static>>,
-    shown: Vec<ItemIndex>,
+    returned: Vec<ItemIndex>,
     /// Held until the read ends.
     layout: Layout,
 }
@@ -67,7 +67,7 @@ impl Cluster {
     ) -> Result<(), Violation> {
         let selection = Selection::Range(of.range.clone());
         let items = ItemIndex::all().filter(|at| at.is_in(of.partition, &of.range));
-        let ranging = Ranging {
+        let ranging = OpenRangeRead {
             client,
             reader: ItemsReader::new(selection, ItemFilter::default(), of.limit),
             promised: items.map(|at| (at, self.promises.of(at))).collect(),
@@ -75,7 +75,7 @@ impl Cluster {
             page: PageNumber(0),
             missing: 0,
             pages: Vec::new(),
-            shown: Vec::new(),
+            returned: Vec::new(),
             layout: self.layout_of(node),
         };
         if let Some(process) = &mut self.machines[node].process {
@@ -115,7 +115,7 @@ impl Cluster {
             let to = self.node_of(replica);
             if to == node {
                 let delay_us = self.hop_us();
-                self.inside(node, delay_us, Inside::LookAtRange { request, page, ask: ask.clone() });
+                self.inside(node, delay_us, Inside::ReadRangeLocally { request, page, ask: ask.clone() });
             } else {
                 self.call(node, to, Ask::Page(ask.clone()), Then::Page { request, page });
             }
@@ -124,7 +124,7 @@ impl Cluster {
     }
 
     /// One replica's page. `None` if the replica may not vote.
-    pub(super) fn show_page(&self, node: usize, ask: &PageAsk) -> Option<Box<ReplicaPage<'static>>> {
+    pub(super) fn replica_page(&self, node: usize, ask: &PageAsk) -> Option<Box<ReplicaPage<'static>>> {
         if !self.may_vote(node, shard_of(ask.partition)) {
             return None;
         }
@@ -151,7 +151,7 @@ impl Cluster {
         node: usize,
         request: RequestNumber,
         number: PageNumber,
-        answer: Option<Answer>,
+        answer: Option<PeerAnswer>,
     ) -> Result<(), Violation> {
         let process = self.machines[node].process.as_mut();
         let Some(ranging) = process.and_then(|process| process.ranges.get_mut(&request)) else {
@@ -160,7 +160,7 @@ impl Cluster {
         if ranging.page != number {
             return Ok(());
         }
-        let Some(Answer::Page(Some(page))) = answer else {
+        let Some(PeerAnswer::Page(Some(page))) = answer else {
             self.range_fails(node, request);
             return Ok(());
         };
@@ -171,11 +171,11 @@ impl Cluster {
         }
         let merged = merge_pages(std::mem::take(&mut ranging.pages), ranging.of.range.descending);
         let mut budget = PageBudget::new(self.page_limits);
-        let mut shown: Vec<(String, Item<'static>)> = Vec::new();
+        let mut returned: Vec<(String, Item<'static>)> = Vec::new();
         let progress = ranging.reader.step(merged, &mut budget, &mut |key, item| {
-            shown.push((key.to_owned(), item.clone().into_owned()));
+            returned.push((key.to_owned(), item.clone().into_owned()));
         });
-        self.page_is_shown(node, request, shown)?;
+        self.return_page(node, request, returned)?;
         match progress {
             ReadProgress::More => self.next_page(node, request),
             progress @ (ReadProgress::End | ReadProgress::Limit(_)) => {
@@ -184,7 +184,7 @@ impl Cluster {
         }
     }
 
-    fn page_is_shown(
+    fn return_page(
         &mut self,
         node: usize,
         request: RequestNumber,
@@ -199,11 +199,11 @@ impl Cluster {
             let partition = PARTITIONS[ranging.of.partition].hash;
             let at =
                 SortKey::new(&key).ok().and_then(|sort_key| ItemIndex::of(&ItemKey { partition, sort_key }));
-            let at = pages::check_next(&ranging.shown, at, &key, ranging.of.range.descending)?;
-            ranging.shown.push(at);
+            let at = pages::check_next(&ranging.returned, at, &key, ranging.of.range.descending)?;
+            ranging.returned.push(at);
             let promised = ranging.promised.iter().find(|(promised, _)| *promised == at);
             let promised = promised.map_or(Writes::default(), |(_, promised)| *promised);
-            let live = readable::shown(&self.oracle, at, &item)?;
+            let live = readable::returned(&self.oracle, at, &item)?;
             readable::check(&self.oracle, at, &promised, &live)?;
         }
         Ok(())
@@ -230,7 +230,7 @@ impl Cluster {
             next.is_none_or(|next| if is_descending { key > next } else { key < next })
         };
         for (at, promised) in &ranging.promised {
-            if is_passed(at) && !ranging.shown.contains(at) {
+            if is_passed(at) && !ranging.returned.contains(at) {
                 readable::check(&self.oracle, *at, promised, &Writes::default())?;
             }
         }

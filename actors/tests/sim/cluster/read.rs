@@ -1,7 +1,7 @@
 //! Reads of one item at a quorum of its replicas.
 
 use super::client::Reply;
-use super::frame::{Answer, Ask, Then};
+use super::frame::{Ask, PeerAnswer, Then};
 use super::invariants::{held, readable};
 use super::layout::is_promised;
 use super::machine::Inside;
@@ -40,7 +40,7 @@ pub(crate) struct Reading {
 
 /// What a read requests from a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Part {
+pub(crate) enum ReadKind {
     State,
     Hash,
 }
@@ -64,7 +64,7 @@ impl Cluster {
             let reading = Reading { asker, at, promised, core, known, out, layout };
             process.reads.insert(request, reading);
         }
-        self.read_does(node, request, effects)
+        self.run_read_effects(node, request, effects)
     }
 
     /// A replica's state of an item. `None` if the replica may not vote.
@@ -85,34 +85,34 @@ impl Cluster {
         Ok(Some((ReplicaItem { item, clock }, *machine.disk.held.of(at))))
     }
 
-    pub(super) fn look_here(
+    pub(super) fn read_locally(
         &mut self,
         node: usize,
         request: RequestNumber,
-        part: Part,
+        part: ReadKind,
     ) -> Result<(), Violation> {
         let process = self.machines[node].process.as_ref();
         let Some(reading) = process.and_then(|process| process.reads.get(&request)) else { return Ok(()) };
-        let shown = self.show(node, reading.at)?;
+        let returned = self.show(node, reading.at)?;
         let answer = match part {
-            Part::State => Answer::State(shown.map(Box::new)),
-            Part::Hash => Answer::Hash(shown.map(|(shown, _)| shown.item.state_hash())),
+            ReadKind::State => PeerAnswer::State(returned.map(Box::new)),
+            ReadKind::Hash => PeerAnswer::Hash(returned.map(|(returned, _)| returned.item.state_hash())),
         };
-        self.read_hears(node, request, node, Some(answer))
+        self.read_receives(node, request, node, Some(answer))
     }
 
     /// Handles a replica's answer to a read, or its absence.
-    pub(super) fn read_hears(
+    pub(super) fn read_receives(
         &mut self,
         node: usize,
         request: RequestNumber,
         replica: usize,
-        answer: Option<Answer>,
+        answer: Option<PeerAnswer>,
     ) -> Result<(), Violation> {
         let id = self.node_id(replica);
         let (event, known) = match answer {
-            Some(Answer::State(Some(shown))) => (Event::State(id, shown.0), shown.1),
-            Some(Answer::Hash(Some(hash))) => (Event::Hash(id, hash), History::default()),
+            Some(PeerAnswer::State(Some(returned))) => (Event::State(id, returned.0), returned.1),
+            Some(PeerAnswer::Hash(Some(hash))) => (Event::Hash(id, hash), History::default()),
             _ => (Event::Failed(id), History::default()),
         };
         let process = self.machines[node].process.as_mut();
@@ -138,10 +138,10 @@ impl Cluster {
             Event::State(..) | Event::Hash(..) | Event::Late => {}
         }
         let effects = reading.core.step(event);
-        self.read_does(node, request, effects)
+        self.run_read_effects(node, request, effects)
     }
 
-    fn read_does(
+    fn run_read_effects(
         &mut self,
         node: usize,
         request: RequestNumber,
@@ -149,8 +149,8 @@ impl Cluster {
     ) -> Result<(), Violation> {
         for effect in effects {
             match effect {
-                Effect::AskState(replica) => self.read_asks(node, request, replica, Part::State)?,
-                Effect::AskHash(replica) => self.read_asks(node, request, replica, Part::Hash)?,
+                Effect::AskState(replica) => self.read_asks(node, request, replica, ReadKind::State)?,
+                Effect::AskHash(replica) => self.read_asks(node, request, replica, ReadKind::Hash)?,
                 Effect::Hedge => {
                     let delay_us = self.random.between(200, 50_000);
                     self.inside(node, delay_us, Inside::Late { request });
@@ -173,7 +173,7 @@ impl Cluster {
         node: usize,
         request: RequestNumber,
         replica: NodeId,
-        part: Part,
+        part: ReadKind,
     ) -> Result<(), Violation> {
         let to = self.node_of(replica);
         let process = self.machines[node].process.as_ref();
@@ -183,15 +183,15 @@ impl Cluster {
         };
         if to == node {
             let delay_us = self.hop_us();
-            self.inside(node, delay_us, Inside::Look { request, part });
+            self.inside(node, delay_us, Inside::ReadLocally { request, part });
             return Ok(());
         }
         if !self.is_linked(node, to) {
             return self.read_steps(node, request, Event::Failed(replica));
         }
         let ask = match part {
-            Part::State => Ask::State(at),
-            Part::Hash => Ask::Hash(at),
+            ReadKind::State => Ask::State(at),
+            ReadKind::Hash => Ask::Hash(at),
         };
         self.call(node, to, ask, Then::Read { request });
         Ok(())
@@ -251,7 +251,7 @@ impl Cluster {
         let Some(reading) = process.and_then(|process| process.reads.remove(&request)) else { return Ok(()) };
         let Reading { asker, at, promised, known, out, layout, .. } = reading;
         let is_promised = is_promised(&layout, SHARDS[at.shard()], &out);
-        let live = readable::shown(&self.oracle, at, item)?;
+        let live = readable::returned(&self.oracle, at, item)?;
         self.note(
             "node {}: item {} is read: {} values",
             &[node as u64, at.0 as u64, item.sibling_count() as u64],
@@ -269,8 +269,8 @@ impl Cluster {
                 Ok(())
             }
             Asker::Poll(poll) => {
-                let has_news = |seen: &Token| !item.is_covered_by(&seen.context);
-                self.poll_has_read(node, poll, token, has_news, (&live, is_promised))
+                let has_changes = |seen: &Token| !item.is_covered_by(&seen.context);
+                self.poll_has_read(node, poll, token, has_changes, (&live, is_promised))
             }
         }
     }

@@ -1,7 +1,7 @@
 //! The simulated shells of a node's shards: writes, merges, and their effects.
 
-use super::changes::Place;
-use super::frame::{Answer, Ask, CallNumber, Then};
+use super::changes::ChangesStep;
+use super::frame::{Ask, CallNumber, PeerAnswer, Then};
 use super::invariants::acknowledged;
 use super::lane::{Change, Stored};
 use super::machine::Inside;
@@ -30,15 +30,15 @@ pub(crate) enum Origin {
     /// A repair by an item read of this node.
     Repair(RequestNumber),
     /// A repair by a range poll of this node.
-    Changes(Place),
+    Changes(ChangesStep),
     /// Anti-entropy, which merges another replica's states.
     Entropy(MergeId),
     /// Anti-entropy, which removes a shard.
     Removal,
     /// A tombstone collection pass.
-    Forgetting,
+    Collection,
     /// The row check of a shard before its first use.
-    Look,
+    RowCheck,
     /// Another node.
     Node { from: usize, call: CallNumber },
 }
@@ -105,8 +105,8 @@ impl Cluster {
         known: Vec<(ItemIndex, History)>,
     ) -> Result<(), Violation> {
         let now = self.wall(node);
-        let heard = |(at, theirs)| Change::Join(at, Box::new(self.heard(node, states, at, theirs)));
-        let changes = known.into_iter().map(heard).collect();
+        let gained = |(at, theirs)| Change::Join(at, Box::new(self.gained(node, states, at, theirs)));
+        let changes = known.into_iter().map(gained).collect();
         let machine = &mut self.machines[node];
         let Some(process) = &mut machine.process else { return Ok(()) };
         let mut read = |key: &ItemKey| Ok(stored_row(&machine.disk, key));
@@ -138,7 +138,7 @@ impl Cluster {
         ItemWrite { partition, sort_key: tried.item.key().sort_key.clone(), context, value }
     }
 
-    pub(super) fn shard_hears(
+    pub(super) fn shard_persisted(
         &mut self,
         node: usize,
         shard: usize,
@@ -146,7 +146,7 @@ impl Cluster {
         outcome: Result<(), PersistError>,
     ) -> Result<(), Violation> {
         self.note(
-            "node {}, shard {} hears of batch {}: {?stored|no room|fenced|unknown}",
+            "node {}, shard {} is notified of batch {}: {?stored|full|fenced|unknown}",
             &[node as u64, shard as u64, batch.0, outcome_number(&outcome)],
         );
         self.machines[node].lacks_a_row |= outcome.is_err();
@@ -163,7 +163,7 @@ impl Cluster {
 
     /// The history that a replica gains from another one. If either has closed an actor, the writes of that actor that
     /// it does not know arrived too late and count as overwritten.
-    fn heard(&self, node: usize, states: &States, at: ItemIndex, theirs: History) -> History {
+    fn gained(&self, node: usize, states: &States, at: ItemIndex, theirs: History) -> History {
         let Some(process) = &self.machines[node].process else { return theirs };
         let ours = self.known_to_shard(node, at);
         let own_clock = process.shards[at.shard()].clock().strips_by();
@@ -174,12 +174,12 @@ impl Cluster {
                 their_clock.raise(branch.actor, branch.seen);
             });
         }
-        let mut heard = theirs;
-        heard.bury(&self.oracle, &ours.known, own_clock);
+        let mut gained = theirs;
+        gained.bury(&self.oracle, &ours.known, own_clock);
         let mut own = ours;
         own.bury(&self.oracle, &theirs.known, &their_clock);
-        heard.join(&own);
-        heard
+        gained.join(&own);
+        gained
     }
 
     /// Feeds an event to a shard's core and runs the effects. `changes` is the oracle's view of the event.
@@ -225,7 +225,7 @@ impl Cluster {
                 Change::Write(id) => format!("{id:?} is {:?}", oracle.tried(*id).dot),
                 Change::Join(at, history) => format!("{at:?}: {history:?}"),
                 Change::Dropped(at) => format!("{at:?} is removed"),
-                Change::Forgotten(at) => format!("the deletion of {at:?} is forgotten"),
+                Change::Collected(at) => format!("the tombstone of {at:?} is collected"),
             });
             format!("batch {}: {}", batch.0, names.collect::<Vec<_>>().join(", "))
         });
@@ -305,7 +305,7 @@ impl Cluster {
             Origin::Changes(place) => self.changes_stored(node, place, outcome.is_ok()),
             Origin::Entropy(merge) => {
                 let merged = antientropy::Event::Merged { merge, outcome: outcome.into() };
-                self.entropy_hears(node, merged);
+                self.notify_entropy(node, merged);
                 Ok(())
             }
             Origin::Removal => {
@@ -313,11 +313,11 @@ impl Cluster {
                 self.inside(node, delay_us, Inside::Removes(shard));
                 Ok(())
             }
-            Origin::Forgetting | Origin::Look => Ok(()),
+            Origin::Collection | Origin::RowCheck => Ok(()),
             Origin::Node { from, call } => {
                 let answer = match (ids, outcome) {
-                    (None, outcome) => Answer::Merged(outcome.is_ok()),
-                    (Some(_), outcome) => Answer::Coordinated(outcome),
+                    (None, outcome) => PeerAnswer::Merged(outcome.is_ok()),
+                    (Some(_), outcome) => PeerAnswer::Coordinated(outcome),
                 };
                 self.answer_call(node, from, call, answer);
                 Ok(())

@@ -2,12 +2,12 @@
 //! subscription. Signals are lost only with their link, and subscribers are notified of that.
 
 use super::client::Reply;
-use super::frame::{Answer, Ask, CallNumber, Tell, Then};
+use super::frame::{Ask, CallNumber, PeerAnswer, Tell, Then};
 use super::machine::Inside;
 use super::world::Cluster;
 use crate::invariants::Violation;
 use crate::keyspace::SHARDS;
-use crate::seen::number_of;
+use crate::local_shards::number_of;
 use crate::world::RequestNumber;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -26,13 +26,13 @@ pub(crate) struct Watch {
     read_quorum: usize,
     candidates: VecDeque<NodeId>,
     own: Option<PollId>,
-    places: BTreeMap<Waiter, Place>,
+    subscriptions: BTreeMap<Waiter, ReplicaSubscription>,
     is_complete: bool,
     pub(super) is_signalled: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum ReplicaSubscription {
     Asked,
     Subscribed,
     Lost,
@@ -40,7 +40,7 @@ enum Place {
 
 impl Watch {
     pub(super) fn is_lost(&self) -> bool {
-        self.places.values().any(|place| *place == Place::Lost)
+        self.subscriptions.values().any(|subscription| *subscription == ReplicaSubscription::Lost)
     }
 }
 
@@ -87,19 +87,22 @@ impl Cluster {
         loop {
             let Some(poll) = self.poll_of(node, request) else { return Ok(()) };
             let (watched, shard, watch) = (poll.wants.watched(), poll.wants.shard(), &mut poll.watch);
-            watch.places.retain(|_, place| *place != Place::Lost);
-            let count = watch.places.len() + usize::from(watch.own.is_some());
+            watch.subscriptions.retain(|_, subscription| *subscription != ReplicaSubscription::Lost);
+            let count = watch.subscriptions.len() + usize::from(watch.own.is_some());
             if count >= watch.read_quorum {
-                let is_subscribed = watch.places.values().all(|place| *place == Place::Subscribed);
+                let is_subscribed = watch
+                    .subscriptions
+                    .values()
+                    .all(|subscription| *subscription == ReplicaSubscription::Subscribed);
                 if is_subscribed && !std::mem::replace(&mut watch.is_complete, true) {
-                    return self.poll_hears(node, request, poll::Event::Subscribed);
+                    return self.poll_receives(node, request, poll::Event::Subscribed);
                 }
                 return Ok(());
             }
             match watch.candidates.pop_front() {
                 None => return self.poll_ends(node, request, Reply::Unavailable),
                 Some(replica) if replica == own => {
-                    if let Some(id) = self.listens(node, shard, Who::Own(request), watched)
+                    if let Some(id) = self.subscribe_locally(node, shard, Who::Own(request), watched)
                         && let Some(poll) = self.poll_of(node, request)
                     {
                         poll.watch.own = Some(id);
@@ -121,9 +124,13 @@ impl Cluster {
         let watched = WireWatched::of(watched);
         let (waiter, effect) = process.watching.subscriptions.join(replica, watched.clone());
         process.watching.waiters.insert(waiter, request);
-        let place = if effect == Some(Effect::Subscribed(waiter)) { Place::Subscribed } else { Place::Asked };
+        let subscription = if effect == Some(Effect::Subscribed(waiter)) {
+            ReplicaSubscription::Subscribed
+        } else {
+            ReplicaSubscription::Asked
+        };
         if let Some(poll) = process.polls.get_mut(&request) {
-            poll.watch.places.insert(waiter, place);
+            poll.watch.subscriptions.insert(waiter, subscription);
         }
         if let Some(Effect::Subscribe { peer, poll }) = effect {
             let to = self.node_of(peer);
@@ -134,7 +141,7 @@ impl Cluster {
 
     /// Subscribes at a local shard. `None` if the shard may not vote, because it may miss writes that were acknowledged
     /// without it.
-    fn listens(&mut self, node: usize, shard: usize, who: Who, watched: Watched) -> Option<PollId> {
+    fn subscribe_locally(&mut self, node: usize, shard: usize, who: Who, watched: Watched) -> Option<PollId> {
         let process = self.machines[node].process.as_mut()?;
         process.watching.listeners_made += 1;
         let poll = PollId(process.watching.listeners_made);
@@ -143,11 +150,11 @@ impl Cluster {
         if self.may_vote(node, shard) {
             return Some(poll);
         }
-        self.listens_no_more(node, |listener| listener == who);
+        self.unsubscribe_locally(node, |listener| listener == who);
         None
     }
 
-    fn listens_no_more(&mut self, node: usize, is_it: impl Fn(Who) -> bool) {
+    fn unsubscribe_locally(&mut self, node: usize, is_it: impl Fn(Who) -> bool) {
         let Some(process) = &mut self.machines[node].process else { return };
         let gone: Vec<_> =
             process.watching.listeners.extract_if(.., |_, listener| is_it(listener.who)).collect();
@@ -157,7 +164,7 @@ impl Cluster {
     }
 
     /// Handles another node's request to subscribe.
-    pub(super) fn asked_to_signal(
+    pub(super) fn subscription_requested(
         &mut self,
         node: usize,
         from: usize,
@@ -174,13 +181,13 @@ impl Cluster {
             Watched::Range(partition, _) => partition.shard(),
         };
         let who = Who::Node { from, poll };
-        let is_heard = self.listens(node, number_of(shard), who, watched).is_some();
-        self.answer_call(node, from, call, Answer::Subscribed(is_heard));
+        let is_subscribed = self.subscribe_locally(node, number_of(shard), who, watched).is_some();
+        self.answer_call(node, from, call, PeerAnswer::Subscribed(is_subscribed));
         Ok(())
     }
 
     /// Handles a replica's answer to a subscription, or its absence.
-    pub(super) fn signals_are_promised(
+    pub(super) fn subscription_answered(
         &mut self,
         node: usize,
         peer: usize,
@@ -192,7 +199,7 @@ impl Cluster {
         if effects.is_empty() || !is_subscribed {
             self.tell(node, peer, Tell::Unsubscribe { poll });
         }
-        self.watching_does(node, effects)
+        self.run_subscription_effects(node, effects)
     }
 
     /// Handles a shard's signal of a commit.
@@ -206,27 +213,27 @@ impl Cluster {
                     poll.watch.is_signalled = true;
                 }
                 let delay_us = self.hop_us();
-                self.inside(node, delay_us, Inside::PollRings { request });
+                self.inside(node, delay_us, Inside::WakePoll { request });
             }
             Some(Who::Node { from, poll }) => self.tell(node, from, Tell::Signal { poll }),
             None => {}
         }
     }
 
-    pub(super) fn told(&mut self, node: usize, from: usize, tell: &Tell) -> Result<(), Violation> {
+    pub(super) fn tell_arrives(&mut self, node: usize, from: usize, tell: &Tell) -> Result<(), Violation> {
         match tell {
             Tell::Signal { poll } => {
                 let peer = self.node_id(from);
                 let Some(process) = &mut self.machines[node].process else { return Ok(()) };
                 let effects = process.watching.subscriptions.signalled(peer, *poll);
-                self.watching_does(node, effects)
+                self.run_subscription_effects(node, effects)
             }
             Tell::Unsubscribe { poll } => {
-                self.listens_no_more(node, |who| who == Who::Node { from, poll: *poll });
+                self.unsubscribe_locally(node, |who| who == Who::Node { from, poll: *poll });
                 Ok(())
             }
-            Tell::Control(body) => self.control_is_told(node, from, body),
-            Tell::Membership(body) => self.told_of_members(node, from, body),
+            Tell::Control(body) => self.control_receives(node, from, body),
+            Tell::Membership(body) => self.membership_receives(node, from, body),
         }
     }
 
@@ -237,7 +244,7 @@ impl Cluster {
                 if self.is_linked(node, peer) && self.is_linked(peer, node) {
                     continue;
                 }
-                self.listens_no_more(node, |who| matches!(who, Who::Node { from, .. } if from == peer));
+                self.unsubscribe_locally(node, |who| matches!(who, Who::Node { from, .. } if from == peer));
                 let process = self.machines[node].process.as_ref();
                 if process.is_some_and(|process| !process.watching.waiters.is_empty()) {
                     let delay_us = self.random.between(1, 100_000);
@@ -251,15 +258,15 @@ impl Cluster {
         let peer = self.node_id(peer);
         let Some(process) = &mut self.machines[node].process else { return Ok(()) };
         let effects = process.watching.subscriptions.link_lost(peer);
-        self.watching_does(node, effects)
+        self.run_subscription_effects(node, effects)
     }
 
-    fn watching_does(&mut self, node: usize, effects: Vec<Effect>) -> Result<(), Violation> {
+    fn run_subscription_effects(&mut self, node: usize, effects: Vec<Effect>) -> Result<(), Violation> {
         for effect in effects {
-            let (waiter, place) = match effect {
-                Effect::Subscribed(waiter) => (waiter, Some(Place::Subscribed)),
+            let (waiter, subscription) = match effect {
+                Effect::Subscribed(waiter) => (waiter, Some(ReplicaSubscription::Subscribed)),
                 Effect::Wake(waiter) => (waiter, None),
-                Effect::Lost(waiter) => (waiter, Some(Place::Lost)),
+                Effect::Lost(waiter) => (waiter, Some(ReplicaSubscription::Lost)),
                 Effect::Unsubscribe { peer, poll } => {
                     let to = self.node_of(peer);
                     self.tell(node, to, Tell::Unsubscribe { poll });
@@ -271,12 +278,12 @@ impl Cluster {
             let Some(process) = &mut self.machines[node].process else { return Ok(()) };
             let Some(request) = process.watching.waiters.get(&waiter).copied() else { continue };
             let Some(poll) = process.polls.get_mut(&request) else { continue };
-            match place {
-                Some(place) => _ = poll.watch.places.insert(waiter, place),
+            match subscription {
+                Some(subscription) => _ = poll.watch.subscriptions.insert(waiter, subscription),
                 None => poll.watch.is_signalled = true,
             }
             if poll.watch.is_complete {
-                self.poll_rings(node, request)?;
+                self.wake_poll(node, request)?;
             } else {
                 self.watch_goes_on(node, request)?;
             }
@@ -288,7 +295,7 @@ impl Cluster {
     pub(super) fn watch_ends(&mut self, node: usize, request: RequestNumber) {
         let Some(poll) = self.poll_of(node, request) else { return };
         let watch = std::mem::take(&mut poll.watch);
-        for waiter in watch.places.into_keys() {
+        for waiter in watch.subscriptions.into_keys() {
             let Some(process) = &mut self.machines[node].process else { return };
             process.watching.waiters.remove(&waiter);
             if let Some(Effect::Unsubscribe { peer, poll }) = process.watching.subscriptions.leave(waiter) {
@@ -296,6 +303,6 @@ impl Cluster {
                 self.tell(node, to, Tell::Unsubscribe { poll });
             }
         }
-        self.listens_no_more(node, |who| who == Who::Own(request));
+        self.unsubscribe_locally(node, |who| who == Who::Own(request));
     }
 }

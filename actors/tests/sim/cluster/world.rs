@@ -1,6 +1,6 @@
 //! One run of a cluster: its machines, the messages between them, and its clients, all driven by one seed.
 
-use super::client::{Client, Habits, Reply};
+use super::client::{Client, Reply, Workload};
 use super::control::Versions;
 use super::copies::Copies;
 use super::entropy::limits;
@@ -45,7 +45,7 @@ pub(crate) enum Message {
     /// A node that is down comes up again.
     Start(usize),
     /// A hanging node resumes.
-    GoOn(usize),
+    Resume(usize),
 }
 
 /// A channel keeps its messages in order, as between two actors of one node.
@@ -73,7 +73,7 @@ pub(crate) struct Cluster {
     pub(super) hangs: Hangs,
     pub(super) newcomers: Newcomers,
     pub(super) shape: Shape,
-    pub(super) habits: Habits,
+    pub(super) workload: Workload,
     pub(super) clients: Vec<Client>,
     /// Requests that clients may still make.
     pub(super) requests_left: u32,
@@ -96,7 +96,7 @@ pub(crate) struct Cluster {
     /// The time until which anti-entropy runs.
     pub(super) entropy_until_us: u64,
     /// The time when the last tombstone collection passes began.
-    pub(super) forgetting_us: u64,
+    pub(super) collection_us: u64,
 }
 
 /// Runs one seed to its end.
@@ -118,8 +118,8 @@ pub(crate) fn run(seed: u64, mutation: Option<Mutation>, shape: &Shape, is_recor
         newcomers: Newcomers::new(seed),
         machines,
         shape: shape.clone(),
-        habits: Habits::drawn(&mut random),
-        clients: Client::crowd(&mut random),
+        workload: Workload::drawn(&mut random),
+        clients: Client::draw_all(&mut random),
         requests_left,
         requests_made: 0,
         copies,
@@ -133,7 +133,7 @@ pub(crate) fn run(seed: u64, mutation: Option<Mutation>, shape: &Shape, is_recor
         calls_made: 0,
         entropy_limits: limits(&mut random, DEADLINE_US / 1_000),
         entropy_until_us: 0,
-        forgetting_us: 0,
+        collection_us: 0,
         random,
     };
     let violation = match catch_unwind(AssertUnwindSafe(|| cluster.live())) {
@@ -187,18 +187,18 @@ impl Cluster {
     }
 
     pub(super) fn deliver(&mut self, message: Message) -> Result<(), Violation> {
-        let Some(message) = self.unless_it_waits(message) else { return Ok(()) };
+        let Some(message) = self.queue_if_hanging(message) else { return Ok(()) };
         match message {
             Message::ClientActs(client) => self.client_acts(client),
             Message::Reply(client, request, reply) => {
-                self.client_hears(client, request, reply);
+                self.client_receives(client, request, reply);
                 Ok(())
             }
             Message::Frame(frame) => self.frame_arrives(frame),
-            Message::Inside(node, life, inside) => self.node_does(node, life, inside),
+            Message::Inside(node, boot, inside) => self.node_handles(node, boot, inside),
             Message::Fault => self.fault(),
             Message::Start(node) => self.start(node),
-            Message::GoOn(node) => self.goes_on_running(node),
+            Message::Resume(node) => self.resume(node),
         }
     }
 
@@ -227,12 +227,12 @@ impl Cluster {
     }
 
     pub(super) fn inside(&mut self, node: usize, delay_us: u64, inside: Inside) {
-        let life = self.machines[node].life;
-        self.scheduler.send(delay_us, Message::Inside(node, life, inside));
+        let boot = self.machines[node].boot;
+        self.scheduler.send(delay_us, Message::Inside(node, boot, inside));
     }
 
     pub(super) fn inside_on(&mut self, channel: Channel, node: usize, delay_us: u64, inside: Inside) {
-        let life = self.machines[node].life;
-        self.scheduler.send_on(channel, delay_us, Message::Inside(node, life, inside));
+        let boot = self.machines[node].boot;
+        self.scheduler.send_on(channel, delay_us, Message::Inside(node, boot, inside));
     }
 }

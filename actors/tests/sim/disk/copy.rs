@@ -16,7 +16,7 @@ pub(crate) struct Copy {
     pub(super) mark: Option<u64>,
     pub(super) witness: Option<CloseWitness>,
     pub(super) file: FileIdentity,
-    pub(super) memory: Option<IncarnationRecord>,
+    pub(super) incarnation_file: Option<IncarnationRecord>,
     /// The newest group of its store.
     pub(super) sequence: u64,
 }
@@ -28,8 +28,8 @@ impl Copy {
     }
 
     /// The node's incarnation file.
-    pub(crate) fn memory(&self) -> Option<&IncarnationRecord> {
-        self.memory.as_ref()
+    pub(crate) fn incarnation_file(&self) -> Option<&IncarnationRecord> {
+        self.incarnation_file.as_ref()
     }
 
     pub(crate) fn epoch(&self) -> Option<Epoch> {

@@ -6,7 +6,7 @@ use troupe_actors::control::{Command, ControlCore, ControlSnapshot, Effect, Even
 use troupe_actors::ids::{BucketId, NodeId};
 use troupe_actors::layout::{Incarnation, LayoutParameters};
 
-pub(crate) const DURABLE: &str = "what the control plane shows is durable, all of it and nothing else";
+pub(crate) const DURABLE: &str = "what the control plane publishes is durable, all of it and nothing else";
 pub(crate) const MADE: &str = "a change that was acknowledged is durable";
 
 /// Checks a snapshot that the control plane publishes.

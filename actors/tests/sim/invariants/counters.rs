@@ -1,6 +1,6 @@
 use super::{Violation, require};
 use crate::keyspace::{BUCKET, ItemIndex, PARTITIONS};
-use crate::oracle::{Held, Oracle};
+use crate::oracle::{Histories, Oracle};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use troupe_actors::store::Snapshot;
@@ -10,7 +10,7 @@ use troupe_actors::store::range::KeyRange;
 pub(crate) const EXACT: &str = "the counters of a partition equal a full count";
 
 /// Checks the index of a snapshot against a full count by the oracle.
-pub(crate) fn check(oracle: &Oracle, held: &Held, snapshot: &impl Snapshot) -> Result<(), Violation> {
+pub(crate) fn check(oracle: &Oracle, held: &Histories, snapshot: &impl Snapshot) -> Result<(), Violation> {
     let mut listed = BTreeMap::new();
     let scanned = snapshot.scan_partitions(BUCKET, &KeyRange::all(), &mut |key, state| {
         listed.insert(key.to_owned(), state.counters);
@@ -30,7 +30,7 @@ pub(crate) fn check(oracle: &Oracle, held: &Held, snapshot: &impl Snapshot) -> R
 /// Checks a row of the index that a reader receives.
 pub(crate) fn check_row(
     oracle: &Oracle,
-    held: &Held,
+    held: &Histories,
     key: &str,
     listed: PartitionCounters,
 ) -> Result<(), Violation> {
@@ -41,7 +41,7 @@ pub(crate) fn check_row(
     })
 }
 
-pub(crate) fn count(oracle: &Oracle, held: &Held, partition: usize) -> PartitionCounters {
+pub(crate) fn count(oracle: &Oracle, held: &Histories, partition: usize) -> PartitionCounters {
     let mut counters = PartitionCounters::default();
     for item in ItemIndex::all().filter(|item| item.partition() == partition) {
         let live = held.of(item).live();

@@ -16,8 +16,8 @@ pub(crate) fn check(store: &impl Store) -> Result<(), Violation> {
     let mut segments: BTreeMap<Segment, u64> = BTreeMap::new();
     for partition in PARTITIONS.iter() {
         let (mut rows, mut digest, mut bytes) = (0, 0, 0);
-        let scanned = snapshot.scan_items(partition.hash, &KeyRange::all(), &mut |sort_key, shown| {
-            let one = shown.map(|stored| PartitionState::of(partition.hash, sort_key, &stored.item));
+        let scanned = snapshot.scan_items(partition.hash, &KeyRange::all(), &mut |sort_key, returned| {
+            let one = returned.map(|stored| PartitionState::of(partition.hash, sort_key, &stored.item));
             rows += 1;
             let one = one.unwrap_or_default();
             digest ^= one.digest;

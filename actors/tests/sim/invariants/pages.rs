@@ -1,38 +1,38 @@
 use super::{Violation, counters, require};
 use crate::keyspace::{ItemIndex, PARTITIONS};
-use crate::oracle::{Held, Oracle};
+use crate::oracle::{Histories, Oracle};
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use troupe_actors::causality::Item;
 use troupe_actors::replication::range_read::core::{ItemFilter, ReadProgress};
 use troupe_actors::store::range::KeyRange;
 
-pub(crate) const ONCE: &str = "pages show every key once, in order";
+pub(crate) const ONCE: &str = "pages hold every key once, in order";
 pub(crate) const WHOLE: &str = "pages leave nothing out that was there all the time";
-pub(crate) const WANTED: &str = "a page shows what the filter lets through, and nothing else";
+pub(crate) const WANTED: &str = "a page holds what the filter lets through, and nothing else";
 pub(crate) const LIMIT: &str = "a listing is as long as its limit if there is more";
 
 /// Checks one answer across its pages.
-pub(crate) struct Watch {
+pub(crate) struct PageCheck {
     range: KeyRange,
     /// `None` if this check does not decide which items belong in the answer.
     filter: Option<ItemFilter>,
     limit: Option<u64>,
     partition: usize,
-    shown: Vec<String>,
+    returned: Vec<String>,
     /// The keys that belonged in the answer at the time of every page. `None` before the first page.
     always: Option<BTreeSet<String>>,
 }
 
-impl Watch {
+impl PageCheck {
     /// For a range of items of one partition, or for a range of partitions.
     pub(crate) fn new(
         partition: usize,
         range: KeyRange,
         filter: Option<ItemFilter>,
         limit: Option<u64>,
-    ) -> Watch {
-        Watch { range, filter, limit, partition, shown: Vec::new(), always: None }
+    ) -> PageCheck {
+        PageCheck { range, filter, limit, partition, returned: Vec::new(), always: None }
     }
 
     pub(crate) fn range(&self) -> &KeyRange {
@@ -42,12 +42,12 @@ impl Watch {
     /// Checks the keys of a page.
     pub(crate) fn page<'k>(&mut self, keys: impl Iterator<Item = &'k str>) -> Result<(), Violation> {
         for key in keys {
-            let last = self.shown.last().map(String::as_str);
+            let last = self.returned.last().map(String::as_str);
             let goes_on = last.is_none_or(|last| if self.range.descending { key < last } else { key > last });
             require(ONCE, goes_on && self.range.contains(key), || {
-                format!("{key} after {:?} of {:?}", self.shown, self.range)
+                format!("{key} after {:?} of {:?}", self.returned, self.range)
             })?;
-            self.shown.push(key.to_owned());
+            self.returned.push(key.to_owned());
         }
         Ok(())
     }
@@ -56,7 +56,7 @@ impl Watch {
     pub(crate) fn items(
         &mut self,
         oracle: &Oracle,
-        held: &Held,
+        held: &Histories,
         items: &[(ItemIndex, Item<'static>)],
     ) -> Result<(), Violation> {
         let Some(filter) = self.filter.clone() else { return Ok(()) };
@@ -70,7 +70,7 @@ impl Watch {
     }
 
     /// Records the partitions that exist at this moment.
-    pub(crate) fn partitions(&mut self, oracle: &Oracle, held: &Held) {
+    pub(crate) fn partitions(&mut self, oracle: &Oracle, held: &Histories) {
         let holds_something = |at: usize| counters::count(oracle, held, at).entries > 0;
         let there = (0..PARTITIONS.len()).filter(|at| holds_something(*at));
         let there = there.map(|at| PARTITIONS[at].key.as_str().to_owned());
@@ -92,19 +92,19 @@ impl Watch {
             ReadProgress::Limit(next) => Some(next),
         };
         if let Some(next) = next {
-            let is_full = self.limit == Some(self.shown.len() as u64) && !self.shown.contains(next);
-            require(LIMIT, is_full, || format!("{:?} of {:?}, next: {next}", self.shown, self.limit))?;
+            let is_full = self.limit == Some(self.returned.len() as u64) && !self.returned.contains(next);
+            require(LIMIT, is_full, || format!("{:?} of {:?}, next: {next}", self.returned, self.limit))?;
         }
         let is_before_next = |key: &String| {
             next.is_none_or(|next| if self.range.descending { key > next } else { key < next })
         };
         let mut always = self.always.iter().flatten();
-        let missing = always.find(|key| is_before_next(key) && !self.shown.contains(key));
-        require(WHOLE, missing.is_none(), || format!("{missing:?} is not among {:?}", self.shown))
+        let missing = always.find(|key| is_before_next(key) && !self.returned.contains(key));
+        require(WHOLE, missing.is_none(), || format!("{missing:?} is not among {:?}", self.returned))
     }
 }
 
-fn is_wanted(oracle: &Oracle, held: &Held, at: ItemIndex, filter: &ItemFilter) -> bool {
+fn is_wanted(oracle: &Oracle, held: &Histories, at: ItemIndex, filter: &ItemFilter) -> bool {
     let live = held.of(at).live();
     let values = live.iter().filter(|id| oracle.tried(*id).value.is_some()).count();
     let tombstones = live.iter().any(|id| oracle.tried(id).value.is_none());

@@ -2,7 +2,7 @@ use super::{Violation, require};
 use crate::keyspace::ItemIndex;
 use crate::oracle::{Oracle, Writes};
 
-pub(crate) const FINAL: &str = "the follower of a range was shown the final state of every key";
+pub(crate) const FINAL: &str = "the follower of a range received the final state of every key";
 
 /// How many consecutive answers of a range poll may repeat an item without a commit in between. A snapshot may be ahead
 /// of the marker that was taken before it.
@@ -17,7 +17,7 @@ pub(crate) fn check_view(
 ) -> Result<(), Violation> {
     // Tombstones are collected, and a restored disk may hold them again.
     let is_gone = oracle.are_deletions(view) && oracle.are_deletions(live);
-    require(FINAL, view == live || is_gone, || format!("{item:?}: last shown {view:?}, is {live:?}"))
+    require(FINAL, view == live || is_gone, || format!("{item:?}: last received {view:?}, is {live:?}"))
 }
 
 pub(crate) fn check_repeats(repeats: u32) -> Result<(), Violation> {

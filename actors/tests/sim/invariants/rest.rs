@@ -8,7 +8,7 @@ const MESSAGES_MAX: u64 = 500_000;
 
 pub(crate) const SOUND: &str = "nothing panics";
 pub(crate) const DELETABLE: &str = "a full disk takes deletions";
-pub(crate) const FORGOTTEN: &str = "a poll that is over is forgotten";
+pub(crate) const FORGOTTEN: &str = "a poll that has ended is unsubscribed";
 
 pub(crate) fn check_end(messages: u64) -> Result<(), Violation> {
     require("a node comes to rest when its clients do", messages <= MESSAGES_MAX, || {
@@ -24,12 +24,12 @@ pub(crate) fn check_pollers(in_core: usize, waiting: usize) -> Result<(), Violat
 pub(crate) fn check_taken(oracle: &Oracle, ids: &[WriteId]) -> Result<(), Violation> {
     let fates: Vec<Fate> = ids.iter().map(|id| oracle.tried(*id).fate).collect();
     let is_taken = fates.iter().all(|fate| *fate == Fate::Acknowledged);
-    require("a node that has room takes writes", is_taken, || format!("{ids:?}: {fates:?}"))
+    require("a node with free space takes writes", is_taken, || format!("{ids:?}: {fates:?}"))
 }
 
 /// Checks the last checkpoint, which runs after all faults have ended.
 pub(crate) fn check_stored(outcome: &Result<(), CommitError>) -> Result<(), Violation> {
-    require("a tree that has room takes what the journal holds", outcome.is_ok(), || format!("{outcome:?}"))
+    require("a tree with free space takes what the journal holds", outcome.is_ok(), || format!("{outcome:?}"))
 }
 
 /// Checks the deletions on a full disk.

@@ -1,6 +1,6 @@
 use super::{Violation, counters, readable};
 use crate::keyspace::ItemIndex;
-use crate::oracle::{Held, Oracle};
+use crate::oracle::{Histories, Oracle};
 use troupe_actors::store::Snapshot;
 
 pub(crate) const MOMENT: &str = "a snapshot is of one moment, whatever happens while it is taken";
@@ -8,8 +8,8 @@ pub(crate) const MOMENT: &str = "a snapshot is of one moment, whatever happens w
 /// Checks a snapshot that was taken during a commit and a checkpoint.
 pub(crate) fn check(
     oracle: &Oracle,
-    before: &Held,
-    after: &Held,
+    before: &Histories,
+    after: &Histories,
     snapshot: &impl Snapshot,
 ) -> Result<(), Violation> {
     let Err(newer) = is_of(oracle, after, snapshot) else { return Ok(()) };
@@ -19,7 +19,7 @@ pub(crate) fn check(
     })
 }
 
-fn is_of(oracle: &Oracle, held: &Held, snapshot: &impl Snapshot) -> Result<(), Violation> {
+fn is_of(oracle: &Oracle, held: &Histories, snapshot: &impl Snapshot) -> Result<(), Violation> {
     for at in ItemIndex::all() {
         let item = snapshot.item(at.key());
         let item = item.map_err(|error| Violation { invariant: MOMENT, what: error.to_string() })?;

@@ -5,7 +5,7 @@ use crate::token::Token;
 
 pub(crate) const BOUND: &str = "a token serves the item that it was issued for, and no other one";
 pub(crate) const EXACT: &str =
-    "a token covers what its read showed, and nothing that its reader did not know";
+    "a token covers what its read returned, and nothing that its reader did not know";
 
 /// Checks the token of a read that returned `live` to a reader that knows `known`.
 pub(crate) fn check(

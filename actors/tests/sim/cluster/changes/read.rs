@@ -1,17 +1,17 @@
 //! The replicas' states of the items that changed.
 
-use super::Changing;
+use super::OpenChangesRead;
 use crate::keyspace::ItemIndex;
-use crate::oracle::Held;
+use crate::oracle::Histories;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use troupe_actors::ids::{NodeId, SortKey};
 use troupe_actors::replication::range_poll::core::ItemsRead;
 use troupe_actors::replication::range_read::merge::{HashPage, MergedPage, ReplicaPage};
 
-impl Changing {
+impl OpenChangesRead {
     /// Records that these items were read at a replica with the histories `known`.
-    pub(super) fn knows(&mut self, known: &Held, keys: &[SortKey]) {
+    pub(super) fn knows(&mut self, known: &Histories, keys: &[SortKey]) {
         let keys: BTreeSet<&SortKey> = keys.iter().collect();
         let partition = self.partition;
         let read =

@@ -1,9 +1,9 @@
 //! Read repair for range polls.
 
-use super::Place;
+use super::ChangesStep;
+use crate::cluster::change_reports::ChangesAnswer;
 use crate::cluster::frame::{Ask, Then};
 use crate::cluster::shards::Origin;
-use crate::cluster::tellers::Told;
 use crate::cluster::world::Cluster;
 use crate::invariants::Violation;
 use crate::keyspace::{ItemIndex, PARTITIONS, shard_of};
@@ -17,12 +17,12 @@ impl Cluster {
     pub(super) fn changes_repair(
         &mut self,
         node: usize,
-        look: RequestNumber,
+        read_id: RequestNumber,
         step: u64,
         repairs: Vec<ReplicaRepair>,
     ) -> Result<(), Violation> {
         for (at, (replica, items)) in repairs.into_iter().enumerate() {
-            let Some(changing) = self.changing(node, look) else { return Ok(()) };
+            let Some(changing) = self.changing(node, read_id) else { return Ok(()) };
             let (partition, shard) = (PARTITIONS[changing.partition].clone(), shard_of(changing.partition));
             let index = |sort_key: &SortKey| {
                 ItemIndex::of(&ItemKey { partition: partition.hash, sort_key: sort_key.clone() })
@@ -34,7 +34,7 @@ impl Cluster {
             };
             let states =
                 States { clock: Context::empty(), items: items.into_iter().filter_map(state).collect() };
-            let (to, place) = (self.node_of(replica), Place { look, step, at });
+            let (to, place) = (self.node_of(replica), ChangesStep { read_id, step, at });
             if to == node && !self.is_holder(node, shard) {
                 self.changes_stored(node, place, false)?;
             } else if to == node {
@@ -50,9 +50,9 @@ impl Cluster {
     pub(in crate::cluster) fn changes_stored(
         &mut self,
         node: usize,
-        place: Place,
+        place: ChangesStep,
         durable: bool,
     ) -> Result<(), Violation> {
-        self.changes_come(node, place, durable.then_some(Told::Stored))
+        self.changes_come(node, place, durable.then_some(ChangesAnswer::Stored))
     }
 }

@@ -9,10 +9,10 @@ use troupe_actors::store::{Position, StoredItem};
 
 pub(crate) const EQUAL: &str = "replicas that were compared in calm are equal";
 pub(crate) const GAINED: &str = "a replica that was compared with all others in calm has everything";
-pub(crate) const RETIRED: &str = "in calm, one layout version is left";
+pub(crate) const RETIRED: &str = "at rest, one layout version is left";
 pub(crate) const GONE: &str = "a node that has handed over a shard holds nothing of it";
-pub(crate) const FORGOTTEN: &str = "in calm, old deletions that every replica knows of are forgotten";
-pub(crate) const SHORT: &str = "in calm, shard clocks know everything that was overwritten";
+pub(crate) const FORGOTTEN: &str = "at rest, old tombstones that every replica knows of are collected";
+pub(crate) const SHORT: &str = "at rest, shard clocks know everything that was overwritten";
 
 /// Checks that the replicas of an item hold the same values, and that their rows are stripped by their clocks.
 pub(crate) fn check(cluster: &Cluster, replicas: &[usize], at: ItemIndex) -> Result<(), Violation> {
@@ -42,7 +42,7 @@ pub(crate) fn check(cluster: &Cluster, replicas: &[usize], at: ItemIndex) -> Res
 }
 
 /// Checks that a tombstone has no row once the clocks of all replicas cover it.
-pub(crate) fn check_forgotten(cluster: &Cluster, replicas: &[usize], at: ItemIndex) -> Result<(), Violation> {
+pub(crate) fn check_collected(cluster: &Cluster, replicas: &[usize], at: ItemIndex) -> Result<(), Violation> {
     let (mut left, mut is_known) = (Vec::new(), true);
     for node in replicas {
         let Some(process) = &cluster.machines[*node].process else { continue };
@@ -51,7 +51,7 @@ pub(crate) fn check_forgotten(cluster: &Cluster, replicas: &[usize], at: ItemInd
         };
         let clock = process.shards[at.shard()].clock().advertised();
         // A clock that was set back makes a tombstone young again. It must be old before the last passes.
-        let then = cluster.machines[*node].wall(cluster.forgetting_us);
+        let then = cluster.machines[*node].wall(cluster.collection_us);
         let upto = Position(then.0.saturating_sub(2 * SHARD_LIMITS.tombstone_delay_ms));
         is_known &= may_collect(&item, changed, upto, &clock);
         // A merge that brought only another replica's clock leaves a row without a dot. That row has its own delay.

@@ -1,12 +1,12 @@
 use crate::cluster::world::Cluster;
 use crate::invariants::{Violation, polls, ranges};
 use crate::keyspace::ItemIndex;
-use crate::oracle::{Held, Writes};
+use crate::oracle::{Histories, Writes};
 
-pub(crate) const WAITS: &str = "in calm, a follower waits at some node for what comes next";
+pub(crate) const WAITS: &str = "at rest, a follower waits at some node for what comes next";
 
 /// The live writes of an item. All replicas are equal by now.
-fn held(cluster: &Cluster, at: ItemIndex) -> &Held {
+fn held(cluster: &Cluster, at: ItemIndex) -> &Histories {
     let replica = cluster.layout.readers(at.shard())[0];
     &cluster.machines[replica].disk.held
 }

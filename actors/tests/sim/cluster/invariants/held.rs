@@ -1,4 +1,4 @@
-use super::readable::shown;
+use super::readable::returned;
 use crate::disk::Disk;
 use crate::invariants::{Violation, counters, digests};
 use crate::keyspace::ItemIndex;
@@ -11,7 +11,7 @@ pub(crate) const EXACT: &str =
 /// Checks an item on a replica's disk.
 pub(crate) fn check(oracle: &Oracle, disk: &Disk, at: ItemIndex) -> Result<(), Violation> {
     let item = stored_item(disk, at.key()).unwrap_or_default();
-    let (live, expected) = (shown(oracle, at, &item)?, disk.held.of(at).live());
+    let (live, expected) = (returned(oracle, at, &item)?, disk.held.of(at).live());
     if live == expected {
         return Ok(());
     }

@@ -2,8 +2,8 @@ use crate::cluster::world::Cluster;
 use crate::invariants::Violation;
 use troupe_actors::membership::MemberState;
 
-pub(crate) const UP: &str = "in calm, every node shows every running one as up";
-pub(crate) const DOWN: &str = "a node that ended or hangs is shown as down by every running one";
+pub(crate) const UP: &str = "at rest, every node reports every running one as up";
+pub(crate) const DOWN: &str = "a node that ended or hangs is reported as down by every running one";
 
 /// Checks that running nodes report the running ones as up, and the others as down.
 pub(crate) fn check(cluster: &Cluster) -> Result<(), Violation> {
@@ -12,8 +12,8 @@ pub(crate) fn check(cluster: &Cluster) -> Result<(), Violation> {
             true => (UP, MemberState::Up),
             false => (DOWN, MemberState::Down),
         };
-        if shown(cluster, node).any(|(_, shown)| shown != state) {
-            let what = format!("node {node}: {:?}", shown(cluster, node).collect::<Vec<_>>());
+        if published(cluster, node).any(|(_, published)| published != state) {
+            let what = format!("node {node}: {:?}", published(cluster, node).collect::<Vec<_>>());
             return Err(Violation { invariant, what });
         }
     }
@@ -21,7 +21,7 @@ pub(crate) fn check(cluster: &Cluster) -> Result<(), Violation> {
 }
 
 /// The state that each other running node reports for this one.
-fn shown(cluster: &Cluster, node: usize) -> impl Iterator<Item = (usize, MemberState)> {
+fn published(cluster: &Cluster, node: usize) -> impl Iterator<Item = (usize, MemberState)> {
     let id = cluster.machines[node].id;
     let others =
         (0..cluster.machines.len()).filter(move |other| *other != node && cluster.is_running(*other));

@@ -9,20 +9,20 @@ use troupe_actors::shard::{Moment, ReplicaStatus, ShardCore, View};
 use troupe_actors::store::{Store, StoreError, StoreSnapshot};
 
 /// The store and the shard cores of one node.
-pub(crate) struct Seen<'n> {
+pub(crate) struct LocalShards<'n> {
     pub(crate) store: &'n DiskStore,
     pub(crate) shards: &'n [ShardCore],
     /// For each shard, whether the node's data loss check lets it vote.
     pub(crate) votes: &'n [bool],
 }
 
-impl Seen<'_> {
+impl LocalShards<'_> {
     fn core(&self, shard: ShardIndex) -> &ShardCore {
         &self.shards[number_of(shard)]
     }
 }
 
-impl StoredShards for Seen<'_> {
+impl StoredShards for LocalShards<'_> {
     fn store(&self, _: ShardIndex) -> &dyn Store {
         self.store
     }

@@ -2,7 +2,7 @@
 
 use super::world::Cluster;
 use crate::keyspace::{PARTITIONS, shard_of};
-use crate::oracle::Held;
+use crate::oracle::Histories;
 use std::borrow::Cow;
 use troupe_actors::causality::SeenMarker;
 use troupe_actors::ids::ActorId;
@@ -16,7 +16,7 @@ use troupe_actors::store::range::KeyRange;
 
 /// A range poll's request to a replica.
 #[derive(Clone)]
-pub(crate) enum Question {
+pub(crate) enum ChangesRequest {
     /// What changed since a marker.
     Since { partition: usize, range: KeyRange, marker: SeenMarker },
     /// Which rows changed since these pairs of a marker; without pairs, all of them.
@@ -27,39 +27,39 @@ pub(crate) enum Question {
 
 /// The replica's answer.
 #[derive(Clone)]
-pub(crate) enum Told {
+pub(crate) enum ChangesAnswer {
     ReplicaChanges(ReplicaChanges),
     Keys(ChangedKeys),
     /// A page, with the oracle's histories of the replica.
-    Page(Box<ReplicaPage<'static>>, Box<Held>),
+    Page(Box<ReplicaPage<'static>>, Box<Histories>),
     /// The replica has collected tombstones since the marker.
     Expired,
     /// The replica has stored a repair.
     Stored,
 }
 
-impl Told {
+impl ChangesAnswer {
     pub(super) fn teller(self) -> Option<ReplicaChanges> {
-        if let Told::ReplicaChanges(teller) = self { Some(teller) } else { None }
+        if let ChangesAnswer::ReplicaChanges(teller) = self { Some(teller) } else { None }
     }
 
     pub(super) fn keys(self) -> Option<ChangedKeys> {
-        if let Told::Keys(keys) = self { Some(keys) } else { None }
+        if let ChangesAnswer::Keys(keys) = self { Some(keys) } else { None }
     }
 
-    pub(super) fn page(self) -> Option<(ReplicaPage<'static>, Box<Held>)> {
-        if let Told::Page(page, known) = self { Some((*page, known)) } else { None }
+    pub(super) fn page(self) -> Option<(ReplicaPage<'static>, Box<Histories>)> {
+        if let ChangesAnswer::Page(page, known) = self { Some((*page, known)) } else { None }
     }
 }
 
 impl Cluster {
     /// Answers a request. `None` if the replica may not vote.
-    pub(super) fn tells(&self, node: usize, question: &Question) -> Option<Told> {
+    pub(super) fn report_changes(&self, node: usize, question: &ChangesRequest) -> Option<ChangesAnswer> {
         let machine = &self.machines[node];
         let process = machine.process.as_ref()?;
-        let (Question::Since { partition, .. }
-        | Question::Changed { partition, .. }
-        | Question::Page { partition, .. }) = question;
+        let (ChangesRequest::Since { partition, .. }
+        | ChangesRequest::Changed { partition, .. }
+        | ChangesRequest::Page { partition, .. }) = question;
         let (core, hash) = (&process.shards[shard_of(*partition)], PARTITIONS[*partition].hash);
         if !self.may_vote(node, shard_of(*partition)) {
             return None;
@@ -73,13 +73,13 @@ impl Cluster {
             Some(SourcePage { items, upto: page.upto.map(|key| Cow::Owned(key.into_owned())) })
         };
         Some(match question {
-            Question::Since { range, marker, .. } => {
+            ChangesRequest::Since { range, marker, .. } => {
                 let changes = core.changes(self.wall(node), hash, range, marker);
-                changes.map_or(Told::Expired, |changes| {
-                    Told::ReplicaChanges(ReplicaChanges::of(machine.id, changes))
+                changes.map_or(ChangesAnswer::Expired, |changes| {
+                    ChangesAnswer::ReplicaChanges(ReplicaChanges::of(machine.id, changes))
                 })
             }
-            Question::Changed { selection, since, .. } => {
+            ChangesRequest::Changed { selection, since, .. } => {
                 let range = match selection {
                     Selection::Range(range) => range.clone(),
                     Selection::Keys(_) => KeyRange::all(),
@@ -91,11 +91,11 @@ impl Cluster {
                 };
                 let page = page(selection, unseen)?;
                 let keys = page.items.into_iter().map(|(key, _)| key.into_owned()).collect();
-                Told::Keys(ChangedKeys { keys, upto: page.upto.map(Cow::into_owned) })
+                ChangesAnswer::Keys(ChangedKeys { keys, upto: page.upto.map(Cow::into_owned) })
             }
-            Question::Page { selection, .. } => {
+            ChangesRequest::Page { selection, .. } => {
                 let page = ReplicaPage { clock: core.clock().advertised(), page: page(selection, None)? };
-                Told::Page(Box::new(page), Box::new(machine.disk.held))
+                ChangesAnswer::Page(Box::new(page), Box::new(machine.disk.held))
             }
         })
     }

@@ -8,7 +8,7 @@ pub(crate) const STEPS_LEFT_OUT: usize = 2;
 
 /// One step.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Happening {
+pub(crate) enum Step {
     /// A client writes at a node, with the token of a read of these replicas or without one.
     Write { at: usize, read_at: Option<(usize, usize)>, deletes: bool },
     /// A node commits its oldest batch.
@@ -57,30 +57,30 @@ impl Bounds {
 }
 
 /// Everything that can happen in this state.
-pub(crate) fn happenings(cluster: &Cluster, bounds: Bounds) -> Vec<Happening> {
+pub(crate) fn possible_steps(cluster: &Cluster, bounds: Bounds) -> Vec<Step> {
     let spent = cluster.spent();
     let mut next = Vec::new();
     let nodes = || 0..cluster.copies();
     for at in nodes().filter(|at| cluster.has_pending(*at)) {
-        next.push(Happening::Commit { at });
+        next.push(Step::Commit { at });
     }
     for message in cluster.messages_that_may_arrive() {
-        next.push(Happening::Arrive { message });
+        next.push(Step::Arrive { message });
     }
     for half in 0..cluster.half_count() {
-        next.push(Happening::RoundArrives { half });
+        next.push(Step::RoundArrives { half });
     }
     if spent.writes < bounds.writes {
         // The nodes are symmetric, so the first write is at node 0.
         let at_most = if spent.writes == 0 { 1 } else { cluster.copies() };
         for at in 0..at_most {
             let quorums = cluster.read_quorums().into_iter();
-            let tokens = quorums.filter(|pair| cluster.shows_something(*pair)).map(Some);
+            let tokens = quorums.filter(|pair| cluster.returns_something(*pair)).map(Some);
             let needs_token = bounds.is_ordered && spent.writes > 0;
             for read_at in tokens.chain((!needs_token).then_some(None)) {
-                next.push(Happening::Write { at, read_at, deletes: false });
+                next.push(Step::Write { at, read_at, deletes: false });
                 if spent.deletions < bounds.deletions && read_at.is_some() {
-                    next.push(Happening::Write { at, read_at, deletes: true });
+                    next.push(Step::Write { at, read_at, deletes: true });
                 }
             }
         }
@@ -90,26 +90,26 @@ pub(crate) fn happenings(cluster: &Cluster, bounds: Bounds) -> Vec<Happening> {
         return next;
     }
     if spent.rounds < bounds.rounds {
-        next.extend(cluster.pairs().into_iter().map(|(a, b)| Happening::RoundBegins { a, b }));
+        next.extend(cluster.pairs().into_iter().map(|(a, b)| Step::RoundBegins { a, b }));
     }
     if spent.reads < bounds.reads {
-        next.extend(nodes().filter(|at| cluster.votes(*at)).map(|at| Happening::ReadBegins { at }));
+        next.extend(nodes().filter(|at| cluster.votes(*at)).map(|at| Step::ReadBegins { at }));
     }
     if spent.crashes < bounds.crashes {
-        next.extend(nodes().map(|at| Happening::Crash { at }));
+        next.extend(nodes().map(|at| Step::Crash { at }));
     }
     let all_vote = nodes().all(|at| cluster.votes(at));
     if spent.wipes < bounds.wipes && all_vote {
         // While only node 0 has written, the other nodes are symmetric.
         let at_most = if bounds.writes == 1 { 2 } else { cluster.copies() };
-        next.extend((0..at_most).map(|at| Happening::Wipe { at }));
+        next.extend((0..at_most).map(|at| Step::Wipe { at }));
     }
     for at in nodes() {
         if spent.images < bounds.images {
-            next.push(Happening::Image { at });
+            next.push(Step::Image { at });
         }
         if cluster.has_image(at) && all_vote {
-            next.push(Happening::Restore { at });
+            next.push(Step::Restore { at });
         }
     }
     next

@@ -6,7 +6,7 @@ use super::machine::Inside;
 use super::world::Cluster;
 use crate::invariants::Violation;
 use crate::keyspace::SHARDS;
-use crate::oracle::Held;
+use crate::oracle::Histories;
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_actors::ids::NodeId;
 use troupe_actors::incarnation::{DataState, Effect, Event, IncarnationCore, IncarnationRecord};
@@ -16,7 +16,7 @@ use troupe_actors::store::{ShardState, Snapshot};
 use troupe_actors::transport::Environment;
 
 /// Data loss detection of one process.
-pub(crate) struct Memory {
+pub(crate) struct DataLossCheck {
     core: IncarnationCore,
     /// The other replicas of each shard, as the core last received them.
     replicas: BTreeMap<usize, BTreeSet<NodeId>>,
@@ -27,13 +27,13 @@ pub(crate) struct Memory {
 }
 
 /// A delayed step of data loss detection.
-pub(crate) enum Later {
+pub(crate) enum DataLossStep {
     /// The file is replaced.
     Written(Box<IncarnationRecord>),
     /// The core is notified that the file is durable.
     Saved,
     /// The shards void what another node acknowledged.
-    Reborn(usize),
+    NewIncarnation(usize),
     /// The shards are notified that the node lost data.
     Lost,
     /// The shards stop waiting for comparisons.
@@ -42,25 +42,25 @@ pub(crate) enum Later {
 
 /// The contents of a node's disk before it lost data. Kept until the node has recovered.
 pub(super) struct Loss {
-    pub(super) held: Held,
+    pub(super) held: Histories,
     /// The nodes whose shards have voided what the lost disk acknowledged.
     pub(super) known_at: BTreeSet<usize>,
 }
 
-impl Memory {
+impl DataLossCheck {
     /// Loads the file. Its new contents are durable before the node commits anything.
     pub(super) fn open(
         file: &mut Option<IncarnationRecord>,
         store: Environment,
         boot: u64,
         fresh_id: u64,
-    ) -> Memory {
+    ) -> DataLossCheck {
         let core = IncarnationCore::new(file.take(), vec![store], boot, fresh_id);
         *file = Some(core.state().clone());
-        Memory { core, replicas: BTreeMap::new(), stores: vec![store], is_comparing: false }
+        DataLossCheck { core, replicas: BTreeMap::new(), stores: vec![store], is_comparing: false }
     }
 
-    pub(super) fn standing(&self) -> DataState {
+    pub(super) fn data_state(&self) -> DataState {
         self.core.data_state()
     }
 
@@ -74,14 +74,14 @@ impl Cluster {
     /// Whether a node's replica of a shard counts towards a quorum.
     pub(super) fn may_vote(&self, node: usize, shard: usize) -> bool {
         let process = self.machines[node].process.as_ref();
-        self.is_let_vote(node, shard)
+        self.is_allowed_to_vote(node, shard)
             && process.is_some_and(|process| process.shards[shard].status().may_vote())
     }
 
     /// Whether data loss detection lets a shard vote. A sole replica always may, because no peer could detect a loss.
-    fn is_let_vote(&self, node: usize, shard: usize) -> bool {
+    fn is_allowed_to_vote(&self, node: usize, shard: usize) -> bool {
         let process = self.machines[node].process.as_ref();
-        process.is_some_and(|process| process.memory.standing().may_vote())
+        process.is_some_and(|process| process.data_loss.data_state().may_vote())
             || self.is_sole_replica(node, shard)
     }
 
@@ -92,7 +92,7 @@ impl Cluster {
 
     /// For each shard, whether data loss detection lets it vote.
     pub(super) fn votes(&self, node: usize) -> Vec<bool> {
-        (0..SHARDS.len()).map(|shard| self.is_let_vote(node, shard)).collect()
+        (0..SHARDS.len()).map(|shard| self.is_allowed_to_vote(node, shard)).collect()
     }
 
     /// The shards that a node holds, each with its other replicas.
@@ -104,29 +104,34 @@ impl Cluster {
     }
 
     /// Runs the actor's tick, except for its check of the links.
-    pub(super) fn memory_ticks(&mut self, node: usize) -> Result<(), Violation> {
+    pub(super) fn data_loss_ticks(&mut self, node: usize) -> Result<(), Violation> {
         let replicas = self.other_replicas(node);
         let environment = self.machines[node].disk.environment();
         let Some(process) = &mut self.machines[node].process else { return Ok(()) };
-        let memory = &mut process.memory;
-        memory.stores = vec![environment];
+        let data_loss = &mut process.data_loss;
+        data_loss.stores = vec![environment];
         let is_complete =
-            memory.is_comparing && !process.shards.iter().any(|shard| shard.status().is_recovering());
-        memory.is_comparing &= !is_complete;
-        if memory.replicas != replicas {
-            memory.replicas.clone_from(&replicas);
-            self.memory_steps(node, Event::Replicas(replicas.into_values().collect()))?;
+            data_loss.is_comparing && !process.shards.iter().any(|shard| shard.status().is_recovering());
+        data_loss.is_comparing &= !is_complete;
+        if data_loss.replicas != replicas {
+            data_loss.replicas.clone_from(&replicas);
+            self.data_loss_steps(node, Event::Replicas(replicas.into_values().collect()))?;
         }
         if is_complete {
-            self.memory_steps(node, Event::Recovered)?;
+            self.data_loss_steps(node, Event::Recovered)?;
         }
-        self.memory_steps(node, Event::Tick)?;
-        self.forgives(node);
+        self.data_loss_steps(node, Event::Tick)?;
+        self.end_loss_if_recovered(node);
         Ok(())
     }
 
     /// Handles another node's membership or incarnation message.
-    pub(super) fn told_of_members(&mut self, node: usize, from: usize, body: &[u8]) -> Result<(), Violation> {
+    pub(super) fn membership_receives(
+        &mut self,
+        node: usize,
+        from: usize,
+        body: &[u8],
+    ) -> Result<(), Violation> {
         let message = membership::Message::decode(body).map_err(|error| Violation {
             invariant: "what members send can be read",
             what: error.to_string(),
@@ -134,16 +139,16 @@ impl Cluster {
         let from = self.node_id(from);
         match message {
             membership::Message::Incarnation(message) => {
-                self.memory_steps(node, Event::Received { from, message })
+                self.data_loss_steps(node, Event::Received { from, message })
             }
             membership::Message::Gossip { .. } | membership::Message::About(_) => Ok(()),
         }
     }
 
     /// Feeds an event to the core and runs the effects.
-    pub(super) fn memory_steps(&mut self, node: usize, event: Event) -> Result<(), Violation> {
+    pub(super) fn data_loss_steps(&mut self, node: usize, event: Event) -> Result<(), Violation> {
         let Some(process) = &mut self.machines[node].process else { return Ok(()) };
-        for effect in process.memory.core.step(&process.memory.stores, event) {
+        for effect in process.data_loss.core.step(&process.data_loss.stores, event) {
             match effect {
                 Effect::Send { to, message } => {
                     let (to, body) = (self.node_of(to), membership::Message::Incarnation(message).encode());
@@ -151,43 +156,46 @@ impl Cluster {
                 }
                 Effect::Save(state) => {
                     let delay_us = self.random.between(50, 20_000);
-                    self.inside(node, delay_us, Inside::Remembers(Later::Written(Box::new(state))));
+                    self.inside(node, delay_us, Inside::DataLoss(DataLossStep::Written(Box::new(state))));
                 }
                 Effect::VoidAcks(peer) => {
                     let (peer, delay_us) = (self.node_of(peer), self.hop_us());
-                    self.inside(node, delay_us, Inside::Remembers(Later::Reborn(peer)));
+                    self.inside(node, delay_us, Inside::DataLoss(DataLossStep::NewIncarnation(peer)));
                 }
                 Effect::Recover => {
                     let delay_us = self.hop_us();
-                    self.inside(node, delay_us, Inside::Remembers(Later::Lost));
+                    self.inside(node, delay_us, Inside::DataLoss(DataLossStep::Lost));
                 }
                 Effect::AcceptLoss => {
                     let delay_us = self.hop_us();
-                    self.inside(node, delay_us, Inside::Remembers(Later::StopWaiting));
+                    self.inside(node, delay_us, Inside::DataLoss(DataLossStep::StopWaiting));
                 }
-                Effect::Publish(standing) => {
-                    let number = match standing {
+                Effect::Publish(data_state) => {
+                    let number = match data_state {
                         DataState::Verifying => 0,
                         DataState::Lost(_) => 1,
                         DataState::Intact => 2,
                     };
-                    self.note("node {} {?asks|has lost something|is whole}", &[node as u64, number]);
+                    self.note(
+                        "node {} {?is checking for data loss|has lost data|has all its data}",
+                        &[node as u64, number],
+                    );
                 }
             }
         }
         Ok(())
     }
 
-    pub(super) fn remembers(&mut self, node: usize, later: Later) -> Result<(), Violation> {
+    pub(super) fn remembers(&mut self, node: usize, later: DataLossStep) -> Result<(), Violation> {
         match later {
-            Later::Written(state) => {
-                self.machines[node].disk.memory = Some(*state);
+            DataLossStep::Written(state) => {
+                self.machines[node].disk.incarnation_file = Some(*state);
                 let delay_us = self.hop_us();
-                self.inside(node, delay_us, Inside::Remembers(Later::Saved));
+                self.inside(node, delay_us, Inside::DataLoss(DataLossStep::Saved));
                 Ok(())
             }
-            Later::Saved => self.memory_steps(node, Event::Saved),
-            Later::Reborn(other) => {
+            DataLossStep::Saved => self.data_loss_steps(node, Event::Saved),
+            DataLossStep::NewIncarnation(other) => {
                 let peer = self.node_id(other);
                 for shard in 0..SHARDS.len() {
                     if self.is_holder(node, shard) && self.layout_of(node).is_holder(peer, SHARDS[shard]) {
@@ -197,9 +205,9 @@ impl Cluster {
                 if let Some(loss) = &mut self.machines[other].loss {
                     loss.known_at.insert(node);
                 }
-                self.memory_steps(node, Event::AcksVoided(peer))
+                self.data_loss_steps(node, Event::AcksVoided(peer))
             }
-            Later::StopWaiting => (0..SHARDS.len()).try_for_each(|shard| {
+            DataLossStep::StopWaiting => (0..SHARDS.len()).try_for_each(|shard| {
                 let process = self.machines[node].process.as_ref();
                 if process.is_some_and(|process| process.shards[shard].status().is_recovering()) {
                     let accepted = shard::Event::Transition(shard::Transition::LossAccepted);
@@ -207,7 +215,7 @@ impl Cluster {
                 }
                 self.stores_row(node, shard)
             }),
-            Later::Lost => {
+            DataLossStep::Lost => {
                 for shard in 0..SHARDS.len() {
                     if self.is_holder(node, shard) && !self.is_sole_replica(node, shard) {
                         let lost = shard::Event::Transition(shard::Transition::DataLost);
@@ -216,7 +224,7 @@ impl Cluster {
                     }
                 }
                 if let Some(process) = &mut self.machines[node].process {
-                    process.memory.is_comparing = true;
+                    process.data_loss.is_comparing = true;
                 }
                 Ok(())
             }
@@ -228,20 +236,20 @@ impl Cluster {
     pub(super) fn operators_trust(&mut self) -> Result<(), Violation> {
         for node in 0..self.machines.len() {
             let process = self.machines[node].process.as_ref();
-            let asks = process.is_some_and(|process| process.memory.standing() == DataState::Verifying);
+            let asks = process.is_some_and(|process| process.data_loss.data_state() == DataState::Verifying);
             if asks && self.machines[node].loss.is_none() && !self.other_replicas(node).is_empty() {
                 self.note("an operator trusts the disk of node {}", &[node as u64]);
-                self.memory_steps(node, Event::LossAccepted)?;
+                self.data_loss_steps(node, Event::LossAccepted)?;
             }
         }
         Ok(())
     }
 
     /// Ends a node's loss once it votes again. After that any node may lose its disk.
-    fn forgives(&mut self, node: usize) {
+    fn end_loss_if_recovered(&mut self, node: usize) {
         let is_held = |shard: &usize| self.layout.replicas(*shard).contains(&node);
         let process = self.machines[node].process.as_ref();
-        let is_whole = process.is_some_and(|process| process.memory.standing() == DataState::Intact);
+        let is_whole = process.is_some_and(|process| process.data_loss.data_state() == DataState::Intact);
         let is_forgiven = |shard| self.may_vote(node, shard) && self.is_stored_as_live(node, shard);
         if is_whole && (0..SHARDS.len()).filter(is_held).all(is_forgiven) {
             self.machines[node].loss = None;
@@ -264,15 +272,15 @@ impl Cluster {
         store: Environment,
         file: Option<&IncarnationRecord>,
     ) -> bool {
-        let life = file.map(|file| file.incarnation).unwrap_or_default();
+        let incarnation = file.map(|file| file.incarnation).unwrap_or_default();
         let remembers = |peer: &&NodeId| {
-            let file = self.machines[self.node_of(**peer)].disk.memory.as_ref();
+            let file = self.machines[self.node_of(**peer)].disk.incarnation_file.as_ref();
             file.and_then(|file| file.heard.get(&self.node_id(node))).is_some_and(|heard| {
                 let is_later = |had: &Environment| had.id != store.id || had.sequence > store.sequence;
-                if heard.incarnation == life {
+                if heard.incarnation == incarnation {
                     heard.stores.iter().any(is_later)
                 } else {
-                    heard.incarnation.number >= life.number
+                    heard.incarnation.number >= incarnation.number
                 }
             })
         };

@@ -3,11 +3,11 @@
 use super::lane::Change;
 use super::shards::Origin;
 use super::world::Cluster;
-use crate::forgetting::sweep;
 use crate::invariants::Violation;
 use crate::keyspace::{ItemIndex, SHARDS};
+use crate::local_shards::LocalShards;
 use crate::node::stored_row;
-use crate::seen::Seen;
+use crate::tombstones::sweep;
 use troupe_actors::antientropy::{Event, ShardTask, rows_of};
 use troupe_actors::ids::{ItemKey, Partition, SortKey};
 use troupe_actors::shard::{self, Removal};
@@ -18,7 +18,7 @@ impl Cluster {
     pub(super) fn removes(&mut self, node: usize, shard: usize) -> Result<(), Violation> {
         let machine = &self.machines[node];
         let Some(process) = &machine.process else { return Ok(()) };
-        let seen = Seen { store: &machine.disk.store, shards: &process.shards, votes: &[] };
+        let seen = LocalShards { store: &machine.disk.store, shards: &process.shards, votes: &[] };
         let rows = rows_of(&seen, SHARDS[shard]).map_err(|error| Violation {
             invariant: "a store in memory can be read",
             what: error.to_string(),
@@ -46,7 +46,7 @@ impl Cluster {
         let Some(process) = &mut machine.process else { return Ok(()) };
         let mut read = |key: &ItemKey| Ok(stored_row(&machine.disk, key));
         let staged = process.shards[shard].stage_removal(now, why, rows, &mut read);
-        let origin = if why == Removal::Dropped { Origin::Removal } else { Origin::Forgetting };
+        let origin = if why == Removal::Dropped { Origin::Removal } else { Origin::Collection };
         let request = self.request_to_shard(node, shard, origin);
         match staged {
             Ok(staged) => self.shard_steps(node, shard, shard::Event::Submit { request, staged }, Vec::new()),
@@ -58,12 +58,12 @@ impl Cluster {
     pub(super) fn removed_by(&self, node: usize, shard: usize, keys: &[ItemKey]) -> Vec<Change> {
         let process = self.machines[node].process.as_ref();
         let held = process.map_or(ShardTask::NotHeld, |process| process.entropy.core.task(SHARDS[shard]));
-        let change = if held == ShardTask::Remove { Change::Dropped } else { Change::Forgotten };
+        let change = if held == ShardTask::Remove { Change::Dropped } else { Change::Collected };
         keys.iter().filter_map(ItemIndex::of).map(change).collect()
     }
 
     /// Runs a tombstone collection pass over a node's shards.
-    pub(super) fn forgets_deletions(&mut self, node: usize) -> Result<(), Violation> {
+    pub(super) fn collect_tombstones(&mut self, node: usize) -> Result<(), Violation> {
         let now = self.wall(node);
         for shard in 0..SHARDS.len() {
             let machine = &self.machines[node];
@@ -71,7 +71,7 @@ impl Cluster {
             let (rows, next) = sweep(&machine.disk.store, &process.shards, shard, now)?;
             if !rows.is_empty() {
                 self.note(
-                    "node {}, shard {}: forgets {} deletions",
+                    "node {}, shard {}: collects {} tombstones",
                     &[node as u64, shard as u64, rows.len() as u64],
                 );
                 self.removes_rows(node, shard, Removal::Collected, &rows)?;

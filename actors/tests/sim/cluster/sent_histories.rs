@@ -3,7 +3,7 @@
 
 use crate::invariants::Violation;
 use crate::keyspace::ItemIndex;
-use crate::oracle::{Held, Oracle, Writes};
+use crate::oracle::{Histories, Oracle, Writes};
 use std::collections::VecDeque;
 use troupe_actors::causality::Dot;
 use troupe_actors::shard::States;
@@ -13,10 +13,10 @@ const MOMENTS_MAX: usize = 256;
 
 /// A node's histories at the last moments at which it may have built a message, newest last.
 #[derive(Default)]
-pub(super) struct Moments(VecDeque<Box<Held>>);
+pub(super) struct Moments(VecDeque<Box<Histories>>);
 
 impl Moments {
-    pub(super) fn add(&mut self, held: &Held) {
+    pub(super) fn add(&mut self, held: &Histories) {
         if self.0.back().is_none_or(|newest| **newest != *held) {
             self.0.push_back(Box::new(*held));
             let surplus = self.0.len().saturating_sub(MOMENTS_MAX);
@@ -25,8 +25,8 @@ impl Moments {
     }
 
     /// The histories when these states were read: they have the same values, and the states claim to know no less.
-    pub(super) fn of(&self, oracle: &Oracle, states: &States) -> Result<Box<Held>, Violation> {
-        let is_it = |held: &Held| {
+    pub(super) fn of(&self, oracle: &Oracle, states: &States) -> Result<Box<Histories>, Violation> {
+        let is_it = |held: &Histories| {
             states.items.iter().all(|state| {
                 let Some(at) = ItemIndex::of(&state.key()) else { return true };
                 let mut item = state.item().into_owned();

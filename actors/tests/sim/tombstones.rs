@@ -4,8 +4,8 @@ use crate::disk::DiskStore;
 use crate::invariants::Violation;
 use crate::keyspace::SHARDS;
 use crate::limits::SHARD_LIMITS;
+use crate::local_shards::LocalShards;
 use crate::node::stored_row;
-use crate::seen::Seen;
 use crate::world::World;
 use troupe_actors::antientropy::tombstones::Sweep;
 use troupe_actors::clock::WallMs;
@@ -23,7 +23,7 @@ pub(crate) fn sweep(
     let broken =
         |error: StoreError| Violation { invariant: "a store in memory can be read", what: error.to_string() };
     let upto = Position(now.0.saturating_sub(SHARD_LIMITS.tombstone_delay_ms));
-    let seen = Seen { store, shards, votes: &[] };
+    let seen = LocalShards { store, shards, votes: &[] };
     let mut sweep = Sweep::new(&seen, SHARDS[shard], upto).map_err(broken)?;
     let (mut rows, mut next) = (Vec::new(), Position(0));
     loop {
@@ -37,7 +37,7 @@ pub(crate) fn sweep(
 }
 
 impl World {
-    pub(crate) fn forget_deletions(&mut self) -> Result<(), Violation> {
+    pub(crate) fn collect_tombstones(&mut self) -> Result<(), Violation> {
         let now = self.wall();
         for shard in 0..SHARDS.len() {
             let Some(node) = &mut self.node else { return Ok(()) };
@@ -50,12 +50,12 @@ impl World {
                 let Ok(staged) = staged else { continue };
                 node.requests_to_shards += 1;
                 let request = RequestId(node.requests_to_shards);
-                node.forgetting.insert((shard, request));
-                self.note("shard {} forgets {} deletions", &[shard as u64, rows.len() as u64]);
+                node.collecting.insert((shard, request));
+                self.note("shard {} collects {} tombstones", &[shard as u64, rows.len() as u64]);
                 self.shard_steps(shard, Event::Submit { request, staged }, &[])?;
             }
             if next > Position(0) {
-                self.note("shard {} is going to forget what changed up to {}", &[shard as u64, next.0]);
+                self.note("shard {} marks tombstones for collection up to {}", &[shard as u64, next.0]);
                 self.shard_steps(shard, Event::AllowCollection { upto: next, is_sole_replica: true }, &[])?;
                 self.shard_steps(shard, Event::StoreRow, &[])?;
             }

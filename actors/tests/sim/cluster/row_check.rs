@@ -10,17 +10,17 @@ use troupe_actors::coverage::{self, Situation};
 use troupe_actors::shard::{Effect, Event, verify_rows};
 use troupe_actors::store::Write;
 
-const LOOKED_THROUGH: &str = "a shard that lacks rows is looked through, and says so";
+const ROWS_VERIFIED: &str = "a shard that lacks rows fails its row check, and stores that";
 
 impl Cluster {
     /// Verifies the rows of every shard that has other replicas against the stored partition totals.
-    pub(super) fn looks_through(&mut self, node: usize) -> Result<(), Violation> {
+    pub(super) fn run_row_check(&mut self, node: usize) -> Result<(), Violation> {
         let shared: Vec<usize> =
             (0..SHARDS.len()).filter(|shard| !self.is_sole_replica(node, *shard)).collect();
         for shard in shared {
             let found = verify_rows(&*self.machines[node].disk.store, SHARDS[shard]);
             let recounts =
-                found.map_err(|error| Violation { invariant: LOOKED_THROUGH, what: error.to_string() })?;
+                found.map_err(|error| Violation { invariant: ROWS_VERIFIED, what: error.to_string() })?;
             if !recounts.is_empty() {
                 coverage::reach(Situation::RowCheckFindsMissingRows);
                 self.lacks(node, shard, recounts)?;
@@ -34,7 +34,7 @@ impl Cluster {
         self.note("node {}, shard {} lacks rows", &[node as u64, shard as u64]);
         // On a full disk the node would retry with the next request.
         self.free_disks();
-        let request = self.request_to_shard(node, shard, Origin::Look);
+        let request = self.request_to_shard(node, shard, Origin::RowCheck);
         let Some(process) = &mut self.machines[node].process else { return Ok(()) };
         for effect in process.shards[shard].step(Event::RowsMissing { request, recounts }) {
             let Effect::Persist { batch, writes, .. } = effect else { continue };
@@ -45,11 +45,11 @@ impl Cluster {
                     let unpromised = held.of(at).live().without(&self.promises.of(at));
                     self.oracle.torn.extend(&unpromised);
                 }
-                held.never_heard_of(at, &forgotten);
+                held.remove_from_history(at, &forgotten);
             }
             let writes: Vec<&Write> = writes.iter().collect();
             let stored = self.machines[node].disk.commit(held, &[], &writes);
-            stored.map_err(|error| Violation { invariant: LOOKED_THROUGH, what: error.to_string() })?;
+            stored.map_err(|error| Violation { invariant: ROWS_VERIFIED, what: error.to_string() })?;
             self.shard_steps(node, shard, Event::Persisted { batch, outcome: Ok(()) }, Vec::new())?;
         }
         Ok(())

@@ -1,6 +1,6 @@
 //! Delivers anti-entropy's messages to a shard, and updates the oracle.
 
-use super::Told;
+use super::ShardInput;
 use crate::cluster::invariants::{context, held};
 use crate::cluster::shards::Origin;
 use crate::cluster::world::Cluster;
@@ -11,17 +11,17 @@ use troupe_actors::shard::{self, Removal, Transition};
 
 impl Cluster {
     /// Delivers one message from anti-entropy to a shard.
-    pub(in crate::cluster) fn shard_is_told(
+    pub(in crate::cluster) fn shard_receives(
         &mut self,
         node: usize,
         shard: usize,
-        told: Told,
+        input: ShardInput,
     ) -> Result<(), Violation> {
-        match told {
-            Told::Merge { merge, states, known } => {
+        match input {
+            ShardInput::Merge { merge, states, known } => {
                 return self.merge(node, shard, Origin::Entropy(merge), &states, known);
             }
-            Told::RoundStored { end, known } => {
+            ShardInput::RoundStored { end, known } => {
                 let process = self.machines[node].process.as_ref();
                 // A round with a copy that is being removed, or was removed, does not count for the next copy.
                 let counts = process.is_some_and(|process| {
@@ -33,7 +33,7 @@ impl Cluster {
                 // For equal items, the clock will now cover the writes that the other replica knows to be overwritten.
                 for at in items() {
                     self.machines[node].disk.held.join(at, known.of(at));
-                    self.takes_as_shown(node, at)?;
+                    self.accept_disk_state(node, at)?;
                     held::check(&self.oracle, &self.machines[node].disk, at)?;
                 }
                 self.note("node {}, shard {}: what a round brought is stored", &[node as u64, shard as u64]);
@@ -43,13 +43,13 @@ impl Cluster {
                 for at in items() {
                     let learned = self.machines[node].disk.held.of(at).known.without(&before.of(at).known);
                     let unclaimed = context::unclaimed(self, node, at, learned);
-                    self.machines[node].disk.held.never_heard_of(at, &unclaimed);
+                    self.machines[node].disk.held.remove_from_history(at, &unclaimed);
                 }
             }
-            Told::Transition(transition) => {
+            ShardInput::Transition(transition) => {
                 self.shard_steps(node, shard, shard::Event::Transition(transition), Vec::new())?;
             }
-            Told::Remove => {
+            ShardInput::Remove => {
                 let dropping = shard::Event::Transition(Transition::Dropped);
                 self.note("node {} removes shard {}", &[node as u64, shard as u64]);
                 self.shard_steps(node, shard, dropping, Vec::new())?;
