@@ -9,7 +9,7 @@
 //! "opening" →  u64 BE                        how often it was opened since it has a journal
 //! "applied" →  u64 BE opening ‖ u64 BE sequence ‖ u64 BE written
 //!                                            the last record that the tree holds whole; it holds rows up to `written`
-//! "sums"                                     see [`row_sums`](crate::store::integrity::metadata_sums)
+//! "sums"                                     see [`metadata_sums`](crate::store::integrity::metadata_sums)
 //! ```
 
 pub(crate) const NAME: &str = "environment";
