@@ -151,7 +151,7 @@ impl ShardCore {
         let dots = Dots::open(shard, meta.as_ref(), epoch, limits, seed);
         let (stored, state, collected_upto) = meta
             .map_or((Context::empty(), ShardState::Live, Position(0)), |meta| {
-                (meta.clock, meta.state, meta.forgotten)
+                (meta.clock, meta.state, meta.collected_upto)
             });
         let clock = ShardClock::open(stored, dots.actor(), dots.committed_before(), dots.actors());
         let recent = RecentChanges::new(dots.newest(), dots.previous(), limits.recent_changes_max);

@@ -136,12 +136,17 @@ impl Dots {
     }
 
     /// The shard's row, to be stored together with the dots minted so far.
-    pub(super) fn for_row(&mut self, clock: Context, state: ShardState, forgotten: Position) -> ShardMeta {
+    pub(super) fn for_row(
+        &mut self,
+        clock: Context,
+        state: ShardState,
+        collected_upto: Position,
+    ) -> ShardMeta {
         if self.newest > self.watermark {
             self.watermark = self.newest.saturating_add(WATERMARK_STEP_MS);
         }
         let watermark = if is_on(Mutation::WatermarkNotAhead) { self.newest } else { self.watermark };
-        ShardMeta { epoch: self.epoch, actors: self.actors.clone(), watermark, clock, state, forgotten }
+        ShardMeta { epoch: self.epoch, actors: self.actors.clone(), watermark, clock, state, collected_upto }
     }
 
     /// Has the next batch store the watermark again, because the batch that carried it may have been refused.

@@ -90,14 +90,14 @@ pub struct ShardMeta {
     /// The replica's state.
     pub state: ShardState,
     /// Tombstones up to this position may have been collected.
-    pub forgotten: Position,
+    pub collected_upto: Position,
 }
 
 impl ShardMeta {
     /// The metadata of a live shard with an empty clock.
     pub fn new(epoch: Epoch, actors: Vec<ActorId>, watermark: u64) -> ShardMeta {
         let (clock, state) = (Context::empty(), ShardState::Live);
-        ShardMeta { epoch, actors, watermark, clock, state, forgotten: Position(0) }
+        ShardMeta { epoch, actors, watermark, clock, state, collected_upto: Position(0) }
     }
 }
 

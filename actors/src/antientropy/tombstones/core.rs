@@ -41,7 +41,7 @@ impl Sweep {
     /// [`StoreError`].
     pub fn new(shards: &impl StoredShards, shard: ShardIndex, upto: Position) -> Result<Sweep, StoreError> {
         let meta = shards.view(shard)?.snapshot.shard_meta(shard)?;
-        let announced = meta.map_or(Position(0), |meta| meta.forgotten);
+        let announced = meta.map_or(Position(0), |meta| meta.collected_upto);
         Ok(Sweep { shard, collectable_upto: announced.min(upto), upto, after: None, current: None })
     }
 

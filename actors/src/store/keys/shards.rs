@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! shard u16 BE  →  postcard: epoch varint, actors [varint], watermark varint, clock [(actor varint, time varint)],
-//!                           state u8, forgotten varint
+//!                           state u8, collected_upto varint
 //!                  ‖ CRC32C of key and all before, u32 BE
 //! ```
 //!
@@ -35,8 +35,8 @@ struct ShardRow(Epoch, Vec<ActorId>, u64, Vec<(ActorId, u64)>, ShardState, Posit
 
 /// The row's content.
 pub(crate) fn encode(shard: ShardIndex, meta: &ShardMeta) -> Vec<u8> {
-    let ShardMeta { epoch, actors, watermark, clock, state, forgotten } = meta;
-    let row = ShardRow(*epoch, actors.clone(), *watermark, clock.pairs().to_vec(), *state, *forgotten);
+    let ShardMeta { epoch, actors, watermark, clock, state, collected_upto } = meta;
+    let row = ShardRow(*epoch, actors.clone(), *watermark, clock.pairs().to_vec(), *state, *collected_upto);
     let mut bytes = postcard::to_allocvec(&row)
         .expect("a vector takes every byte, and a shard's row is numbers and lists of numbers");
     bytes.extend(checksum(shard, &bytes).to_be_bytes());
@@ -53,10 +53,10 @@ pub(crate) fn decode(shard: ShardIndex, row: &[u8]) -> Option<ShardMeta> {
     if u32::from_be_bytes(*sum) != checksum(shard, body) {
         return None;
     }
-    let (ShardRow(epoch, actors, watermark, clock, state, forgotten), rest) =
+    let (ShardRow(epoch, actors, watermark, clock, state, collected_upto), rest) =
         postcard::take_from_bytes(body).ok()?;
     let clock = Context::from_ascending(clock).filter(|_| rest.is_empty())?;
-    Some(ShardMeta { epoch, actors, watermark, clock, state, forgotten })
+    Some(ShardMeta { epoch, actors, watermark, clock, state, collected_upto })
 }
 
 #[cfg(test)]
@@ -69,8 +69,8 @@ mod tests {
         assert_eq!(key(ShardIndex::new(0x0102).unwrap()), [1, 2]);
         let clock = Context::from_ascending(vec![(ActorId(1), 2), (ActorId(300), u64::MAX)]).unwrap();
         let actors = vec![ActorId(300), ActorId(1)];
-        let (state, forgotten) = (ShardState::Receiving, Position(300));
-        let meta = ShardMeta { epoch: Epoch(5), actors, watermark: 128, clock, state, forgotten };
+        let (state, collected_upto) = (ShardState::Receiving, Position(300));
+        let meta = ShardMeta { epoch: Epoch(5), actors, watermark: 128, clock, state, collected_upto };
         let shard = ShardIndex::new(0x0102).unwrap();
         let row = encode(shard, &meta);
         assert_eq!(hex::encode(&row), "0502ac02018001020102ac02ffffffffffffffffff0101ac02283d2671");
@@ -92,7 +92,7 @@ mod tests {
         #[test]
         fn a_row_is_read_as_it_was_written(
             epoch: u64, actors: Vec<u64>, watermark: u64, clock: std::collections::BTreeMap<u64, u64>, state in 0..5u8,
-            forgotten: u64,
+            collected_upto: u64,
         ) {
             let actors = actors.into_iter().map(ActorId).collect();
             let clock = clock.into_iter().map(|(actor, time)| (ActorId(actor), time)).collect();
@@ -105,8 +105,8 @@ mod tests {
                 ShardState::Clockless,
             ];
             let state = states[usize::from(state)];
-            let forgotten = Position(forgotten);
-            let meta = ShardMeta { epoch: Epoch(epoch), actors, watermark, clock, state, forgotten };
+            let collected_upto = Position(collected_upto);
+            let meta = ShardMeta { epoch: Epoch(epoch), actors, watermark, clock, state, collected_upto };
             let shard = ShardIndex::new(7).unwrap();
             prop_assert_eq!(decode(shard, &encode(shard, &meta)), Some(meta));
         }
