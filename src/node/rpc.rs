@@ -256,7 +256,7 @@ async fn keep_reading_positions(stores: StoreSet<NodeStore>, environments: Arc<A
         match blocking::run(move || commit_positions(&stores)).await {
             Ok(seen) => environments.store(Arc::new(seen)),
             Err(error) => {
-                log::warn!("cannot read this node's latest commits to report them to peers: {error}")
+                log::warn!("cannot read this node's latest commits to report them to peers: {error}");
             }
         }
     }

@@ -117,7 +117,7 @@ pub(crate) async fn run(beats: Beats, notify: Arc<Notify>) {
                     "{name} (thread {number}) has made no progress for {ms} ms: the service manager is not told that the node works"
                 ),
                 Effect::ReportRecovered(WatchedThread { number, name }) => {
-                    log::warn!("{name} (thread {number}) goes on")
+                    log::warn!("{name} (thread {number}) goes on");
                 }
             }
         }

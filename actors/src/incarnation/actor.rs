@@ -160,7 +160,7 @@ impl IncarnationActor {
                 }
                 Effect::Save(state) => self.save(state, context),
                 Effect::VoidAcks(peer) => {
-                    _ = self.report_when(self.parts.shards.void_acks(peer), Event::AcksVoided(peer), context)
+                    _ = self.report_when(self.parts.shards.void_acks(peer), Event::AcksVoided(peer), context);
                 }
                 Effect::Recover => {
                     self.cancel_recovery(context);

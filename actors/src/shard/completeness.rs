@@ -86,7 +86,7 @@ impl Completeness {
             Transition::Gained => self.set(ShardState::Receiving),
             Transition::Dropped => self.set(ShardState::Dropping),
             Transition::DataLost if self.status.state == ShardState::Live => {
-                self.lose(ShardState::Recovering)
+                self.lose(ShardState::Recovering);
             }
             Transition::CaughtUp(losses) if losses == self.status.losses => self.set(ShardState::Live),
             Transition::LossAccepted if self.status.is_recovering() => self.set(ShardState::Live),

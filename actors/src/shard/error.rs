@@ -120,7 +120,7 @@ impl WriteError {
         self.class() != WriteErrorClass::OutcomeUnknown
     }
 
-    /// The message timing by its source, for operators.
+    /// The message followed by its source, for operators.
     pub fn with_source(&self) -> String {
         self.source().map_or_else(|| self.to_string(), |source| format!("{self}: {source}"))
     }

@@ -92,7 +92,7 @@ fn replicas_send_no_item_above_the_readers_limit() {
         for at in [0, 3] {
             let replicas = &cluster.nodes[at].replicas;
             let siblings =
-                |bytes_max| replicas.read_item(&pk, &large, bytes_max, |item| item.sibling_count());
+                |bytes_max| replicas.read_item(&pk, &large, bytes_max, |item| item.siblings().count());
             assert_eq!(siblings(299).await, Err(ReadError::TooLarge(300)));
             assert_eq!(siblings(300).await, Ok(1));
 

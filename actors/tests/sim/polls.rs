@@ -229,7 +229,7 @@ impl World {
         };
         match &poll.wants {
             PollTarget::Item { item, token } => {
-                polls::check_not_modified(*item, &unseen(*item, &token.seen))?
+                polls::check_not_modified(*item, &unseen(*item, &token.seen))?;
             }
             PollTarget::Range { partition, range, .. } => {
                 if let Some(follower) = &self.clients[poll.client].follower {

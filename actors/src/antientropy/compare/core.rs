@@ -651,7 +651,7 @@ impl EntropyCore {
         let Some(running) = self.rounds.running.get_mut(&pair) else { return };
         match output {
             RoundOutput::Ask(question) if self.throttle.is_free(now_ms) => {
-                self.ask(now_ms, pair, question, effects)
+                self.ask(now_ms, pair, question, effects);
             }
             RoundOutput::Ask(question) => running.waiting = RoundWait::Throttled(question),
             RoundOutput::Pause => {

@@ -70,7 +70,7 @@ impl Sweep {
                 {
                     match may_collect(&stored.item, stored.changed, self.upto, &view.clock) {
                         true if stored.changed <= self.collectable_upto => {
-                            page.rows.push((partition.clone(), sort_key))
+                            page.rows.push((partition.clone(), sort_key));
                         }
                         true => page.next = page.next.max(stored.changed),
                         false => page.kept += 1,
