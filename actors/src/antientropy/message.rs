@@ -138,7 +138,7 @@ impl ListedRows {
 /// A message that cannot be decoded or exceeds its bounds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the message is malformed or exceeds its bounds")]
-pub struct MalformedMessage;
+pub struct MalformedEntropyMessage;
 
 impl EntropyRequest {
     /// Encodes the request.
@@ -149,11 +149,15 @@ impl EntropyRequest {
     /// Reads what [`EntropyRequest::encode`] wrote.
     ///
     /// # Errors
-    /// [`MalformedMessage`].
-    pub fn decode(body: &[u8]) -> Result<EntropyRequest, MalformedMessage> {
+    /// [`MalformedEntropyMessage`].
+    pub fn decode(body: &[u8]) -> Result<EntropyRequest, MalformedEntropyMessage> {
         let (question, rest) =
-            postcard::take_from_bytes::<EntropyRequest>(body).map_err(|_| MalformedMessage)?;
-        if rest.is_empty() && question.is_within_bounds() { Ok(question) } else { Err(MalformedMessage) }
+            postcard::take_from_bytes::<EntropyRequest>(body).map_err(|_| MalformedEntropyMessage)?;
+        if rest.is_empty() && question.is_within_bounds() {
+            Ok(question)
+        } else {
+            Err(MalformedEntropyMessage)
+        }
     }
 
     /// The shard that the request is about; `None` if it covers several.
@@ -207,11 +211,11 @@ impl EntropyResponse {
     /// Reads what [`EntropyResponse::encode`] wrote.
     ///
     /// # Errors
-    /// [`MalformedMessage`].
-    pub fn decode(body: &[u8]) -> Result<EntropyResponse, MalformedMessage> {
+    /// [`MalformedEntropyMessage`].
+    pub fn decode(body: &[u8]) -> Result<EntropyResponse, MalformedEntropyMessage> {
         let (answer, rest) =
-            postcard::take_from_bytes::<EntropyResponse>(body).map_err(|_| MalformedMessage)?;
-        if rest.is_empty() && answer.is_within_bounds() { Ok(answer) } else { Err(MalformedMessage) }
+            postcard::take_from_bytes::<EntropyResponse>(body).map_err(|_| MalformedEntropyMessage)?;
+        if rest.is_empty() && answer.is_within_bounds() { Ok(answer) } else { Err(MalformedEntropyMessage) }
     }
 
     /// The responder's actor id in the shard, if the response includes it.

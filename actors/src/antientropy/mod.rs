@@ -34,11 +34,12 @@ pub mod tombstones;
 pub use catch_up::{ShardTask, ShardView};
 pub use compare::{
     AskId, CompareNow, CurrentLayout, Effect, Entropy, EntropyCore, EntropyInbox, EntropyLimits,
-    EntropyParts, EntropyProgress, EntropyService, EntropyView, Event, MergeId, MergeOutcome, PeerProgress,
-    Rate, RequestId, RoundFailure, inbox,
+    EntropyParts, EntropyProgress, EntropyService, EntropyView, Event, IncomingId, MergeId, MergeOutcome,
+    PeerProgress, Rate, RoundFailure, inbox,
 };
 pub use message::{
-    ComparisonSide, EntropyRequest, EntropyResponse, ListedRows, MalformedMessage, RoundStart, SpanListing,
+    ComparisonSide, EntropyRequest, EntropyResponse, ListedRows, MalformedEntropyMessage, RoundStart,
+    SpanListing,
 };
 pub use removal::rows_of;
 pub use replica::{FetchedStates, LocalReplica, ShardSummary};

@@ -72,8 +72,8 @@ pub struct StoredReplica<S> {
 const DAMAGED: u64 = 1;
 
 /// The digest of a scanned item.
-fn digest_of(partition: PartitionHash, sort_key: &str, shown: &ScannedItem<'_>) -> u64 {
-    shown.as_ref().map_or(DAMAGED, |stored| item_digest(partition, sort_key, &stored.item))
+fn digest_of(partition: PartitionHash, sort_key: &str, scanned: &ScannedItem<'_>) -> u64 {
+    scanned.as_ref().map_or(DAMAGED, |stored| item_digest(partition, sort_key, &stored.item))
 }
 
 impl<S: StoredShards> StoredReplica<S> {
@@ -119,7 +119,7 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
     ) -> Result<(), StoreError> {
         let snapshot = self.shards.store(shard).snapshot()?;
         let segment = Segment { shard, index: span.segment };
-        snapshot.scan_segment(segment, span.after.as_ref(), &mut |partition, name, shown| {
+        snapshot.scan_segment(segment, span.after.as_ref(), &mut |partition, name, scanned| {
             // Stored keys were validated when they were written.
             let Ok(sort_key) = SortKey::new(name) else { return ControlFlow::Continue(()) };
             let key = ItemKey { partition, sort_key };
@@ -127,11 +127,12 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
                 return ControlFlow::Break(());
             }
             // A damaged key moves a row into a partition that never existed. No other replica will ever hold it.
-            let is_stray = shown.is_err() && snapshot.partition(partition).is_ok_and(|found| found.is_none());
+            let is_stray =
+                scanned.is_err() && snapshot.partition(partition).is_ok_and(|found| found.is_none());
             if is_stray {
                 return ControlFlow::Continue(());
             }
-            match digest_of(partition, name, &shown) {
+            match digest_of(partition, name, &scanned) {
                 0 => ControlFlow::Continue(()),
                 digest => visit(key, self.reported_digest(shard, digest)),
             }

@@ -1,8 +1,8 @@
 //! The shell of [`EntropyCore`]: requests over the bulk link, merges through the shards, and timers.
 
 use super::core::EntropyCore;
-use super::event::{AskId, CompareNow, Effect, EntropyView, Event, MergeId, RequestId};
-use super::handle::{Entropy, EntropyInbox, IncomingRequest, RequestIds};
+use super::event::{AskId, CompareNow, Effect, EntropyView, Event, IncomingId, MergeId};
+use super::handle::{Entropy, EntropyInbox, IncomingIds, IncomingRequest};
 use super::limits::EntropyLimits;
 use super::notifier::{NotifierAction, PendingUpdates, ShardNotifier};
 use super::progress::EntropyProgress;
@@ -88,7 +88,7 @@ impl Entropy {
                 parts,
                 started: monotonic_now(),
                 responders: BTreeMap::new(),
-                requests: RequestIds::default(),
+                requests: IncomingIds::default(),
                 notifier: ShardNotifier::default(),
                 results,
                 links: BTreeSet::new(),
@@ -133,8 +133,8 @@ struct EntropyActor {
     parts: EntropyParts,
     started: Instant,
     /// Peers' requests that wait for a response.
-    responders: BTreeMap<RequestId, oneshot::Sender<EntropyResponse>>,
-    requests: RequestIds,
+    responders: BTreeMap<IncomingId, oneshot::Sender<EntropyResponse>>,
+    requests: IncomingIds,
     notifier: ShardNotifier,
     /// Background tasks send their results here.
     results: mpsc::UnboundedSender<TaskResult>,

@@ -1,12 +1,12 @@
 //! The state machine of anti-entropy: which shard is compared with which peer, what follows, and what peers are answered.
 
-use super::event::{AskId, CompareNow, Effect, EntropyView, Event, MergeId, MergeOutcome, RequestId};
+use super::event::{AskId, CompareNow, Effect, EntropyView, Event, IncomingId, MergeId, MergeOutcome};
 use super::limits::EntropyLimits;
 use super::progress::{EntropyProgress, RoundFailure};
 use super::round_queue::{
     ComparisonStart, FinishedComparison, RequestPurpose, RoundWait, Rounds, RunningRound, SentComparison,
 };
-use super::schedule::{Pair, Schedule, Urgency};
+use super::schedule::{ReplicaPair, Schedule, Urgency};
 use super::throttle::Throttle;
 use crate::antientropy::catch_up::{CatchUp, Counterpart, ShardTask, ShardView};
 use crate::antientropy::message::{ComparisonSide, EntropyRequest, EntropyResponse, RoundStart};
@@ -32,7 +32,7 @@ pub struct EntropyCore {
     rounds: Rounds,
     throttle: Throttle,
     /// Peers' pushes that are being merged.
-    pushes: BTreeMap<MergeId, (RequestId, ShardIndex)>,
+    pushes: BTreeMap<MergeId, (IncomingId, ShardIndex)>,
     next_id: u64,
     progress: EntropyProgress,
     /// Nodes with a full disk (possibly this one), and when each is tried again.
@@ -179,8 +179,9 @@ impl EntropyCore {
 
     fn schedule_served_shards(&mut self) {
         let served = self.shards.iter().filter(|(_, held)| held.catch_up.is_served());
-        let pairs = served
-            .flat_map(|(shard, held)| held.peers.iter().map(|peer| Pair { shard: *shard, peer: *peer }));
+        let pairs = served.flat_map(|(shard, held)| {
+            held.peers.iter().map(|peer| ReplicaPair { shard: *shard, peer: *peer })
+        });
         self.schedule.set_pairs(pairs.collect());
     }
 
@@ -314,7 +315,9 @@ impl EntropyCore {
                 match self.asking_side(shard, replica) {
                     Ok(Some(side)) => sides.push((shard, side)),
                     // The shard may be readable at the next attempt.
-                    Ok(None) | Err(_) => self.schedule.failed(Pair { shard, peer }, now_ms, &self.limits),
+                    Ok(None) | Err(_) => {
+                        self.schedule.failed(ReplicaPair { shard, peer }, now_ms, &self.limits)
+                    }
                 }
             }
             if sides.is_empty() {
@@ -358,13 +361,13 @@ impl EntropyCore {
             }
             Some(_) | None => {
                 for (shard, _) in sides {
-                    self.schedule.failed(Pair { shard, peer }, now_ms, &self.limits);
+                    self.schedule.failed(ReplicaPair { shard, peer }, now_ms, &self.limits);
                 }
                 return;
             }
         };
         for ((shard, own), theirs) in sides.into_iter().zip(theirs) {
-            let pair = Pair { shard, peer };
+            let pair = ReplicaPair { shard, peer };
             let Some(theirs) = theirs else {
                 self.schedule.failed(pair, now_ms, &self.limits);
                 continue;
@@ -403,7 +406,7 @@ impl EntropyCore {
         replica: &dyn LocalReplica,
         effects: &mut Vec<Effect>,
     ) {
-        let pair = Pair { shard: outcome.shard, peer: outcome.peer };
+        let pair = ReplicaPair { shard: outcome.shard, peer: outcome.peer };
         match self.compared(outcome, replica, effects) {
             Ok(is_awaited) => {
                 self.progress.comparisons += 1;
@@ -435,7 +438,7 @@ impl EntropyCore {
             let own = self.side(shard, replica).ok().flatten().filter(|_| is_peer);
             sides.push(own.clone().map(|own| ComparisonSide { clock, ..own }));
             let Some(own) = own else { continue };
-            let pair = Pair { shard, peer: from };
+            let pair = ReplicaPair { shard, peer: from };
             if own.digest == theirs.digest {
                 // Both hold the same live dots, so each has every dot that the other has committed.
                 let outcome =
@@ -463,24 +466,25 @@ impl EntropyCore {
 
     /// Aborts rounds that timed out, and those of shards that this node or the peer no longer holds.
     fn abort_stale_rounds(&mut self, now_ms: u64) {
-        let is_held = |pair: &Pair| {
+        let is_held = |pair: &ReplicaPair| {
             let shard = self.shards.get(&pair.shard);
             shard.is_some_and(|held| held.catch_up.is_served() && held.peers.contains(&pair.peer))
         };
         let is_stale =
-            |(pair, running): &(&Pair, &RunningRound)| running.deadline_ms <= now_ms || !is_held(pair);
-        let stale: Vec<Pair> = self.rounds.running.iter().filter(is_stale).map(|(pair, _)| *pair).collect();
+            |(pair, running): &(&ReplicaPair, &RunningRound)| running.deadline_ms <= now_ms || !is_held(pair);
+        let stale: Vec<ReplicaPair> =
+            self.rounds.running.iter().filter(is_stale).map(|(pair, _)| *pair).collect();
         let unheld = self.rounds.drop_waiting(is_held);
         for pair in stale.into_iter().chain(unheld) {
             self.abort(now_ms, pair);
         }
     }
 
-    fn abort(&mut self, now_ms: u64, pair: Pair) {
+    fn abort(&mut self, now_ms: u64, pair: ReplicaPair) {
         if self.rounds.running.remove(&pair).is_some() {
             self.progress.failures += 1;
             self.progress.consecutive_failures += 1;
-            let Pair { shard, peer } = pair;
+            let ReplicaPair { shard, peer } = pair;
             self.progress.last_failure = Some(RoundFailure { shard, peer, at_ms: now_ms });
         }
         self.schedule.failed(pair, now_ms, &self.limits);
@@ -542,7 +546,7 @@ impl EntropyCore {
 
     /// Resumes rounds whose pause is over or that are no longer throttled.
     fn resume(&mut self, now_ms: u64, replica: &dyn LocalReplica, effects: &mut Vec<Effect>) {
-        let pairs: Vec<Pair> = self.rounds.running.keys().copied().collect();
+        let pairs: Vec<ReplicaPair> = self.rounds.running.keys().copied().collect();
         for pair in pairs {
             let (is_free, has_slot) = (self.throttle.is_free(now_ms), self.has_free_slot());
             let Some(running) = self.rounds.running.get_mut(&pair) else { continue };
@@ -630,7 +634,7 @@ impl EntropyCore {
     fn step_round(
         &mut self,
         now_ms: u64,
-        pair: Pair,
+        pair: ReplicaPair,
         input: RoundInput,
         replica: &dyn LocalReplica,
         effects: &mut Vec<Effect>,
@@ -646,7 +650,7 @@ impl EntropyCore {
         }
     }
 
-    fn run_output(&mut self, now_ms: u64, pair: Pair, output: RoundOutput, effects: &mut Vec<Effect>) {
+    fn run_output(&mut self, now_ms: u64, pair: ReplicaPair, output: RoundOutput, effects: &mut Vec<Effect>) {
         let merge_id = MergeId(self.next_id());
         let Some(running) = self.rounds.running.get_mut(&pair) else { return };
         match output {
@@ -661,14 +665,14 @@ impl EntropyCore {
             RoundOutput::Merge(states) => {
                 running.waiting = RoundWait::Merge(merge_id);
                 self.rounds.merges.insert(merge_id, pair);
-                let Pair { shard, peer } = pair;
+                let ReplicaPair { shard, peer } = pair;
                 effects.push(Effect::Merge { merge: merge_id, shard, from: peer, states });
             }
             RoundOutput::Equal | RoundOutput::Abort => self.abort(now_ms, pair),
         }
     }
 
-    fn ask(&mut self, now_ms: u64, pair: Pair, question: EntropyRequest, effects: &mut Vec<Effect>) {
+    fn ask(&mut self, now_ms: u64, pair: ReplicaPair, question: EntropyRequest, effects: &mut Vec<Effect>) {
         let ask = AskId(self.next_id());
         let deadline_ms = self.deadline_ms(now_ms);
         if let Some(running) = self.rounds.running.get_mut(&pair) {
@@ -680,7 +684,13 @@ impl EntropyCore {
     }
 
     /// Ends a round whose differences are all merged and durable.
-    fn finish(&mut self, now_ms: u64, pair: Pair, replica: &dyn LocalReplica, effects: &mut Vec<Effect>) {
+    fn finish(
+        &mut self,
+        now_ms: u64,
+        pair: ReplicaPair,
+        replica: &dyn LocalReplica,
+        effects: &mut Vec<Effect>,
+    ) {
         let Some(RunningRound { mut start, round, .. }) = self.rounds.running.remove(&pair) else { return };
         if is_on(Mutation::ClockRaisedToTheEndOfTheRound)
             && let Ok(summary) = replica.summary(pair.shard)
@@ -715,7 +725,7 @@ impl EntropyCore {
     fn asked(
         &mut self,
         now_ms: u64,
-        request: RequestId,
+        request: IncomingId,
         from: NodeId,
         question: EntropyRequest,
         replica: &dyn LocalReplica,

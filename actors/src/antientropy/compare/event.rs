@@ -14,7 +14,7 @@ pub struct AskId(pub u64);
 
 /// Identifies an incoming request. The shell chooses it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct RequestId(pub u64);
+pub struct IncomingId(pub u64);
 
 /// Identifies a merge within one run of a node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -67,7 +67,7 @@ pub enum Event {
     /// A peer sent a request.
     Asked {
         /// Returned in [`Effect::Reply`].
-        request: RequestId,
+        request: IncomingId,
         /// The sender.
         from: NodeId,
         /// The request.
@@ -111,7 +111,7 @@ pub enum Effect {
     /// Respond to a peer.
     Reply {
         /// The id from [`Event::Asked`].
-        request: RequestId,
+        request: IncomingId,
         /// The response.
         answer: EntropyResponse,
     },

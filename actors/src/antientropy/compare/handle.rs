@@ -1,6 +1,6 @@
 //! The node's handle to the anti-entropy actor, and the service that receives peers' requests.
 
-use super::event::{CompareNow, RequestId};
+use super::event::{CompareNow, IncomingId};
 use super::progress::EntropyProgress;
 use super::throttle::Rate;
 use crate::antientropy::message::{EntropyRequest, EntropyResponse};
@@ -93,13 +93,13 @@ impl PeerService for EntropyService {
 
 /// Allocates ids for incoming requests.
 #[derive(Debug, Default)]
-pub(super) struct RequestIds {
+pub(super) struct IncomingIds {
     next: u64,
 }
 
-impl RequestIds {
-    pub(super) fn next(&mut self) -> RequestId {
+impl IncomingIds {
+    pub(super) fn next(&mut self) -> IncomingId {
         self.next += 1;
-        RequestId(self.next)
+        IncomingId(self.next)
     }
 }

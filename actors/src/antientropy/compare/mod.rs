@@ -13,7 +13,7 @@ mod throttle;
 
 pub use self::core::EntropyCore;
 pub use actor::{CurrentLayout, EntropyParts};
-pub use event::{AskId, CompareNow, Effect, EntropyView, Event, MergeId, MergeOutcome, RequestId};
+pub use event::{AskId, CompareNow, Effect, EntropyView, Event, IncomingId, MergeId, MergeOutcome};
 pub use handle::{Entropy, EntropyInbox, EntropyService, inbox};
 pub use limits::EntropyLimits;
 pub use progress::{EntropyProgress, PeerProgress, RoundFailure};

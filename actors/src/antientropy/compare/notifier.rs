@@ -204,7 +204,7 @@ mod tests {
             let seen: Vec<u64> = end.clock.pairs().iter().map(|(actor, _)| actor.0).collect();
             (end.side.committed, end.is_answer, seen)
         };
-        assert_eq!(delivered(1), (4, true, vec![7, 8, 9]), "only an answer says what is not under way");
+        assert_eq!(delivered(1), (4, true, vec![7, 8, 9]), "the round that this node initiated is preferred");
         assert_eq!(delivered(2), (6, true, vec![7, 8, 9]));
         assert!(notifier.delivered(shard()).is_none());
     }

@@ -1,7 +1,7 @@
 //! The queued and running rounds of this node, and what each waits for.
 
 use super::event::{AskId, MergeId};
-use super::schedule::{Pair, Urgency};
+use super::schedule::{ReplicaPair, Urgency};
 use crate::antientropy::message::{ComparisonSide, EntropyRequest, RoundStart};
 use crate::antientropy::round::Round;
 use crate::ids::{NodeId, ShardIndex};
@@ -22,7 +22,7 @@ pub(super) struct FinishedComparison {
 /// The two sides at the start of a comparison.
 #[derive(Clone, Debug)]
 pub(super) struct ComparisonStart {
-    pub(super) pair: Pair,
+    pub(super) pair: ReplicaPair,
     pub(super) own: ComparisonSide,
     pub(super) theirs: ComparisonSide,
     /// When the comparison began, in the logical time of each side.
@@ -80,11 +80,11 @@ pub(super) struct RunningRound {
 /// The queued and running rounds, with their outstanding requests and merges.
 #[derive(Default)]
 pub(super) struct Rounds {
-    queue: BTreeSet<(Urgency, u64, Pair)>,
-    start: BTreeMap<Pair, ComparisonStart>,
-    pub(super) running: BTreeMap<Pair, RunningRound>,
+    queue: BTreeSet<(Urgency, u64, ReplicaPair)>,
+    start: BTreeMap<ReplicaPair, ComparisonStart>,
+    pub(super) running: BTreeMap<ReplicaPair, RunningRound>,
     pub(super) asks: BTreeMap<AskId, RequestPurpose>,
-    pub(super) merges: BTreeMap<MergeId, Pair>,
+    pub(super) merges: BTreeMap<MergeId, ReplicaPair>,
 }
 
 /// A [`EntropyRequest::Compare`] in flight.
@@ -101,7 +101,7 @@ pub(super) enum RequestPurpose {
     /// A comparison of digests.
     Compare(SentComparison),
     /// A round.
-    Round(Pair),
+    Round(ReplicaPair),
     /// The last message of a round. Its response is ignored.
     Finish,
 }
@@ -121,15 +121,15 @@ impl Rounds {
 
     /// Takes the most urgent queued round of a shard that has no running round.
     pub(super) fn next(&mut self) -> Option<ComparisonStart> {
-        let is_free = |pair: &Pair| !self.running.keys().any(|running| running.shard == pair.shard);
+        let is_free = |pair: &ReplicaPair| !self.running.keys().any(|running| running.shard == pair.shard);
         let entry = self.queue.iter().find(|(_, _, pair)| is_free(pair)).copied()?;
         self.queue.remove(&entry);
         self.start.remove(&entry.2)
     }
 
     /// Removes and returns the queued pairs for which `keep` is false.
-    pub(super) fn drop_waiting(&mut self, keep: impl Fn(&Pair) -> bool) -> Vec<Pair> {
-        let dropped: Vec<Pair> = self.start.keys().filter(|pair| !keep(pair)).copied().collect();
+    pub(super) fn drop_waiting(&mut self, keep: impl Fn(&ReplicaPair) -> bool) -> Vec<ReplicaPair> {
+        let dropped: Vec<ReplicaPair> = self.start.keys().filter(|pair| !keep(pair)).copied().collect();
         self.queue.retain(|(_, _, pair)| keep(pair));
         self.start.retain(|pair, _| keep(pair));
         dropped

@@ -18,7 +18,7 @@ pub(super) enum Urgency {
 
 /// A shard and another replica of it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) struct Pair {
+pub(super) struct ReplicaPair {
     pub(super) shard: ShardIndex,
     pub(super) peer: NodeId,
 }
@@ -36,7 +36,7 @@ struct PairState {
 }
 
 #[derive(Debug, Default)]
-struct PeerState {
+struct PeerAvailability {
     is_up: bool,
     /// Whether a digest request is outstanding.
     is_asked: bool,
@@ -45,8 +45,8 @@ struct PeerState {
 /// When each pair is due, and which peers are available.
 #[derive(Debug, Default)]
 pub(super) struct Schedule {
-    peers: BTreeMap<NodeId, PeerState>,
-    comparisons: BTreeMap<Pair, PairState>,
+    peers: BTreeMap<NodeId, PeerAvailability>,
+    comparisons: BTreeMap<ReplicaPair, PairState>,
 }
 
 impl Schedule {
@@ -77,7 +77,7 @@ impl Schedule {
     }
 
     /// Adds and removes pairs to match the layout.
-    pub(super) fn set_pairs(&mut self, pairs: BTreeSet<Pair>) {
+    pub(super) fn set_pairs(&mut self, pairs: BTreeSet<ReplicaPair>) {
         self.comparisons.retain(|pair, _| pairs.contains(pair));
         for pair in pairs {
             self.comparisons.entry(pair).or_default();
@@ -111,7 +111,7 @@ impl Schedule {
     }
 
     /// Records that the pair is equal.
-    pub(super) fn found_equal(&mut self, pair: Pair, now_ms: u64, limits: &EntropyLimits) {
+    pub(super) fn found_equal(&mut self, pair: ReplicaPair, now_ms: u64, limits: &EntropyLimits) {
         if let Some(comparison) = self.comparisons.get_mut(&pair) {
             *comparison = PairState {
                 due_ms: now_ms.saturating_add(limits.interval_ms),
@@ -122,7 +122,7 @@ impl Schedule {
     }
 
     /// Records that the pair differs. Returns `true` if it also differed last time, so that a round must begin.
-    pub(super) fn found_different(&mut self, pair: Pair, now_ms: u64, limits: &EntropyLimits) -> bool {
+    pub(super) fn found_different(&mut self, pair: ReplicaPair, now_ms: u64, limits: &EntropyLimits) -> bool {
         let Some(comparison) = self.comparisons.get_mut(&pair) else { return false };
         let differed_before = std::mem::replace(&mut comparison.is_suspect, true);
         comparison.due_ms = now_ms.saturating_add(limits.recheck_ms);
@@ -131,23 +131,23 @@ impl Schedule {
     }
 
     /// Schedules a retry.
-    pub(super) fn failed(&mut self, pair: Pair, now_ms: u64, limits: &EntropyLimits) {
+    pub(super) fn failed(&mut self, pair: ReplicaPair, now_ms: u64, limits: &EntropyLimits) {
         self.postpone(pair, now_ms.saturating_add(limits.retry_ms));
     }
 
     /// Postpones a pair whose peer has a full disk.
-    pub(super) fn peer_disk_is_full(&mut self, pair: Pair, now_ms: u64, limits: &EntropyLimits) {
+    pub(super) fn peer_disk_is_full(&mut self, pair: ReplicaPair, now_ms: u64, limits: &EntropyLimits) {
         self.postpone(pair, now_ms.saturating_add(limits.full_pause_ms));
     }
 
     /// Postpones a pair that the peer is going to repair.
-    pub(super) fn left_to_peer(&mut self, pair: Pair, now_ms: u64, limits: &EntropyLimits) {
+    pub(super) fn left_to_peer(&mut self, pair: ReplicaPair, now_ms: u64, limits: &EntropyLimits) {
         if self.comparisons.get(&pair).is_some_and(|comparison| !comparison.is_in_round) {
             self.postpone(pair, now_ms.saturating_add(limits.interval_ms));
         }
     }
 
-    fn postpone(&mut self, pair: Pair, due_ms: u64) {
+    fn postpone(&mut self, pair: ReplicaPair, due_ms: u64) {
         if let Some(comparison) = self.comparisons.get_mut(&pair) {
             comparison.is_in_round = false;
             comparison.due_ms = due_ms;

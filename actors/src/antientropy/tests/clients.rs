@@ -74,35 +74,35 @@ impl Clients {
         let node = coordinators[world.rng.random_range(0..coordinators.len())];
         if self.reads.is_empty() || world.chance(30) {
             let item = world.rng.random_range(0..self.items.len());
-            let shown = ReadResult { item, token: Context::empty(), writes: BTreeSet::new() };
-            self.write_at(world, node, &shown, true);
-        } else if let Some(shown) = self.end_read(world)?
-            && !shown.writes.is_empty()
+            let seen = ReadResult { item, token: Context::empty(), writes: BTreeSet::new() };
+            self.write_at(world, node, &seen, true);
+        } else if let Some(seen) = self.end_read(world)?
+            && !seen.writes.is_empty()
         {
             let is_value = world.chance(55);
-            self.write_at(world, node, &shown, is_value);
+            self.write_at(world, node, &seen, is_value);
         }
         Ok(())
     }
 
-    fn write_at(&mut self, world: &mut World, node: usize, shown: &ReadResult, is_value: bool) {
+    fn write_at(&mut self, world: &mut World, node: usize, seen: &ReadResult, is_value: bool) {
         self.tick += 1;
         let nodes = world.nodes.len();
         let number = self.writes.len() * nodes + node;
-        let (partition, sort_key) = self.items[shown.item].clone();
+        let (partition, sort_key) = self.items[seen.item].clone();
         let value = if is_value { Value::Bytes(b"v".as_slice().into()) } else { Value::Tombstone };
-        let (batch, dot, state) = world.nodes[node].replica.write(&partition, &sort_key, &shown.token, value);
+        let (batch, dot, state) = world.nodes[node].replica.write(&partition, &sort_key, &seen.token, value);
         let what = if is_value { "value" } else { "tombstone" };
-        let covers = &shown.writes;
+        let covers = &seen.writes;
         world.log(&format!("write {number} at node {node}: {what} {dot:?} of {sort_key} covers {covers:?}"));
-        for covered in &shown.writes {
+        for covered in &seen.writes {
             self.writes.get_mut(covered).unwrap().covered_by.push(number);
         }
         self.of_dot.insert(dot, number);
         self.writes.insert(
             number,
             TrackedWrite {
-                item: shown.item,
+                item: seen.item,
                 is_value,
                 acked: None,
                 acks: BTreeSet::new(),
@@ -202,17 +202,17 @@ impl Clients {
         Ok(Some(ReadResult { item, token: state.token_context(), writes }))
     }
 
-    fn check(&self, item: usize, began: u64, shown: &BTreeSet<usize>) -> Result<(), String> {
+    fn check(&self, item: usize, began: u64, seen: &BTreeSet<usize>) -> Result<(), String> {
         let is_before = |acked: Option<u64>| acked.is_some_and(|acked| acked < began);
         for (number, write) in self.writes.iter().filter(|(_, write)| write.item == item) {
-            let is_shown = shown.contains(number);
-            if write.is_value && is_before(write.acked) && write.covered_by.is_empty() && !is_shown {
+            let is_seen = seen.contains(number);
+            if write.is_value && is_before(write.acked) && write.covered_by.is_empty() && !is_seen {
                 return Err(format!(
                     "write {number} was acknowledged, nobody covered it, and it is not there"
                 ));
             }
             let is_dead = write.covered_by.iter().any(|by| is_before(self.writes[by].acked));
-            if is_shown && is_dead {
+            if is_seen && is_dead {
                 return Err(format!("write {number} was covered by an acknowledged write, and it is there"));
             }
         }

@@ -76,16 +76,16 @@ fn rows_that_lost_their_clock_equal_nothing_and_add_up() {
     });
     let store = MemoryStore::new(Epoch(1));
     store.commit(&mut writes.iter()).unwrap();
-    let shown =
+    let reported =
         |is_clockless| digests(&StoredReplica { shards: TestShards { store: &store, is_clockless } }, shard);
-    let (whole, clockless) = (shown(false), shown(true));
-    assert_eq!((whole.2.len(), clockless.2.len()), (3, 3));
-    assert!(whole.2.iter().all(|digest| !clockless.2.contains(digest)));
-    for Digests(sum, segments, items) in [&whole, &clockless] {
+    let (intact, clockless) = (reported(false), reported(true));
+    assert_eq!((intact.2.len(), clockless.2.len()), (3, 3));
+    assert!(intact.2.iter().all(|digest| !clockless.2.contains(digest)));
+    for Digests(sum, segments, items) in [&intact, &clockless] {
         let sum_of = |digests: &[u64]| digests.iter().fold(0, |sum, digest| sum ^ digest);
         assert_eq!((sum_of(segments), sum_of(items)), (*sum, *sum));
     }
     turn_on(Some(Mutation::ClocklessRowsTakenForEqual));
-    assert_eq!(shown(true), whole, "the mutation is caught");
+    assert_eq!(reported(true), intact, "the mutation is caught");
     turn_on(None);
 }

@@ -60,14 +60,14 @@ impl World {
     }
 
     /// Collects the eligible tombstones, and tracks the actors that only items name.
-    pub(super) fn forget(&mut self, node: usize) {
+    pub(super) fn collect_tombstones(&mut self, node: usize) {
         if self.status(node).state == ShardState::Dropping {
             return;
         }
         let upto = Position(self.now_ms.saturating_sub(DELAY_MS));
         let may_go =
             |row: &Row, clock: &Context| may_collect(&row.item, Position(row.changed_ms), upto, clock);
-        self.nodes[node].replica.forget(may_go);
+        self.nodes[node].replica.collect_tombstones(may_go);
     }
 
     /// Takes a disk image, which may be restored later.

@@ -1,7 +1,7 @@
 //! The bytes of anti-entropy's messages.
 
 use crate::antientropy::{
-    ComparisonSide, EntropyRequest, EntropyResponse, ListedRows, MalformedMessage, RoundStart, Span,
+    ComparisonSide, EntropyRequest, EntropyResponse, ListedRows, MalformedEntropyMessage, RoundStart, Span,
     SpanListing,
 };
 use crate::causality::{Context, Dot, Item, Value};
@@ -101,8 +101,8 @@ const ANSWERS: [&str; 8] = [
 fn the_bytes_of_entropy_requests_never_change() {
     let hash_of = hex::encode(partition().hash.0);
     let bytes = |question: &EntropyRequest| hex::encode(question.encode()).replace(&hash_of, "PLACE");
-    let shown: Vec<String> = questions("s", 7).iter().map(bytes).collect();
-    assert_eq!(shown, QUESTIONS);
+    let encoded: Vec<String> = questions("s", 7).iter().map(bytes).collect();
+    assert_eq!(encoded, QUESTIONS);
 }
 
 #[test]
@@ -110,9 +110,9 @@ fn the_bytes_of_entropy_responses_never_change() {
     let hash_of = hex::encode(partition().hash.0);
     let answers = answers("s", 7);
     let bytes = answers.iter().filter(|answer| !matches!(answer, EntropyResponse::Segments(..)));
-    let shown: Vec<String> =
+    let encoded: Vec<String> =
         bytes.map(|answer| hex::encode(answer.encode()).replace(&hash_of, "PLACE")).collect();
-    assert_eq!(shown, ANSWERS);
+    assert_eq!(encoded, ANSWERS);
 }
 
 #[test]
@@ -125,14 +125,14 @@ fn what_lies_outside_of_its_bounds_is_refused() {
         EntropyRequest::Push(elsewhere, States { clock: Context::empty(), items: vec![state("s")] }),
     ];
     for question in outside {
-        assert_eq!(EntropyRequest::decode(&question.encode()), Err(MalformedMessage), "{question:?}");
+        assert_eq!(EntropyRequest::decode(&question.encode()), Err(MalformedEntropyMessage), "{question:?}");
     }
     let descending = ListedRows::Items(vec![(key("b"), 1), (key("a"), 1)]);
     let answer = EntropyResponse::Listed(ActorId(1), vec![SpanListing { rows: descending, through: None }]);
-    assert_eq!(EntropyResponse::decode(&answer.encode()), Err(MalformedMessage));
+    assert_eq!(EntropyResponse::decode(&answer.encode()), Err(MalformedEntropyMessage));
     assert_eq!(
         EntropyResponse::decode(&EntropyResponse::Segments(ActorId(1), vec![1; 255]).encode()),
-        Err(MalformedMessage)
+        Err(MalformedEntropyMessage)
     );
 }
 

@@ -143,16 +143,16 @@ impl TestReplica {
     }
 
     /// Collects the eligible tombstones.
-    pub(super) fn forget(&mut self, may_go: impl Fn(&Row, &Context) -> bool) {
+    pub(super) fn collect_tombstones(&mut self, may_go: impl Fn(&Row, &Context) -> bool) {
         let named = self.disk.rows.values().flat_map(|row| row.item.branches());
         let named: Vec<ActorId> = named.map(|branch| branch.actor).collect();
         named.into_iter().for_each(|actor| self.clock.observe(actor));
-        let shown = self.clock.advertised();
+        let clock = self.clock.advertised();
         let rows = self
             .disk
             .rows
             .iter()
-            .filter(|(key, row)| !self.overlay.contains_key(*key) && may_go(row, &shown));
+            .filter(|(key, row)| !self.overlay.contains_key(*key) && may_go(row, &clock));
         let keys: Vec<ItemKey> = rows.map(|(key, _)| key.clone()).collect();
         for key in keys {
             self.next_batch += 1;

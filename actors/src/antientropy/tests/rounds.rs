@@ -70,7 +70,7 @@ fn an_item_that_one_replica_knows_to_be_dead_dies_at_the_other() {
     world.nodes[1].replica.write(partition, "a", &token, Value::Tombstone);
     world.pass(10_000);
     for node in 0..2 {
-        world.forget(node);
+        world.collect_tombstones(node);
     }
     world.pass(10_000);
     for node in &world.nodes {
@@ -101,7 +101,7 @@ fn tombstones_are_collected_while_a_replica_is_away() {
         }
         for node in [0, 1, 0, 1, 0, 1] {
             world.pass(5_000);
-            world.forget(node);
+            world.collect_tombstones(node);
         }
         world.pass(1_000);
         let mut known = world.nodes[0].replica.clock.advertised();

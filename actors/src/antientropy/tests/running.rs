@@ -215,6 +215,6 @@ fn a_busy_shard_receives_only_the_last_comparison() {
         let (waiting, _) = busy.shards.waiting();
         assert!((1..=SHARD_COUNT).contains(&waiting), "{waiting} messages wait for {SHARD_COUNT} shards");
         drop(go_on);
-        until("the shards do not hear of it", || busy.shards.waiting().0 == 0).await;
+        until("the shards do not receive their updates", || busy.shards.waiting().0 == 0).await;
     });
 }

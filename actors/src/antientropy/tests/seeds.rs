@@ -44,7 +44,7 @@ impl Run {
             30..60 => self.clients.begin_read(&mut self.world),
             60..70 => {
                 let node = self.any_node();
-                self.world.forget(node);
+                self.world.collect_tombstones(node);
             }
             70..74 => {
                 let node = self.any_member();
@@ -147,7 +147,7 @@ impl Run {
         for _ in 0..14 {
             self.world.pass(DELAY_MS / 3);
             for node in self.world.versions[0].1.clone() {
-                self.world.forget(node);
+                self.world.collect_tombstones(node);
             }
         }
         self.world.pass(3_000);

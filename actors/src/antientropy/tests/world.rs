@@ -2,8 +2,8 @@
 
 use super::replica::{Disk, TestReplica, shard};
 use crate::antientropy::{
-    AskId, Effect, EntropyCore, EntropyLimits, EntropyRequest, EntropyResponse, EntropyView, Event, MergeId,
-    MergeOutcome, Rate, RequestId, ResponseLimits, ShardView,
+    AskId, Effect, EntropyCore, EntropyLimits, EntropyRequest, EntropyResponse, EntropyView, Event,
+    IncomingId, MergeId, MergeOutcome, Rate, ResponseLimits, ShardView,
 };
 use crate::causality::Context;
 use crate::ids::NodeId;
@@ -69,7 +69,7 @@ struct Envelope {
 }
 
 /// Outstanding requests: the requester, its id for the request, and the responder.
-type OpenRequests = BTreeMap<RequestId, (usize, AskId, usize)>;
+type OpenRequests = BTreeMap<IncomingId, (usize, AskId, usize)>;
 
 pub(super) struct World {
     pub(super) rng: StdRng,
@@ -299,7 +299,7 @@ impl World {
         let arrives = is_linked && self.is_up(to) && !is_lost;
         match payload {
             Payload::Request { ask, question } if arrives => {
-                let request = RequestId(self.next_request);
+                let request = IncomingId(self.next_request);
                 self.next_request += 1;
                 self.requests.insert(request, (from, ask, to));
                 let question = EntropyRequest::decode(&question).expect("what a core asks can be read");

@@ -62,10 +62,10 @@ impl Sweep {
                 continue;
             };
             let mut last = None;
-            view.snapshot.scan_items(partition.hash, rest, &mut |name, shown| {
+            view.snapshot.scan_items(partition.hash, rest, &mut |name, scanned| {
                 rows_left -= 1;
                 // A damaged row stays until it is replaced.
-                if let (Ok(stored), Ok(sort_key)) = (shown, SortKey::new(name))
+                if let (Ok(stored), Ok(sort_key)) = (scanned, SortKey::new(name))
                     && stored.item.is_tombstone()
                 {
                     match may_collect(&stored.item, stored.changed, self.upto, &view.clock) {

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const B: NodeId = NodeId([2; 32]);
 const C: NodeId = NodeId([3; 32]);
-const LIFE: IncarnationId = IncarnationId { number: 4, id: 77 };
+const INCARNATION: IncarnationId = IncarnationId { number: 4, id: 77 };
 
 fn stores(sequence: u64) -> Vec<Environment> {
     vec![Environment { id: 5, sequence }]
@@ -23,7 +23,7 @@ fn report(incarnation: IncarnationId, sequence: u64) -> CommitReport {
 /// A node that was intact, starts at this commit, and shares its shards with B and C.
 fn started(sequence: u64) -> IncarnationCore {
     let saved = SavedState::Intact { stores: stores(1) };
-    let kept = IncarnationRecord { incarnation: LIFE, saved, starts: vec![1], heard: BTreeMap::new() };
+    let kept = IncarnationRecord { incarnation: INCARNATION, saved, starts: vec![1], heard: BTreeMap::new() };
     with(Some(kept), sequence)
 }
 
@@ -49,16 +49,16 @@ fn a_node_waits_for_peers_that_may_know_a_later_commit() {
     let mut core = started(10);
     // The wait only begins once a majority has replied.
     wait(&mut core, 10);
-    core.step(&stores(10), answer(B, Some(report(LIFE, 9))));
+    core.step(&stores(10), answer(B, Some(report(INCARNATION, 9))));
     assert_eq!(core.data_state(), DataState::Verifying);
-    core.step(&stores(10), answer(C, Some(report(LIFE, 11))));
+    core.step(&stores(10), answer(C, Some(report(INCARNATION, 11))));
     assert_eq!(core.data_state(), DataState::Lost(DataLoss::RolledBack { heard: 11, mine: 10 }));
 }
 
 #[test]
 fn both_answers_of_two_peers_settle_it_at_once() {
     let mut core = started(10);
-    core.step(&stores(10), answer(B, Some(report(LIFE, 10))));
+    core.step(&stores(10), answer(B, Some(report(INCARNATION, 10))));
     core.step(&stores(10), answer(C, None));
     assert_eq!(core.data_state(), DataState::Intact);
 }
@@ -66,7 +66,7 @@ fn both_answers_of_two_peers_settle_it_at_once() {
 #[test]
 fn one_answer_of_two_peers_makes_a_majority_with_the_node_itself() {
     let mut core = started(10);
-    core.step(&stores(12), answer(B, Some(report(LIFE, 10))));
+    core.step(&stores(12), answer(B, Some(report(INCARNATION, 10))));
     assert_eq!(core.data_state(), DataState::Verifying);
     let effects = wait(&mut core, 12);
     let saved = core.state().clone();
@@ -79,7 +79,7 @@ fn one_record_of_a_later_commit_outweighs_all_other_replies() {
     let mut core = started(10);
     core.step(&stores(10), answer(B, None));
     core.step(&stores(10), Event::Saved);
-    let effects = core.step(&stores(10), answer(C, Some(report(LIFE, 11))));
+    let effects = core.step(&stores(10), answer(C, Some(report(INCARNATION, 11))));
     let lost = DataState::Lost(DataLoss::RolledBack { heard: 11, mine: 10 });
     let saved = core.state().clone();
     assert_eq!(saved.incarnation.number, 5, "a new incarnation");
@@ -93,11 +93,11 @@ fn one_record_of_a_later_commit_outweighs_all_other_replies() {
 #[test]
 fn commits_during_verification_do_not_hide_a_loss() {
     let mut core = started(10);
-    let effects = core.step(&stores(100), answer(B, Some(report(LIFE, 50))));
+    let effects = core.step(&stores(100), answer(B, Some(report(INCARNATION, 50))));
     assert_eq!(effects[0], Effect::Publish(DataState::Lost(DataLoss::RolledBack { heard: 50, mine: 10 })));
     // Nor does another start.
     let mut core = with(Some(started(10).state().clone()), 100);
-    let effects = core.step(&stores(100), answer(B, Some(report(LIFE, 50))));
+    let effects = core.step(&stores(100), answer(B, Some(report(INCARNATION, 50))));
     assert_eq!(effects[0], Effect::Publish(DataState::Lost(DataLoss::RolledBack { heard: 50, mine: 10 })));
 }
 
@@ -109,9 +109,9 @@ fn an_empty_disk_is_a_loss_only_if_peers_know_the_node() {
         core
     };
     let mut wiped = empty();
-    wiped.step(&stores(3), answer(B, Some(report(LIFE, 50))));
+    wiped.step(&stores(3), answer(B, Some(report(INCARNATION, 50))));
     assert_eq!(wiped.data_state(), DataState::Lost(DataLoss::Wiped));
-    assert_eq!(wiped.state().incarnation.number, LIFE.number + 1);
+    assert_eq!(wiped.state().incarnation.number, INCARNATION.number + 1);
     let mut fresh = empty();
     fresh.step(&stores(3), answer(B, None));
     fresh.step(&stores(3), answer(C, None));
@@ -121,7 +121,7 @@ fn an_empty_disk_is_a_loss_only_if_peers_know_the_node() {
 #[test]
 fn recovery_waits_until_the_node_knows_its_shards() {
     let mut wiped = IncarnationCore::new(None, stores(0), 2, 1);
-    wiped.step(&stores(0), answer(B, Some(report(LIFE, 50))));
+    wiped.step(&stores(0), answer(B, Some(report(INCARNATION, 50))));
     assert_eq!(wiped.step(&stores(0), Event::Saved), [], "it has no layout: there is nothing to compare");
     assert_eq!(wiped.step(&stores(0), Event::Recovered), []);
     let replicas = || Event::Replicas(BTreeSet::from([BTreeSet::from([B, C])]));
@@ -166,38 +166,45 @@ fn the_reply_of_a_peer_that_lost_data_does_not_count() {
 #[test]
 fn a_peer_that_lost_data_vouches_for_reports_received_since() {
     let mut core = started(10);
-    let told = |from, message| Event::Received { from, message };
-    core.step(&stores(10), told(B, Message::Heartbeat(report(LIFE, 30))));
-    core.step(&stores(10), answer(C, Some(report(LIFE, 50))));
+    let delivery = |from, message| Event::Received { from, message };
+    core.step(&stores(10), delivery(B, Message::Heartbeat(report(INCARNATION, 30))));
+    core.step(&stores(10), answer(C, Some(report(INCARNATION, 50))));
     assert!(matches!(core.data_state(), DataState::Lost(_)));
-    let mut answered = |question| core.step(&stores(10), told(B, Message::Query(question)));
+    let mut answered = |question| core.step(&stores(10), delivery(B, Message::Query(question)));
     let answer = |heard: Option<CommitReport>, is_lost| {
         [Effect::Send { to: B, message: Message::Reply(QueryReply { heard, is_lost }) }]
     };
-    assert_eq!(answered(report(LIFE, 30)), answer(None, true), "what it had heard may be as old as its disk");
-    core.step(&stores(10), told(B, Message::Heartbeat(report(LIFE, 31))));
-    let effects = core.step(&stores(10), told(B, Message::Query(report(LIFE, 31))));
-    assert_eq!(effects, answer(Some(report(LIFE, 31)), false));
+    assert_eq!(
+        answered(report(INCARNATION, 30)),
+        answer(None, true),
+        "what it had heard may be as old as its disk"
+    );
+    core.step(&stores(10), delivery(B, Message::Heartbeat(report(INCARNATION, 31))));
+    let effects = core.step(&stores(10), delivery(B, Message::Query(report(INCARNATION, 31))));
+    assert_eq!(effects, answer(Some(report(INCARNATION, 31)), false));
 }
 
 #[test]
 fn a_restarted_peer_is_answered_once_its_acks_are_void() {
-    let told = Effect::Send { to: B, message: Message::Reply(QueryReply { heard: None, is_lost: false }) };
-    let question =
-        |boot| Event::Received { from: B, message: Message::Query(CommitReport { boot, ..report(LIFE, 3) }) };
+    let delivery =
+        Effect::Send { to: B, message: Message::Reply(QueryReply { heard: None, is_lost: false }) };
+    let question = |boot| Event::Received {
+        from: B,
+        message: Message::Query(CommitReport { boot, ..report(INCARNATION, 3) }),
+    };
     // The acknowledgements of its earlier boot are void, whether or not that boot sent a query.
     for has_asked in [true, false] {
         let mut core = started(10);
         if has_asked {
             let effects = core.step(&stores(10), question(1));
-            assert_eq!(effects, std::slice::from_ref(&told), "it acknowledged nothing in another start");
+            assert_eq!(effects, std::slice::from_ref(&delivery), "it acknowledged nothing in another start");
         }
         core.step(&stores(10), Event::LinkDown(B));
         core.step(&stores(10), Event::LinkUp(B));
         assert_eq!(core.step(&stores(10), question(2)), [Effect::VoidAcks(B)]);
         assert_eq!(core.step(&stores(10), question(2)), [], "it asks every second");
-        assert_eq!(core.step(&stores(10), Event::AcksVoided(B)), std::slice::from_ref(&told));
-        assert_eq!(core.step(&stores(10), question(2)), std::slice::from_ref(&told));
+        assert_eq!(core.step(&stores(10), Event::AcksVoided(B)), std::slice::from_ref(&delivery));
+        assert_eq!(core.step(&stores(10), question(2)), std::slice::from_ref(&delivery));
     }
     let mut core = started(10);
     core.step(&stores(10), Event::LinkDown(B));
@@ -211,11 +218,11 @@ fn a_restarted_peer_is_answered_once_its_acks_are_void() {
 fn a_heartbeat_that_contradicts_an_earlier_one_is_rejected() {
     let mut core = started(10);
     let heartbeat = |report| Event::Received { from: B, message: Message::Heartbeat(report) };
-    core.step(&stores(10), heartbeat(report(LIFE, 30)));
-    let effects = core.step(&stores(10), heartbeat(report(LIFE, 29)));
-    let message = Message::Contradiction(report(LIFE, 30));
+    core.step(&stores(10), heartbeat(report(INCARNATION, 30)));
+    let effects = core.step(&stores(10), heartbeat(report(INCARNATION, 29)));
+    let message = Message::Contradiction(report(INCARNATION, 30));
     assert_eq!(effects, [Effect::Send { to: B, message }]);
-    let next = IncarnationId { number: LIFE.number + 1, id: 3 };
+    let next = IncarnationId { number: INCARNATION.number + 1, id: 3 };
     assert_eq!(core.step(&stores(10), heartbeat(report(next, 29))), [], "a new incarnation may have less");
     assert_eq!(core.state().heard[&B], report(next, 29));
 }
@@ -223,11 +230,14 @@ fn a_heartbeat_that_contradicts_an_earlier_one_is_rejected() {
 #[test]
 fn an_operator_ends_the_wait() {
     let mut core = started(10);
-    core.step(&stores(10), answer(B, Some(report(LIFE, 50))));
+    core.step(&stores(10), answer(B, Some(report(INCARNATION, 50))));
     core.step(&stores(10), Event::Saved);
     let effects = core.step(&stores(10), Event::LossAccepted);
     assert_eq!(effects[..2], [Effect::AcceptLoss, Effect::Publish(DataState::Intact)]);
-    assert!(core.state().incarnation.number > LIFE.number, "peers take it for what it is: a new incarnation");
+    assert!(
+        core.state().incarnation.number > INCARNATION.number,
+        "peers take it for what it is: a new incarnation"
+    );
     let of_single_shards = core.step(&stores(10), Event::LossAccepted);
     assert_eq!(of_single_shards, [Effect::AcceptLoss], "those that lack rows although the node is intact");
 }
@@ -235,7 +245,7 @@ fn an_operator_ends_the_wait() {
 #[test]
 fn a_loss_outlives_a_restart() {
     let mut core = started(10);
-    core.step(&stores(10), answer(B, Some(report(LIFE, 50))));
+    core.step(&stores(10), answer(B, Some(report(INCARNATION, 50))));
     let mut again = with(Some(core.state().clone()), 60);
     assert!(matches!(again.data_state(), DataState::Lost(_)));
     again.step(&stores(60), answer(C, None));
@@ -249,15 +259,15 @@ fn a_loss_outlives_a_restart() {
 fn a_node_must_recover_after_a_copy_of_it_ran() {
     let heard = |incarnation, boot| answer(B, Some(CommitReport { boot, ..report(incarnation, 5) }));
     let mut core = started(10);
-    core.step(&stores(10), heard(LIFE, 7));
+    core.step(&stores(10), heard(INCARNATION, 7));
     assert_eq!(core.data_state(), DataState::Lost(DataLoss::Copied));
     // B does not know of the new incarnation yet.
     core.step(&stores(10), Event::Saved);
     core.step(&stores(10), Event::Recovered);
-    core.step(&stores(10), heard(LIFE, 7));
+    core.step(&stores(10), heard(INCARNATION, 7));
     assert_eq!(core.data_state(), DataState::Intact);
     let mut core = started(10);
-    core.step(&stores(10), heard(LIFE, 1));
+    core.step(&stores(10), heard(INCARNATION, 1));
     core.step(&stores(10), answer(C, None));
     assert_eq!(core.data_state(), DataState::Intact, "that was an earlier start of its own");
 }
@@ -270,7 +280,7 @@ fn old_boots_are_not_mistaken_for_those_of_a_copy() {
     }
     assert_eq!(kept.starts.len(), crate::limits::STARTS_REMEMBERED_MAX);
     let mut core = with(Some(kept), 10);
-    core.step(&stores(10), answer(B, Some(report(LIFE, 5))));
+    core.step(&stores(10), answer(B, Some(report(INCARNATION, 5))));
     core.step(&stores(10), answer(C, None));
     assert_eq!(core.data_state(), DataState::Intact);
 }

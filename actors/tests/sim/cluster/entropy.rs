@@ -16,7 +16,7 @@ use crate::shape::Part;
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_actors::antientropy::{
     AskId, ComparisonSide, Effect, EntropyCore, EntropyLimits, EntropyRequest, EntropyResponse, EntropyView,
-    Event, MergeId, Rate, RequestId, ResponseLimits, ShardTask, StoredReplica,
+    Event, IncomingId, MergeId, Rate, ResponseLimits, ShardTask, StoredReplica,
 };
 use troupe_actors::ids::{NodeId, ShardIndex};
 use troupe_actors::shard::{self, PeerSide, ReplicaStatus, RoundEnd, States, Transition};
@@ -35,7 +35,7 @@ pub(crate) struct Entropy {
     view: EntropyView,
     links: BTreeSet<usize>,
     /// Open requests of other replicas.
-    requests: BTreeMap<RequestId, (usize, CallNumber)>,
+    requests: BTreeMap<IncomingId, (usize, CallNumber)>,
     requests_made: u64,
     /// How other replicas opened rounds, in requests and in answers.
     sides: BTreeMap<(usize, usize, Direction), Vec<RoundOpening>>,
@@ -232,7 +232,7 @@ impl Cluster {
         let question = EntropyRequest::decode(body).map_err(malformed)?;
         let from = sender.from;
         process.entropy.requests_made += 1;
-        let request = RequestId(process.entropy.requests_made);
+        let request = IncomingId(process.entropy.requests_made);
         process.entropy.requests.insert(request, (from, call));
         let event = Event::Asked { request, from: self.node_id(from), question };
         self.entropy_steps(node, event, Some(sender), None)
@@ -363,6 +363,6 @@ impl Cluster {
     }
 }
 
-fn malformed(error: troupe_actors::antientropy::MalformedMessage) -> Violation {
+fn malformed(error: troupe_actors::antientropy::MalformedEntropyMessage) -> Violation {
     Violation { invariant: "what anti-entropy sends can be read", what: error.to_string() }
 }
