@@ -1,10 +1,9 @@
 //! Decides whether a replica is complete: whether it counts towards a read quorum.
 //!
 //! ```text
-//!  Receiving ──CaughtUp──▶ Live ──DataLost──▶ Recovering ───┐
-//!      ▲                    ▲    rows missing ─▶ Clockless ─┤
-//!   Gained                  └── CaughtUp or LossAccepted ───┘
-//!      └── rows are gone ── Dropping ◀──Dropped── any state
+//!  Gained ──▶ Receiving ── CaughtUp ──▶ Live ── DataLost ──▶ Recovering ──┬── CaughtUp or LossAccepted ──▶ Live
+//!                 ▲                        rows are missing ─▶ Clockless ─┘
+//!                 └── no row is left ── Dropping ◀── Dropped
 //! ```
 //!
 //! Other actors report what happened as a [`Transition`]. Only the shard changes the state. It stores the state in its
