@@ -35,7 +35,8 @@ pub(super) struct ShardActor {
     requests: BTreeMap<RequestId, (ReplyTo, Option<TimedWrite>)>,
     next_request: RequestId,
     polls: BTreeMap<PollId, Arc<Notify>>,
-    /// Lane capacity for the next batch. It is reserved before the batch takes effect, so that the lane never turns one away.
+    /// Lane capacity for the next batch. It is reserved before the batch takes effect, so that the lane never turns one
+    /// away.
     permit: Option<LanePermit>,
     /// Whether to start the tick timer once the current event is handled.
     wants_tick: bool,
@@ -121,8 +122,8 @@ impl ShardActor {
         }
     }
 
-    /// Runs `stage` on a snapshot that is taken now, after every earlier event. Up to `new_items` of the rows that it reads may not
-    /// exist yet.
+    /// Runs `stage` on a snapshot that is taken now, after every earlier event. Up to `new_items` of the rows that it
+    /// reads may not exist yet.
     fn with_rows<T>(
         &mut self,
         new_items: usize,

@@ -70,8 +70,8 @@ pub(super) struct RecentChanges {
 }
 
 impl RecentChanges {
-    /// Starts with a history that reaches up to `committed`, and remembers at most `changes_max` commits. If another epoch
-    /// came before, `previous` is its last actor, with the watermark that it left.
+    /// Starts with a history that reaches up to `committed`, and remembers at most `changes_max` commits. If another
+    /// epoch came before, `previous` is its last actor, with the watermark that it left.
     pub(super) fn new(committed: Option<Dot>, previous: Option<Dot>, changes_max: usize) -> RecentChanges {
         RecentChanges {
             floor: committed.map_or(0, |dot| dot.time),

@@ -1,13 +1,14 @@
 //! The state machine of one shard.
 //!
-//! Every change of rows takes the same three steps, whether it is a client's write, a merge of another replica's states or a
-//! removal:
+//! Every change of rows takes the same three steps, whether it is a client's write, a merge of another replica's states
+//! or a removal:
 //!
-//! 1. **Stage** ([`ShardCore::stage`] and its siblings). The core computes the new states, or refuses. A refusal leaves no trace.
-//! 2. **Submit** ([`Event::Submit`]). The new states enter the overlay and go to the lane. A client's write also goes to the
-//!    other replicas.
-//! 3. **Settle** ([`Event::Persisted`], [`Event::PeerAnswered`]). The request is answered once its quorum is durable or can no
-//!    longer be reached.
+//! 1. **Stage** ([`ShardCore::stage`] and its siblings). The core computes the new states, or refuses. A refusal leaves
+//!    no trace.
+//! 2. **Submit** ([`Event::Submit`]). The new states enter the overlay and go to the lane. A client's write also goes
+//!    to the other replicas.
+//! 3. **Settle** ([`Event::Persisted`], [`Event::PeerAnswered`]). The request is answered once its quorum is durable or
+//!    can no longer be reached.
 
 use super::changes::{Changes, RecentChanges};
 use super::completeness::{Completeness, ReplicaStatus, Transition};
@@ -40,7 +41,8 @@ use crate::store::{Epoch, Position, ShardMeta, ShardState, StoreError, StoredIte
 use bytes::Bytes;
 use std::collections::BTreeSet;
 
-/// The bounds of a shard. An operator may set the first two. The simulator sets all of them so low that it reaches them.
+/// The bounds of a shard. An operator may set the first two. The simulator sets all of them so low that it reaches
+/// them.
 #[derive(Clone, Copy, Debug)]
 pub struct ShardLimits {
     /// Concurrent values that one item may hold before a client write without a covering token is refused.
@@ -67,7 +69,8 @@ impl Default for ShardLimits {
     }
 }
 
-/// Reads an item from a snapshot that was taken after the shard handled every earlier event. `None` if the item has no row.
+/// Reads an item from a snapshot that was taken after the shard handled every earlier event. `None` if the item has no
+/// row.
 pub type ReadItem<'r, 's> = &'r mut dyn FnMut(&ItemKey) -> Result<Option<Item<'s>>, StoreError>;
 
 /// Like [`ReadItem`], with the position of the item's last change at this replica.
@@ -82,7 +85,8 @@ pub enum Removal {
     Dropped,
 }
 
-/// The new states that one request produces. Either [`Event::Submit`] carries it as the shard's very next event, or it is dropped.
+/// The new states that one request produces. Either [`Event::Submit`] carries it as the shard's very next event, or it
+/// is dropped.
 #[derive(Clone, Debug)]
 pub struct Staged {
     id: BatchId,
@@ -137,8 +141,9 @@ pub struct ShardCore {
 impl ShardCore {
     /// Opens the replica of a shard on `node`.
     ///
-    /// `meta` is the shard's stored row, `epoch` the store's current epoch, and `fence` the fence of the first batch. `seed`
-    /// generates further actor ids within the epoch: it is unpredictable in production and fixed in a simulation.
+    /// `meta` is the shard's stored row, `epoch` the store's current epoch, and `fence` the fence of the first batch.
+    /// `seed` generates further actor ids within the epoch: it is unpredictable in production and fixed in a
+    /// simulation.
     pub fn open(
         shard: ShardIndex,
         node: NodeId,
@@ -264,12 +269,14 @@ impl ShardCore {
         &self.clock
     }
 
-    /// The actors with values in flight, ascending. No comparison sees these values yet, but some replica will store them.
+    /// The actors with values in flight, ascending. No comparison sees these values yet, but some replica will store
+    /// them.
     pub fn under_way(&self) -> impl Iterator<Item = ActorId> {
         self.in_flight.actors()
     }
 
-    /// Whether a request or a comparison is waiting for the answers of other replicas. If not, their answers have no effect yet.
+    /// Whether a request or a comparison is waiting for the answers of other replicas. If not, their answers have no
+    /// effect yet.
     pub fn awaits_answers(&self) -> bool {
         self.in_flight.await_answers()
     }
@@ -279,9 +286,9 @@ impl ShardCore {
         self.completeness.status()
     }
 
-    /// A replica that has finished receiving the shard mints under a new actor. A node that still used an older layout version did
-    /// not count this node as a replica, so it may have taken the old actor for an ended one and closed it. By now every node knows
-    /// the version that gave this node the shard.
+    /// A replica that has finished receiving the shard mints under a new actor. A node that still used an older layout
+    /// version did not count this node as a replica, so it may have taken the old actor for an ended one and closed it.
+    /// By now every node knows the version that gave this node the shard.
     fn transition(&mut self, transition: Transition) {
         let before = self.status().state;
         self.completeness.apply(transition);
@@ -291,14 +298,16 @@ impl ShardCore {
         }
     }
 
-    /// Starts over with an empty clock, as if this node had never held the shard, and keeps the rows that exist. This follows the
-    /// removal of the shard, or the loss of an unknown part of it: what the old clock covered is missing, not dead.
+    /// Starts over with an empty clock, as if this node had never held the shard, and keeps the rows that exist. This
+    /// follows the removal of the shard, or the loss of an unknown part of it: what the old clock covered is missing,
+    /// not dead.
     fn reset(&mut self, cause: fn(&mut Completeness)) {
         self.dots.retire();
         self.clock.reset(self.dots.actor());
         self.clock.mark_dirty();
         cause(&mut self.completeness);
-        // Range polls will see the rows that anti-entropy brings back, but not the tombstones that were collected by then.
+        // Range polls will see the rows that anti-entropy brings back, but not the tombstones that were collected by
+        // then.
         self.horizon.raise(Position(self.dots.newest_time()));
     }
 
@@ -317,7 +326,8 @@ impl ShardCore {
 
 // Step 1: staging.
 impl ShardCore {
-    /// Stages a client's writes on top of the stored items that `read` returns. [`Event::Submit`] must be the next event.
+    /// Stages a client's writes on top of the stored items that `read` returns. [`Event::Submit`] must be the next
+    /// event.
     ///
     /// # Errors
     /// [`WriteError`]. Nothing was applied.
@@ -356,8 +366,9 @@ impl ShardCore {
         applied
     }
 
-    /// Stages the merge of another replica's states into the stored items that `read` returns. [`Event::Submit`] must be the next
-    /// event. The caps on an item never refuse a merge, and an item that the merge does not change is not stored again.
+    /// Stages the merge of another replica's states into the stored items that `read` returns. [`Event::Submit`] must
+    /// be the next event. The caps on an item never refuse a merge, and an item that the merge does not change is not
+    /// stored again.
     ///
     /// # Errors
     /// [`WriteError`]. Nothing was applied.
@@ -370,8 +381,9 @@ impl ShardCore {
         self.merge_states(now, states, false, read)
     }
 
-    /// Like [`ShardCore::stage_merge`], but replaces rows that are damaged. Each state must be filled, and must be the merge of
-    /// *all* other replicas of the item: a single one may lack a write that this replica and a third one acknowledged.
+    /// Like [`ShardCore::stage_merge`], but replaces rows that are damaged. Each state must be filled, and must be the
+    /// merge of *all* other replicas of the item: a single one may lack a write that this replica and a third one
+    /// acknowledged.
     ///
     /// # Errors
     /// As [`ShardCore::stage_merge`].
@@ -384,8 +396,8 @@ impl ShardCore {
         self.merge_states(now, states, true, read)
     }
 
-    /// Stages the removal of rows, and skips those that may not be removed or have a write in flight. [`Event::Submit`] must be the
-    /// next event. The request is answered once every batch staged before it is stored. So a shard that is
+    /// Stages the removal of rows, and skips those that may not be removed or have a write in flight. [`Event::Submit`]
+    /// must be the next event. The request is answered once every batch staged before it is stored. So a shard that is
     /// [`ShardState::Dropping`] stores no more items after it has answered the removal of no rows.
     ///
     /// # Errors
@@ -454,11 +466,11 @@ impl ShardCore {
         Ok(())
     }
 
-    /// Applies the writes item by item, adds the new states to `staged` unless this is a dry run, and returns the quota that they
-    /// need (zero if there is no quota).
+    /// Applies the writes item by item, adds the new states to `staged` unless this is a dry run, and returns the quota
+    /// that they need (zero if there is no quota).
     ///
-    /// Each item is read once, however often the request names it, and its old state is dropped before the next item is read. The
-    /// first refusal ends the request. The dots that were minted for it are never used again.
+    /// Each item is read once, however often the request names it, and its old state is dropped before the next item is
+    /// read. The first refusal ends the request. The dots that were minted for it are never used again.
     fn apply_writes(
         &mut self,
         now: WallMs,
@@ -622,9 +634,9 @@ impl ShardCore {
         Ok(())
     }
 
-    /// Records the actors that another replica names. If that replica knows dots of the current actor that were never minted here,
-    /// this shard has lost data without the store noticing. The actor is then retired before anything is merged. Otherwise those
-    /// dots would count as known here, and their values would be discarded.
+    /// Records the actors that another replica names. If that replica knows dots of the current actor that were never
+    /// minted here, this shard has lost data without the store noticing. The actor is then retired before anything is
+    /// merged. Otherwise those dots would count as known here, and their values would be discarded.
     fn observe_actors<'i>(&mut self, theirs: &Context, items: impl Iterator<Item = &'i Item<'i>> + Clone) {
         let actor = self.dots.actor();
         let newest = items.clone().map(|item| item.newest_time_of(actor)).max().unwrap_or(0);
@@ -639,7 +651,8 @@ impl ShardCore {
         self.overlay.get(key).filter(|_| !is_on(Mutation::OverlayIgnored)).cloned()
     }
 
-    /// The next batch, still without rows. With a layout it needs a write quorum, without one only this replica's commit.
+    /// The next batch, still without rows. With a layout it needs a write quorum, without one only this replica's
+    /// commit.
     fn empty_staged(&self, layout: Option<Layout>) -> Staged {
         Staged {
             id: self.next_batch,
@@ -746,7 +759,8 @@ impl ShardCore {
         let Some(batch) = self.in_flight.refused(id) else { return };
         let actor = self.dots.actor();
         let mut has_sent_dots = batch.has_sent_dots_of(actor);
-        // Every uncommitted item was staged under this fence, on top of the refused batch. The lane will refuse those too.
+        // Every uncommitted item was staged under this fence, on top of the refused batch. The lane will refuse those
+        // too.
         if batch.fence == self.fence {
             has_sent_dots |= self.in_flight.unstored().any(|later| later.has_sent_dots_of(actor));
             self.fence = self.fence.raised();
@@ -821,8 +835,9 @@ fn row_bytes(partition: &Partition, sort_key: &SortKey, item: &Item<'_>) -> usiz
     partition.key.as_str().len() + sort_key.as_str().len() + item.encoded_bytes()
 }
 
-/// Other replicas receive the item's whole state, which shares its bytes with the row. If they received only the new value, a
-/// replica could hold a newer dot of an actor without an older one. A token read there would then cover a value that was never read.
+/// Other replicas receive the item's whole state, which shares its bytes with the row. If they received only the new
+/// value, a replica could hold a newer dot of an actor without an older one. A token read there would then cover a
+/// value that was never read.
 fn state_to_send(put: &Write, new: &Item<'_>, context: &Context) -> Option<ItemState> {
     let Write::PutItem { partition, sort_key, row, .. } = put else { return None };
     let (partition, sort_key) = (partition.clone(), sort_key.clone());

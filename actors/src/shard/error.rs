@@ -1,7 +1,8 @@
 //! Why a write or a poll was refused.
 //!
-//! [`WriteError`] is the only error on the write path: the shard returns it, nodes send it to each other, and the gateway maps it to
-//! an HTTP status. A new refusal needs a variant at the end of the enum, its [`WriteError::class`], and a row in the gateway's table.
+//! [`WriteError`] is the only error on the write path: the shard returns it, nodes send it to each other, and the
+//! gateway maps it to an HTTP status. A new refusal needs a variant at the end of the enum, its [`WriteError::class`],
+//! and a row in the gateway's table.
 
 use super::QuotaExceeded;
 use crate::limits::WRITE_TIMEOUT_S;
@@ -12,8 +13,8 @@ use std::error::Error;
 
 /// Why a write, a merge or a removal was not acknowledged.
 ///
-/// The message is meant for clients. The source is meant for the log: it stays on the node where the error arose, and is not sent to
-/// other nodes. The order of the variants is the wire format.
+/// The message is meant for clients. The source is meant for the log: it stays on the node where the error arose, and
+/// is not sent to other nodes. The order of the variants is the wire format.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum WriteError {
     /// The item would hold too many concurrent values.
@@ -72,8 +73,8 @@ pub enum WriteError {
          then `troupe layout apply`"
     )]
     NoLayout,
-    /// None of the replicas that were tried can coordinate the write. A coordinator must be reachable, be in the read set, and reach a
-    /// write quorum.
+    /// None of the replicas that were tried can coordinate the write. A coordinator must be reachable, be in the read
+    /// set, and reach a write quorum.
     #[error("too few replicas of the item can be reached, nothing was stored: try again")]
     NoCoordinator,
     /// The write may or may not be stored.

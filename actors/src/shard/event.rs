@@ -42,11 +42,11 @@ pub enum Event {
     RoundStored(RoundEnd),
     /// A report that may change whether this replica is complete.
     Transition(Transition),
-    /// The shard's row is damaged, or rows that the shard stored are missing. The replica drops its clock, which would declare the
-    /// missing values dead, and has to be compared with every other replica.
+    /// The shard's row is damaged, or rows that the shard stored are missing. The replica drops its clock, which would
+    /// declare the missing values dead, and has to be compared with every other replica.
     Distrusted,
-    /// Like [`Event::Distrusted`], for missing rows that their partitions' counters and digests still include. The request is answered
-    /// once the corrections are stored. Until then the digests claim rows that are gone.
+    /// Like [`Event::Distrusted`], for missing rows that their partitions' counters and digests still include. The
+    /// request is answered once the corrections are stored. Until then the digests claim rows that are gone.
     RowsMissing {
         /// The request to answer.
         request: RequestId,
@@ -78,7 +78,8 @@ pub enum Event {
     },
 }
 
-/// The result of a round of anti-entropy: both replicas hold the values that either held when the round began, or newer ones.
+/// The result of a round of anti-entropy: both replicas hold the values that either held when the round began, or newer
+/// ones.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RoundEnd {
     /// This replica's [`Moment`] when the round began.
@@ -89,9 +90,10 @@ pub struct RoundEnd {
     pub others: BTreeSet<NodeId>,
     /// The actors of which the comparison missed values, because those were on their way to or from either replica.
     pub under_way: BTreeSet<ActorId>,
-    /// Whether `side` comes from an answer to this replica's request. A request of the other replica may predate the end of an actor
-    /// that this replica knows of by now.
+    /// Whether `side` comes from an answer to this replica's request. A request of the other replica may predate the
+    /// end of an actor that this replica knows of by now.
     pub is_answer: bool,
-    /// The other replica's clock when the round began, if this replica asked for it. This replica now has everything that it covers.
+    /// The other replica's clock when the round began, if this replica asked for it. This replica now has everything
+    /// that it covers.
     pub clock: Context,
 }

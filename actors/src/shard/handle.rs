@@ -58,8 +58,8 @@ pub type Votes = Arc<dyn Fn(ShardIndex) -> bool + Send + Sync>;
 
 // Start and configuration.
 impl Shards {
-    /// Starts every shard of the ring, spread over `arbiters`. Lane `i` commits to store `i`, and `rng` seeds the shards' actor ids.
-    /// `node` is this node, and `peers` reaches the other replicas.
+    /// Starts every shard of the ring, spread over `arbiters`. Lane `i` commits to store `i`, and `rng` seeds the
+    /// shards' actor ids. `node` is this node, and `peers` reaches the other replicas.
     ///
     /// # Errors
     /// [`StoreError`] if a shard's row cannot be read.
@@ -131,13 +131,14 @@ impl Shards {
         Ok(Shards { inner: Arc::new(inner) })
     }
 
-    /// Has [`Shards::may_vote`] consult `votes` too, because the node knows of data losses that its shards do not. Only the first call
-    /// has an effect.
+    /// Has [`Shards::may_vote`] consult `votes` too, because the node knows of data losses that its shards do not. Only
+    /// the first call has an effect.
     pub fn hold_votes(&self, votes: Votes) {
         let _ = self.inner.votes.set(votes);
     }
 
-    /// Enforces bucket quotas on the writes that this node coordinates. Merges are exempt. Only the first call has an effect.
+    /// Enforces bucket quotas on the writes that this node coordinates. Merges are exempt. Only the first call has an
+    /// effect.
     pub fn enforce_quotas(&self, quotas: QuotaLookup) {
         let _ = self.inner.quotas.set(quotas);
     }
@@ -150,8 +151,8 @@ impl Shards {
 
 // Writes, merges and removals.
 impl Shards {
-    /// Writes items of one shard in one transaction, and returns once the plan's quorum is durable. A write that times out, or whose
-    /// future is dropped, may still be stored.
+    /// Writes items of one shard in one transaction, and returns once the plan's quorum is durable. A write that times
+    /// out, or whose future is dropped, may still be stored.
     ///
     /// # Errors
     /// [`WriteError`].
@@ -172,8 +173,8 @@ impl Shards {
         outcome
     }
 
-    /// Like [`Shards::write`] for each part of one client's batch, but wakes the caller only once. Returns the outcomes in the order of
-    /// the parts.
+    /// Like [`Shards::write`] for each part of one client's batch, but wakes the caller only once. Returns the outcomes
+    /// in the order of the parts.
     pub async fn write_all(&self, parts: &[BatchPart], plan: WritePlan) -> Vec<Result<(), WriteError>> {
         let plan = WritePlan { quota: parts.first().and_then(|part| self.quota_of(&part.writes)), ..plan };
         let (tally, answers) = Tally::new(parts.len());
@@ -190,8 +191,8 @@ impl Shards {
         outcomes
     }
 
-    /// A dry run of [`Shards::write`], which a batch over several shards does at all of them first. Returns how much of the bucket's
-    /// quota the writes need.
+    /// A dry run of [`Shards::write`], which a batch over several shards does at all of them first. Returns how much of
+    /// the bucket's quota the writes need.
     ///
     /// # Errors
     /// The error that [`Shards::write`] would return.
@@ -209,8 +210,8 @@ impl Shards {
         answered.await.unwrap_or(Err(WriteError::Stopping))
     }
 
-    /// For each write of one client's batch, whether a dry run could find no reason to refuse it: the item has no row, its shard's
-    /// queue is not full, and its bucket has no quota.
+    /// For each write of one client's batch, whether a dry run could find no reason to refuse it: the item has no row,
+    /// its shard's queue is not full, and its bucket has no quota.
     pub fn can_skip_check<'w>(&self, writes: impl IntoIterator<Item = &'w ItemWrite>) -> Vec<bool> {
         let mut writes = writes.into_iter().peekable();
         let has_quota =
@@ -247,7 +248,8 @@ impl Shards {
         self.commit(shard, |answer| ShardRequest::Merge { states, answer }).await
     }
 
-    /// Like [`Shards::merge`] for several shards, but wakes the caller only once. Returns the outcomes in the order of the merges.
+    /// Like [`Shards::merge`] for several shards, but wakes the caller only once. Returns the outcomes in the order of
+    /// the merges.
     pub(super) async fn merge_all(&self, merges: Vec<(ShardIndex, States)>) -> Vec<Result<(), WriteError>> {
         let (tally, answers) = Tally::new(merges.len());
         for ((shard, states), answer) in merges.into_iter().zip(answers) {
@@ -256,8 +258,8 @@ impl Shards {
         tally.outcomes().await
     }
 
-    /// Replaces damaged rows of one shard in one transaction, and returns once that is durable. [`ShardCore::stage_replacement`] has
-    /// the requirements on `states`.
+    /// Replaces damaged rows of one shard in one transaction, and returns once that is durable.
+    /// [`ShardCore::stage_replacement`] has the requirements on `states`.
     ///
     /// # Errors
     /// As [`Shards::merge`].
@@ -349,7 +351,8 @@ impl Shards {
         self.store(shard).snapshot()
     }
 
-    /// The clock of a shard. A value that it covers and no row holds is dead here. To read rows with it, use [`Shards::view`].
+    /// The clock of a shard. A value that it covers and no row holds is dead here. To read rows with it, use
+    /// [`Shards::view`].
     pub fn clock(&self, shard: ShardIndex) -> Context {
         self.published(shard).clock()
     }
@@ -407,7 +410,8 @@ impl Shards {
         !self.inner.row_checker.is_due(shard, self.published(shard))
     }
 
-    /// Waits briefly for the shard's row check, and returns whether it ended in time. If not, other replicas can serve the request.
+    /// Waits briefly for the shard's row check, and returns whether it ended in time. If not, other replicas can serve
+    /// the request.
     pub async fn is_soon_verified(&self, shard: ShardIndex) -> bool {
         let patience = Duration::from_millis(ROW_CHECK_WAIT_MS);
         self.is_verified(shard) || timeout(patience, self.verify_rows(shard)).await.is_ok()
@@ -483,8 +487,8 @@ impl Shards {
         self.notify(shard, Event::RoundStored(end)).await
     }
 
-    /// Voids a peer's acknowledgements of the shard's unanswered writes, because the peer has lost data. The round that ends the
-    /// peer's recovery must begin after this returns.
+    /// Voids a peer's acknowledgements of the shard's unanswered writes, because the peer has lost data. The round that
+    /// ends the peer's recovery must begin after this returns.
     ///
     /// # Errors
     /// [`PollError::Stopping`].
@@ -508,8 +512,8 @@ impl Shards {
         self.notify(shard, Event::Distrusted).await
     }
 
-    /// Allows the collection of the tombstones that this replica stored up to `upto`, and so expires older seen markers. A sole replica
-    /// also closes the actors that have ended.
+    /// Allows the collection of the tombstones that this replica stored up to `upto`, and so expires older seen
+    /// markers. A sole replica also closes the actors that have ended.
     ///
     /// # Errors
     /// [`PollError::Stopping`].
@@ -557,7 +561,8 @@ impl Drop for Subscription {
         if let Err(TrySendError::Full(request)) = self.mailbox.try_send(ShardRequest::Unsubscribe(self.poll))
         {
             let mailbox = Arc::clone(&self.mailbox);
-            // Another node's subscription is dropped on a thread without actors. Without a runtime, the node has stopped.
+            // Another node's subscription is dropped on a thread without actors. Without a runtime, the node has
+            // stopped.
             if let Ok(runtime) = Handle::try_current() {
                 // A shard that has stopped has no pollers left.
                 runtime.spawn(async move { mailbox.send(*request).await.ok() });

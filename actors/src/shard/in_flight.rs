@@ -1,8 +1,8 @@
 //! The batches of a shard between their submission and their last answer.
 //!
-//! A value is *under way* if no comparison of replicas can see it yet, although some replica will store it. Either it is on its way to
-//! this replica's disk, or it was sent to other replicas in a batch that the local lane then refused. [`super::ShardClock`] does not
-//! close an actor that has values under way.
+//! A value is *under way* if no comparison of replicas can see it yet, although some replica will store it. Either it
+//! is on its way to this replica's disk, or it was sent to other replicas in a batch that the local lane then refused.
+//! [`super::ShardClock`] does not close an actor that has values under way.
 
 use super::quorum::Quorum;
 use super::{BatchId, Fence, RequestId};

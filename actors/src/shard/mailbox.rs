@@ -272,8 +272,8 @@ impl InboxControl {
         self.bytes.set(self.bytes.get().saturating_add(bytes));
     }
 
-    /// Sets whether an answer of a peer wakes the shard. If not, the shard finds the answer when it next runs: the last replica mostly
-    /// answers long after the client was answered.
+    /// Sets whether an answer of a peer wakes the shard. If not, the shard finds the answer when it next runs: the last
+    /// replica mostly answers long after the client was answered.
     pub(super) fn set_awaits_answers(&self, awaits_answers: bool) {
         self.awaits_answers.set(awaits_answers);
     }

@@ -26,19 +26,19 @@ enum Message<'a> {
         shard: ShardIndex,
         clock: Context,
         #[serde(borrow)]
-        states: Vec<WireState<'a>>,
+        states: Vec<WireItemState<'a>>,
     },
     Short {
         shard: ShardIndex,
         clock: Context,
         omitted: Omitted,
         #[serde(borrow)]
-        states: Vec<WireState<'a>>,
+        states: Vec<WireItemState<'a>>,
     },
 }
 
 #[derive(Serialize, Deserialize)]
-struct WireState<'a> {
+struct WireItemState<'a> {
     bucket: BucketId,
     partition_key: &'a str,
     sort_key: &'a str,
@@ -72,7 +72,7 @@ pub enum MergeAnswer {
 /// The bytes are not a message, or the message exceeds its bounds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the message is malformed or exceeds its bounds")]
-pub struct MalformedMessage;
+pub struct MalformedMerge;
 
 impl MergeRequest {
     /// Encodes a merge of `states`, which all belong to `shard`.
@@ -86,7 +86,7 @@ impl MergeRequest {
         states: &States,
         short: Option<(Context, Omitted)>,
     ) -> Vec<u8> {
-        let wire = states.items.iter().map(|state| WireState {
+        let wire = states.items.iter().map(|state| WireItemState {
             bucket: state.partition.bucket,
             partition_key: state.partition.key.as_str(),
             sort_key: state.sort_key.as_str(),
@@ -106,12 +106,12 @@ impl MergeRequest {
     /// Decodes one or more concatenated merges. The items share the body's memory.
     ///
     /// # Errors
-    /// [`MalformedMessage`], also if there are more than [`MERGES_PER_MESSAGE_MAX`].
-    pub fn decode(body: &Bytes) -> Result<Vec<MergeRequest>, MalformedMessage> {
+    /// [`MalformedMerge`], also if there are more than [`MERGES_PER_MESSAGE_MAX`].
+    pub fn decode(body: &Bytes) -> Result<Vec<MergeRequest>, MalformedMerge> {
         let (mut requests, mut rest) = (Vec::new(), &body[..]);
         while !rest.is_empty() || requests.is_empty() {
             if requests.len() >= MERGES_PER_MESSAGE_MAX {
-                return Err(MalformedMessage);
+                return Err(MalformedMerge);
             }
             let request;
             (request, rest) = MergeRequest::take(body, rest)?;
@@ -121,17 +121,16 @@ impl MergeRequest {
     }
 
     /// Decodes the first merge in `bytes`, which is a suffix of `body`.
-    fn take<'b>(body: &Bytes, bytes: &'b [u8]) -> Result<(MergeRequest, &'b [u8]), MalformedMessage> {
-        let (message, rest) =
-            postcard::take_from_bytes::<Message<'_>>(bytes).map_err(|_| MalformedMessage)?;
+    fn take<'b>(body: &Bytes, bytes: &'b [u8]) -> Result<(MergeRequest, &'b [u8]), MalformedMerge> {
+        let (message, rest) = postcard::take_from_bytes::<Message<'_>>(bytes).map_err(|_| MalformedMerge)?;
         let (shard, clock, omitted, states) = match message {
             Message::Merge { shard, clock, states } => (shard, clock, None, states),
             Message::Short { shard, clock, omitted, states } => (shard, clock, Some(omitted), states),
         };
         if shard.index() >= SHARD_COUNT || clock.pairs().len() > CLOCK_ACTORS_MAX {
-            return Err(MalformedMessage);
+            return Err(MalformedMerge);
         }
-        let open = |state: WireState<'_>| {
+        let open = |state: WireItemState<'_>| {
             let key = PartitionKey::new(state.partition_key).ok()?;
             let partition = Partition::new(state.bucket, key);
             let sort_key = SortKey::new(state.sort_key).ok()?;
@@ -139,7 +138,7 @@ impl MergeRequest {
             (state.partition.shard() == shard).then_some(state)
         };
         let items: Option<Vec<ItemState>> = states.into_iter().map(open).collect();
-        let items = items.ok_or(MalformedMessage)?;
+        let items = items.ok_or(MalformedMerge)?;
         Ok((MergeRequest { shard, states: States { clock, items }, omitted }, rest))
     }
 }
@@ -153,11 +152,11 @@ impl MergeAnswer {
     /// Decodes what [`MergeAnswer::encode`] wrote.
     ///
     /// # Errors
-    /// [`MalformedMessage`].
-    pub fn decode(body: &[u8]) -> Result<MergeAnswer, MalformedMessage> {
+    /// [`MalformedMerge`].
+    pub fn decode(body: &[u8]) -> Result<MergeAnswer, MalformedMerge> {
         match postcard::take_from_bytes(body) {
             Ok((answer, [])) => Ok(answer),
-            Ok(_) | Err(_) => Err(MalformedMessage),
+            Ok(_) | Err(_) => Err(MalformedMerge),
         }
     }
 
@@ -169,14 +168,14 @@ impl MergeAnswer {
     /// Decodes `count` answers.
     ///
     /// # Errors
-    /// [`MalformedMessage`], also if there are more or fewer.
-    pub fn decode_all(mut body: &[u8], count: usize) -> Result<Vec<MergeAnswer>, MalformedMessage> {
+    /// [`MalformedMerge`], also if there are more or fewer.
+    pub fn decode_all(mut body: &[u8], count: usize) -> Result<Vec<MergeAnswer>, MalformedMerge> {
         let mut answers = Vec::with_capacity(count);
         for _ in 0..count {
             let answer;
-            (answer, body) = postcard::take_from_bytes(body).map_err(|_| MalformedMessage)?;
+            (answer, body) = postcard::take_from_bytes(body).map_err(|_| MalformedMerge)?;
             answers.push(answer);
         }
-        if body.is_empty() { Ok(answers) } else { Err(MalformedMessage) }
+        if body.is_empty() { Ok(answers) } else { Err(MalformedMerge) }
     }
 }

@@ -43,8 +43,8 @@ impl Quorum {
         quorum
     }
 
-    /// A write quorum of each replica set must be durable. This node's own commit is always required, because its shard has to
-    /// remember the dot. That commit counts in each set that contains the node.
+    /// A write quorum of each replica set must be durable. This node's own commit is always required, because its shard
+    /// has to remember the dot. That commit counts in each set that contains the node.
     pub(super) fn status(&self) -> QuorumStatus {
         if is_on(Mutation::QuorumCountedOverVersionsTogether) {
             return self.status_over_all_sets();

@@ -23,8 +23,8 @@ impl Omitted {
     }
 }
 
-/// Leaves the closed actors out of `clock`; `None` if there are none. The `unshared` actors are named in any case, with the time 0
-/// where the clock lacks them.
+/// Leaves the closed actors out of `clock`; `None` if there are none. The `unshared` actors are named in any case, with
+/// the time 0 where the clock lacks them.
 pub(super) fn shorten(clock: &Context, unshared: &BTreeSet<ActorId>) -> Option<(Context, Omitted)> {
     let is_omitted = |(actor, time): &&(ActorId, u64)| *time == CLOSED && !unshared.contains(actor);
     clock.pairs().iter().find(is_omitted)?;
@@ -34,7 +34,8 @@ pub(super) fn shorten(clock: &Context, unshared: &BTreeSet<ActorId>) -> Option<(
     Some((Context::from_ascending(named)?, Omitted::of(&omitted)))
 }
 
-/// The clock that was shortened to `named`; `None` if `own`, the receiver's clock, has closed other actors than were omitted.
+/// The clock that was shortened to `named`; `None` if `own`, the receiver's clock, has closed other actors than were
+/// omitted.
 pub(super) fn restore(named: &Context, omitted: Omitted, own: &Context) -> Option<Context> {
     let is_named = |actor: &ActorId| named.pairs().binary_search_by_key(actor, |pair| pair.0).is_ok();
     let mut pairs: Vec<_> =

@@ -35,8 +35,8 @@ pub struct BatchPart {
 pub struct WritePlan {
     /// The write is acknowledged once a write quorum of *each* of [`Layout::write_sets`] is durable.
     ///
-    /// The shard holds the layout until the write has ended, even if the client has hung up. A node acknowledges a newer layout
-    /// version only once nothing holds an older layout.
+    /// The shard holds the layout until the write has ended, even if the client has hung up. A node acknowledges a
+    /// newer layout version only once nothing holds an older layout.
     pub layout: Layout,
     /// The bucket's quota, if it has one. [`super::Shards`] fills it in.
     pub quota: Option<BucketQuota>,
@@ -48,8 +48,8 @@ impl ItemWrite {
         ItemKey { partition: self.partition.hash, sort_key: self.sort_key.clone() }
     }
 
-    /// Checks the write against the item's current state, before a dot is minted. A write that leaves a single value always passes.
-    /// Otherwise a low limit would make the store read-only.
+    /// Checks the write against the item's current state, before a dot is minted. A write that leaves a single value
+    /// always passes. Otherwise a low limit would make the store read-only.
     pub(super) fn check(&self, item: &Item<'_>, limits: &ShardLimits) -> Result<(), WriteError> {
         let ShardLimits { concurrent_values_max: max, item_bytes_max: bytes_max, .. } = *limits;
         let (mut values, mut bytes) = (1_usize, self.value.bytes().map_or(0, <[u8]>::len));
@@ -78,8 +78,8 @@ impl WritePlan {
         WritePlan::majority_of(&[node])
     }
 
-    /// A plan for shards that run without a control plane: each of `nodes` holds every shard, and a majority must be durable. This
-    /// computes a whole layout, so call it once and clone the plan.
+    /// A plan for shards that run without a control plane: each of `nodes` holds every shard, and a majority must be
+    /// durable. This computes a whole layout, so call it once and clone the plan.
     ///
     /// # Panics
     /// Unless `nodes` are 1 to 255 different nodes.
@@ -92,8 +92,8 @@ impl WritePlan {
     }
 }
 
-/// How much of the quota the writes to one item need. Deleting a stored item needs none, even if a stale token leaves the tombstone
-/// beside other siblings: the number of siblings has its own limit.
+/// How much of the quota the writes to one item need. Deleting a stored item needs none, even if a stale token leaves
+/// the tombstone beside other siblings: the number of siblings has its own limit.
 pub(super) fn quota_charge(writes: &[&ItemWrite], old: &Item<'_>, new: &Item<'_>) -> Growth {
     let ItemWrite { partition, sort_key, .. } = writes[0];
     let growth = Growth::of(partition, PartitionDelta::between(partition.hash, sort_key, old, new));

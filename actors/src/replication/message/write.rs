@@ -62,8 +62,8 @@ impl<'a> WireWrite<'a> {
     }
 }
 
-/// The coordinator's answer. Success means that the writes are durable at a write quorum. For a dry run it means that they would be
-/// accepted, and need this much of the bucket's quota.
+/// The coordinator's answer. Success means that the writes are durable at a write quorum. For a dry run it means that
+/// they would be accepted, and need this much of the bucket's quota.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct WriteAnswer(pub Result<Growth, WriteError>);
 

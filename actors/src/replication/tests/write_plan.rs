@@ -23,7 +23,8 @@ fn no_node_coordinates_a_write_before_there_is_a_layout() {
     assert_eq!(refused, Some(WriteError::NoLayout));
 }
 
-/// A replica without the new layout version knows only nodes 1 to 3, and would take the actors of nodes 4 and 5 for ended ones.
+/// A replica without the new layout version knows only nodes 1 to 3, and would take the actors of nodes 4 and 5 for
+/// ended ones.
 #[test]
 fn a_replica_that_is_still_receiving_a_shard_coordinates_no_write() {
     let versions = versions(&[&[1, 2, 3], &[3, 4, 5]]);
@@ -41,9 +42,9 @@ fn a_replica_that_is_still_receiving_a_shard_coordinates_no_write() {
 
     let synced = BTreeMap::from([(2, ShardIndex::all().collect())]);
     let tracker = Tracker { acked: 2, synced, ..Tracker::default() };
-    let everybody =
+    let progress =
         (1..=5).map(|at| (node(at), NodeProgress { tracker: tracker.clone(), ..NodeProgress::default() }));
-    let layout = Layout::of(versions, everybody.collect(), 0);
+    let layout = Layout::of(versions, progress.collect(), 0);
     assert_eq!(coordinators(&layout), [3, 4, 5]);
     assert_eq!(candidates(&layout, shard(), <[NodeId]>::to_vec), [3, 4, 5].map(node));
 }

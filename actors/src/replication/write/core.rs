@@ -1,7 +1,7 @@
 //! Which replica coordinates a write, and what happens if it refuses or does not answer.
 //!
-//! If a replica has certainly not applied the write, the next one is tried. If it may have, no other one is: a second replica would
-//! mint a second dot for the same write, and the client would find the write in conflict with itself.
+//! If a replica has certainly not applied the write, the next one is tried. If it may have, no other one is: a second
+//! replica would mint a second dot for the same write, and the client would find the write in conflict with itself.
 
 use crate::ids::{NodeId, ShardIndex};
 use crate::layout::Layout;
@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// The result of asking one replica to coordinate a write.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Attempt {
+pub enum WriteAttempt {
     /// The answer of this node's own replica.
     Local(Result<(), WriteError>),
     /// The answer of another node's replica.
@@ -24,7 +24,7 @@ pub enum Attempt {
 /// What to do next.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect {
-    /// Ask this replica to coordinate the write, and report the [`Attempt`]. Only one is asked at a time.
+    /// Ask this replica to coordinate the write, and report the [`WriteAttempt`]. Only one is asked at a time.
     Ask(NodeId),
     /// Answer the client. This is the last effect.
     Answer(Result<(), WriteError>),
@@ -39,8 +39,8 @@ pub struct Coordination {
 }
 
 impl Coordination {
-    /// Starts with the first of the [`candidates`] that is in `readers`, the read set. The others come last: they refuse
-    /// ([`write_plan`]) unless they have learned before this node that reads have moved to them.
+    /// Starts with the first of the [`candidates`] that is in `readers`, the read set. The others come last: they
+    /// refuse ([`write_plan`]) unless they have learned before this node that reads have moved to them.
     pub fn start(mut candidates: Vec<NodeId>, readers: &[NodeId]) -> (Coordination, Effect) {
         candidates.sort_by_key(|candidate| !readers.contains(candidate));
         let mut coordination =
@@ -50,19 +50,21 @@ impl Coordination {
     }
 
     /// Handles the result of the last [`Effect::Ask`].
-    pub fn step(&mut self, attempt: Attempt) -> Effect {
+    pub fn step(&mut self, attempt: WriteAttempt) -> Effect {
         let error = match attempt {
-            Attempt::Local(Ok(())) | Attempt::Remote(Ok(())) => return Effect::Answer(Ok(())),
+            WriteAttempt::Local(Ok(())) | WriteAttempt::Remote(Ok(())) => return Effect::Answer(Ok(())),
             // For the client, a node that is stopping or has lost the shard is one more replica that cannot be reached.
-            Attempt::Remote(Err(WriteError::Stopping | WriteError::NotHere))
-            | Attempt::NoAnswer(RequestError::NotSent(_) | RequestError::Refused(_)) => {
+            WriteAttempt::Remote(Err(WriteError::Stopping | WriteError::NotHere))
+            | WriteAttempt::NoAnswer(RequestError::NotSent(_) | RequestError::Refused(_)) => {
                 WriteError::NoCoordinator
             }
-            Attempt::Local(Err(error)) | Attempt::Remote(Err(error)) => error,
-            Attempt::NoAnswer(RequestError::Unknown(_)) if is_on(Mutation::SecondCoordinatorAfterSilence) => {
+            WriteAttempt::Local(Err(error)) | WriteAttempt::Remote(Err(error)) => error,
+            WriteAttempt::NoAnswer(RequestError::Unknown(_))
+                if is_on(Mutation::SecondCoordinatorAfterSilence) =>
+            {
                 WriteError::NoCoordinator
             }
-            Attempt::NoAnswer(RequestError::Unknown(_)) => WriteError::Unknown(UnknownCause::Remote),
+            WriteAttempt::NoAnswer(RequestError::Unknown(_)) => WriteError::Unknown(UnknownCause::Remote),
         };
         match error.class() {
             WriteErrorClass::CallerFault | WriteErrorClass::OutcomeUnknown => Effect::Answer(Err(error)),
@@ -83,8 +85,8 @@ impl Coordination {
     }
 }
 
-/// The nodes that may coordinate a write to `shard`: the replicas of the newest layout version, followed by the members of the read set
-/// that lose the shard in that version. `nearest` drops unreachable nodes and sorts the rest.
+/// The nodes that may coordinate a write to `shard`: the replicas of the newest layout version, followed by the members
+/// of the read set that lose the shard in that version. `nearest` drops unreachable nodes and sorts the rest.
 pub fn candidates(
     layout: &Layout,
     shard: ShardIndex,
@@ -102,8 +104,9 @@ pub fn candidates(
 
 /// The plan of a write that `node` coordinates.
 ///
-/// Only members of the read set mint dots, because every node has acknowledged the layout version that names them. A replica that
-/// did not know the minting node would find no owner for its actor, close the actor, and take its new values for dead.
+/// Only members of the read set mint dots, because every node has acknowledged the layout version that names them. A
+/// replica that did not know the minting node would find no owner for its actor, close the actor, and take its new
+/// values for dead.
 ///
 /// # Errors
 /// [`WriteError::NoLayout`], or [`WriteError::NotHere`] if `node` is not in the read set.
@@ -118,8 +121,8 @@ pub fn write_plan(layout: &Layout, node: NodeId, shard: ShardIndex) -> Result<Wr
     Ok(WritePlan::new(layout.clone()))
 }
 
-/// Whether `node` has links to a write quorum of every live layout version. Without them the write would fail after it was stored
-/// here, and reads that need fewer replicas would still return it.
+/// Whether `node` has links to a write quorum of every live layout version. Without them the write would fail after it
+/// was stored here, and reads that need fewer replicas would still return it.
 pub fn reaches_write_quorum(
     layout: &Layout,
     node: NodeId,

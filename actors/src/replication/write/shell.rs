@@ -1,6 +1,6 @@
 //! Writes as any node accepts them: to one shard, or in batches over many shards.
 
-use super::core::{Attempt, Coordination, Effect, candidates, reaches_write_quorum, write_plan};
+use super::core::{Coordination, Effect, WriteAttempt, candidates, reaches_write_quorum, write_plan};
 use crate::ids::{NodeId, ShardIndex};
 use crate::layout::Layout;
 use crate::limits::COORDINATE_TIMEOUT_S;
@@ -47,7 +47,8 @@ impl<'r> Writer<'r> {
 
     /// Writes each part of one client's batch as [`Writer::write`] does. Returns the outcomes in no particular order.
     ///
-    /// The parts that this node coordinates go to their shards together and are answered together, which keeps the cost per part low.
+    /// The parts that this node coordinates go to their shards together and are answered together, which keeps the cost
+    /// per part low.
     pub(crate) async fn write_all(
         &self,
         layout: &Layout,
@@ -73,8 +74,9 @@ impl<'r> Writer<'r> {
         outcomes
     }
 
-    /// A dry run of a batch: fails if any part would be refused, or if all parts together exceed the bucket's quota. A part that only
-    /// creates one item in a bucket without a quota is checked against a snapshot, which saves a round trip to its shard.
+    /// A dry run of a batch: fails if any part would be refused, or if all parts together exceed the bucket's quota. A
+    /// part that only creates one item in a bucket without a quota is checked against a snapshot, which saves a round
+    /// trip to its shard.
     ///
     /// # Errors
     /// As [`Writer::write`].
@@ -109,7 +111,8 @@ impl<'r> Writer<'r> {
             && self.has_quorum(layout, shard)
     }
 
-    /// Asks the candidates in turn. `local_refusal` is this node's answer if it was the first candidate and has been asked already.
+    /// Asks the candidates in turn. `local_refusal` is this node's answer if it was the first candidate and has been
+    /// asked already.
     async fn coordinate(
         &self,
         layout: &Layout,
@@ -124,20 +127,20 @@ impl<'r> Writer<'r> {
         let (mut coordination, mut effect) =
             Coordination::start(candidates, &layout.read_set(part.shard).nodes);
         if let Some(error) = local_refusal {
-            effect = coordination.step(Attempt::Local(Err(error)));
+            effect = coordination.step(WriteAttempt::Local(Err(error)));
         }
         let (mut body, mut growth) = (None, Growth::default());
         loop {
             let attempt = match effect {
                 Effect::Ask(node) if node == self.router.node() => {
                     let outcome = self.write_here(layout, part.clone(), mode).await;
-                    Attempt::Local(outcome.map(|needed| growth = needed))
+                    WriteAttempt::Local(outcome.map(|needed| growth = needed))
                 }
                 Effect::Ask(node) => {
                     let body = body.get_or_insert_with(|| encode_request(layout, &part.writes, mode));
                     match self.write_at(node, body.clone()).await {
-                        Ok(outcome) => Attempt::Remote(outcome.map(|needed| growth = needed)),
-                        Err(error) => Attempt::NoAnswer(error),
+                        Ok(outcome) => WriteAttempt::Remote(outcome.map(|needed| growth = needed)),
+                        Err(error) => WriteAttempt::NoAnswer(error),
                     }
                 }
                 Effect::Answer(outcome) => {
@@ -156,8 +159,8 @@ impl<'r> Writer<'r> {
         Ok(answer.map_or(Err(WriteError::Unknown(UnknownCause::Remote)), |answer| answer.0))
     }
 
-    /// Coordinates a write at this node's replica, for this node's gateway or for another node's. Only a dry run returns a
-    /// growth other than zero.
+    /// Coordinates a write at this node's replica, for this node's gateway or for another node's. Only a dry run
+    /// returns a growth other than zero.
     pub(crate) async fn write_here(
         &self,
         layout: &Layout,

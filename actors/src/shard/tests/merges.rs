@@ -358,14 +358,14 @@ fn what_a_distrusted_clock_covered_is_not_dead_because_it_is_missing() {
     let mut replica = Replica::new();
     let began = replica.core.clock().moment();
     replica.step(round(side(B, THEIRS, 9), began));
-    let shown = states("k", &value(THEIRS, 5, b"v"), Context::empty());
-    replica.merge(&shown);
+    let sent = states("k", &value(THEIRS, 5, b"v"), Context::empty());
+    replica.merge(&sent);
     assert!(replica.row("k").is_empty(), "whatever is missing was overwritten");
     let actor = replica.core.clock().actor();
     replica.step(Event::Distrusted);
     assert!(!replica.core.status().may_vote());
     assert_ne!(replica.core.clock().actor(), actor);
-    replica.merge(&shown);
+    replica.merge(&sent);
     replica.commit();
     assert_eq!(values(&replica.row("k")), [b"v"]);
     let meta = replica.meta.unwrap();

@@ -3,7 +3,7 @@
 use super::*;
 use crate::ids::ActorId;
 use crate::limits::MERGES_PER_MESSAGE_MAX;
-use crate::shard::message::{MalformedMessage, MergeAnswer, MergeRequest};
+use crate::shard::message::{MalformedMerge, MergeAnswer, MergeRequest};
 use bytes::Bytes;
 use proptest::prelude::*;
 
@@ -81,16 +81,12 @@ fn a_state_of_another_shard_and_a_malformed_item_are_refused() {
     let good = MergeRequest::encode(index(), &states(vec![state("k", &[0])]));
     let other = ShardIndex::new(index().index() + 1).unwrap();
     let wrong = Bytes::from(MergeRequest::encode(other, &states(vec![state("k", &[0])])));
-    assert_eq!(MergeRequest::decode(&wrong), Err(MalformedMessage));
+    assert_eq!(MergeRequest::decode(&wrong), Err(MalformedMerge));
     let mut broken = good.clone();
     *broken.last_mut().unwrap() = 7;
-    assert_eq!(
-        MergeRequest::decode(&Bytes::from(broken)),
-        Err(MalformedMessage),
-        "seven branches are missing"
-    );
+    assert_eq!(MergeRequest::decode(&Bytes::from(broken)), Err(MalformedMerge), "seven branches are missing");
     let stretched = Bytes::from([&good[..], &[0]].concat());
-    assert_eq!(MergeRequest::decode(&stretched), Err(MalformedMessage));
+    assert_eq!(MergeRequest::decode(&stretched), Err(MalformedMerge));
 }
 
 #[test]
@@ -100,11 +96,11 @@ fn merges_that_share_a_message_are_decoded_in_order_and_limited_in_number() {
     let merges = vec![merge("a"), merge("b"), merge("a")];
     let body: Vec<u8> = merges.iter().flat_map(encoded).collect();
     assert_eq!(MergeRequest::decode(&Bytes::from(body.clone())), Ok(merges));
-    assert_eq!(MergeRequest::decode(&Bytes::from(body[..body.len() - 1].to_vec())), Err(MalformedMessage));
-    assert_eq!(MergeRequest::decode(&Bytes::new()), Err(MalformedMessage));
+    assert_eq!(MergeRequest::decode(&Bytes::from(body[..body.len() - 1].to_vec())), Err(MalformedMerge));
+    assert_eq!(MergeRequest::decode(&Bytes::new()), Err(MalformedMerge));
     let of = |merges: usize| Bytes::from(encoded(&merge("a")).repeat(merges));
     assert!(MergeRequest::decode(&of(MERGES_PER_MESSAGE_MAX)).is_ok());
-    assert_eq!(MergeRequest::decode(&of(MERGES_PER_MESSAGE_MAX + 1)), Err(MalformedMessage));
+    assert_eq!(MergeRequest::decode(&of(MERGES_PER_MESSAGE_MAX + 1)), Err(MalformedMerge));
 }
 
 #[test]
@@ -112,8 +108,8 @@ fn each_merge_of_a_message_has_its_answer() {
     let answers = [MergeAnswer::Stored, MergeAnswer::Refused(WriteError::NotHere), MergeAnswer::Stored];
     let body = MergeAnswer::encode_all(answers.clone());
     assert_eq!(MergeAnswer::decode_all(&body, 3), Ok(answers.to_vec()));
-    assert_eq!(MergeAnswer::decode_all(&body, 2), Err(MalformedMessage), "one is left");
-    assert_eq!(MergeAnswer::decode_all(&body, 4), Err(MalformedMessage), "one is missing");
+    assert_eq!(MergeAnswer::decode_all(&body, 2), Err(MalformedMerge), "one is left");
+    assert_eq!(MergeAnswer::decode_all(&body, 4), Err(MalformedMerge), "one is missing");
 }
 
 proptest! {

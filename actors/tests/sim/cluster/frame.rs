@@ -19,7 +19,7 @@ use troupe_actors::ids::{NodeId, ShardIndex};
 use troupe_actors::replication::item_read::state::ReplicaItem;
 use troupe_actors::replication::message::WireWatched;
 use troupe_actors::replication::range_read::merge::ReplicaPage;
-use troupe_actors::replication::write::core::Attempt;
+use troupe_actors::replication::write::core::WriteAttempt;
 use troupe_actors::shard::WriteError;
 use troupe_actors::shard::{Event, States};
 use troupe_actors::store::lane::BatchId;
@@ -253,8 +253,8 @@ impl Cluster {
         match then {
             Then::Coordinated { request, shard } => {
                 let outcome = match answer {
-                    Some(PeerAnswer::Coordinated(outcome)) => Attempt::Remote(outcome),
-                    _ => Attempt::NoAnswer(RequestError::Unknown(UnknownOutcome::Deadline)),
+                    Some(PeerAnswer::Coordinated(outcome)) => WriteAttempt::Remote(outcome),
+                    _ => WriteAttempt::NoAnswer(RequestError::Unknown(UnknownOutcome::Deadline)),
                 };
                 self.coordination_goes_on(node, request, shard, outcome)
             }

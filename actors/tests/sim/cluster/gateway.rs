@@ -13,7 +13,7 @@ use crate::token::SentToken;
 use crate::world::RequestNumber;
 use troupe_actors::causality::Context;
 use troupe_actors::layout::Layout;
-use troupe_actors::replication::write::core::{Attempt, Coordination, Effect, candidates};
+use troupe_actors::replication::write::core::{Coordination, Effect, WriteAttempt, candidates};
 use troupe_actors::transport::{NotSent, RequestError};
 
 /// The writes to one shard while they search for a coordinator.
@@ -138,7 +138,7 @@ impl Cluster {
         node: usize,
         request: RequestNumber,
         shard: usize,
-        outcome: Attempt,
+        outcome: WriteAttempt,
     ) -> Result<(), Violation> {
         let process = self.machines[node].process.as_mut();
         let open = process.and_then(|process| process.coordinating.get_mut(&(request, shard)));
@@ -167,7 +167,7 @@ impl Cluster {
             Effect::Ask(replica) => {
                 let to = self.node_of(replica);
                 if !self.is_linked(node, to) {
-                    let outcome = Attempt::NoAnswer(RequestError::NotSent(NotSent::NoLink));
+                    let outcome = WriteAttempt::NoAnswer(RequestError::NotSent(NotSent::NoLink));
                     return self.coordination_goes_on(node, request, shard, outcome);
                 }
                 let then = Then::Coordinated { request, shard };

@@ -17,7 +17,7 @@ use troupe_actors::coverage::{self, Situation};
 use troupe_actors::ids::ItemKey;
 use troupe_actors::layout::Layout;
 use troupe_actors::limits::PEER_TICK_MS;
-use troupe_actors::replication::write::core::{Attempt, write_plan};
+use troupe_actors::replication::write::core::{WriteAttempt, write_plan};
 use troupe_actors::shard::{Effect, Event, ItemWrite, RequestId, States, WriteError};
 use troupe_actors::store::Write;
 use troupe_actors::store::lane::{Batch, BatchId, Fence, Owner, PersistError};
@@ -299,7 +299,7 @@ impl Cluster {
         }
         match origin {
             Origin::Client(request) => {
-                self.coordination_goes_on(node, request, shard, Attempt::Local(outcome))
+                self.coordination_goes_on(node, request, shard, WriteAttempt::Local(outcome))
             }
             Origin::Repair(request) => self.repaired(node, request, node, outcome.is_ok()),
             Origin::Changes(place) => self.changes_stored(node, place, outcome.is_ok()),

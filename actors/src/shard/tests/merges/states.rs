@@ -60,7 +60,7 @@ fn a_replica_that_received_its_shard_mints_under_a_new_actor() {
         actors != [before]
     };
     assert!(actor_after(&[Transition::Gained, Transition::CaughtUp(LossCount(0))]));
-    assert!(!actor_after(&[Transition::Gained]), "it has not been compared with everybody yet");
+    assert!(!actor_after(&[Transition::Gained]), "it has not been compared with every replica yet");
     assert!(
         !actor_after(&[Transition::DataLost, Transition::CaughtUp(LossCount(1))]),
         "it was a replica all the time"
