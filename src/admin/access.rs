@@ -11,7 +11,7 @@ use troupe_actors::control::{AdminToken, AdminTokenId, ControlSnapshot};
 
 /// How a listener identifies its callers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Access {
+pub enum ListenerAuth {
     /// A Unix socket of mode 0600: every caller that can open it has all permissions.
     Socket,
     /// A port: bearer tokens.

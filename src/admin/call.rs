@@ -13,7 +13,7 @@ use troupe_actors::clock::WallMs;
 use troupe_actors::control::{Command, ControlError};
 
 /// An authorised call.
-pub(super) struct Call {
+pub(super) struct AdminCall {
     /// For calls that check their token again.
     pub(super) head: HttpRequest,
     endpoint: &'static str,
@@ -23,17 +23,17 @@ pub(super) struct Call {
     pub(super) now: WallMs,
 }
 
-impl Call {
+impl AdminCall {
     pub(super) fn new(
         head: &HttpRequest,
         endpoint: &'static str,
         body: Bytes,
         caller: Caller,
         now: WallMs,
-    ) -> Result<Call, AdminError> {
+    ) -> Result<AdminCall, AdminError> {
         let query = Query::<BTreeMap<String, String>>::from_query(head.query_string());
         let query = query.map_err(|e| AdminError::Query(e.to_string()))?.into_inner();
-        Ok(Call { head: head.clone(), endpoint, query, body, caller, now })
+        Ok(AdminCall { head: head.clone(), endpoint, query, body, caller, now })
     }
 
     /// Submits a change on behalf of the caller. The control plane checks a token again when it decides on the change.

@@ -8,7 +8,7 @@ use super::expiry::{ExpiringKey, next_keys};
 use super::health::{config_mismatches, version};
 use super::limits::{CERTIFICATE_NOTICE, DISK_AVAILABLE_PERCENT_MIN, KEY_NOTICE};
 use super::model::{FindingResp, FreeSpaceResp};
-use super::{Admin, PeerState};
+use super::{Admin, PeerLiveness};
 use crate::config::Bytes;
 use crate::metrics::{Exposition, Kind};
 use std::collections::BTreeSet;
@@ -416,7 +416,7 @@ fn of_peers(admin: &Admin, snapshot: &ControlSnapshot) -> Vec<Finding> {
     }
     let with_role = snapshot.layout.version().roles.keys().filter(|node| **node != admin.identity.node);
     for id in with_role {
-        let state = peers.get(id).map_or(PeerState::Down, |peer| peer.state);
+        let state = peers.get(id).map_or(PeerLiveness::Down, |peer| peer.state);
         if !state.is_up() {
             let newest = snapshot.layout.version().number;
             let is_new =

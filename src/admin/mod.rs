@@ -29,10 +29,10 @@ pub mod socket;
 mod tests;
 mod top;
 
-pub use access::{Access, PortTokens};
+pub use access::{ListenerAuth, PortTokens};
 pub use local::{LocalAnswer, LocalBucketTotals, LocalBucketTotalsAnswer, LocalCall, LocalServing};
 pub use node_view::{
-    BucketUsage, Gauge, NodeIdentity, NodeView, Peer, PeerState, ShardAvailability, SnapshotArchive,
+    BucketUsage, Gauge, NodeIdentity, NodeView, PeerInfo, PeerLiveness, ShardAvailability, SnapshotArchive,
     UsageError, VariableError,
 };
 
@@ -43,7 +43,7 @@ use actix_web::body::BoxBody;
 use actix_web::http::Method;
 use actix_web::http::header::HeaderMap;
 use actix_web::{HttpMessage, HttpRequest, HttpResponse, web};
-use call::Call;
+use call::AdminCall;
 use endpoint::Endpoint;
 use error::{AdminError, AdminResult};
 use std::sync::Arc;
@@ -69,7 +69,7 @@ pub struct Admin {
     /// The tokens of the configuration.
     pub tokens: PortTokens,
     /// How this listener identifies its callers.
-    pub access: Access,
+    pub access: ListenerAuth,
 }
 
 impl Admin {
@@ -103,7 +103,7 @@ async fn dispatch(request: &HttpRequest, payload: web::Payload, admin: &Admin) -
     let body = read_body(payload, &caller).await?;
     // The token may have been revoked while the body arrived.
     let (name, endpoint, caller) = check()?;
-    let call = Call::new(request, name, body, caller, wall_now())?;
+    let call = AdminCall::new(request, name, body, caller, wall_now())?;
     let answer = handlers::run(admin, name, endpoint, &call).await;
     // A read may have waited, so its token is checked again. A completed change is always reported, even one that
     // revoked its own token.
@@ -123,8 +123,8 @@ fn admit(
 ) -> Result<(&'static str, Endpoint, Caller), AdminError> {
     let (name, expected, endpoint) = endpoint::find(path).ok_or(AdminError::UnknownEndpoint)?;
     let caller = match admin.access {
-        Access::Socket => Caller::Operator,
-        Access::Port => {
+        ListenerAuth::Socket => Caller::Operator,
+        ListenerAuth::Port => {
             let snapshot = admin.control.snapshot();
             admin.tokens.check((name, *endpoint), headers, &snapshot, now)?
         }

@@ -66,7 +66,7 @@ pub trait NodeView: Send + Sync + 'static {
     fn write_metrics(&self, out: &mut Exposition);
 
     /// The other nodes that this node knows.
-    fn peers(&self) -> BTreeMap<NodeId, Peer>;
+    fn peers(&self) -> BTreeMap<NodeId, PeerInfo>;
 
     /// How many shards clients can read and write through this node now. Queries the replicas.
     fn served(&self) -> BoxFuture<'static, ShardAvailability>;
@@ -172,7 +172,7 @@ pub enum VariableError {
 
 /// The state of another node, as this node sees it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum PeerState {
+pub enum PeerLiveness {
     /// Connected.
     Up,
     /// Connected, but some node's recent probe got no response.
@@ -183,19 +183,19 @@ pub enum PeerState {
     Down,
 }
 
-impl PeerState {
+impl PeerLiveness {
     /// Whether requests are sent to it.
     pub fn is_up(self) -> bool {
-        matches!(self, PeerState::Up | PeerState::Suspected)
+        matches!(self, PeerLiveness::Up | PeerLiveness::Suspected)
     }
 
     /// The name shown to operators.
     pub fn word(self) -> &'static str {
         match self {
-            PeerState::Up => "up",
-            PeerState::Suspected => "suspected",
-            PeerState::NotConnected => "not connected",
-            PeerState::Down => "down",
+            PeerLiveness::Up => "up",
+            PeerLiveness::Suspected => "suspected",
+            PeerLiveness::NotConnected => "not connected",
+            PeerLiveness::Down => "down",
         }
     }
 }
@@ -213,9 +213,9 @@ pub struct ShardAvailability {
 
 /// Another node.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Peer {
+pub struct PeerInfo {
     /// Its state.
-    pub state: PeerState,
+    pub state: PeerLiveness,
     /// Seconds in this state; `None` if it was not seen since this node started.
     pub since_s: Option<u64>,
     /// Its address.

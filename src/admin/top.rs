@@ -1,7 +1,7 @@
 //! `GetTop`: a sample of the gateway's operations, with the names that operators know.
 
 use super::Admin;
-use super::call::Call;
+use super::call::AdminCall;
 use super::error::AdminError;
 use super::model::{TopResp, TopRow};
 use crate::metrics::limits::{TOP_SECONDS_DEFAULT, TOP_SECONDS_MAX};
@@ -10,7 +10,7 @@ use std::time::Duration;
 use troupe_actors::control::Bucket;
 
 /// The requested length of the sample.
-pub(super) fn seconds(call: &Call) -> Result<u8, AdminError> {
+pub(super) fn seconds(call: &AdminCall) -> Result<u8, AdminError> {
     let Some(text) = call.parameter("seconds") else { return Ok(TOP_SECONDS_DEFAULT) };
     let seconds = text.parse().ok().filter(|seconds| (1..=TOP_SECONDS_MAX).contains(seconds));
     seconds.ok_or(AdminError::Field { field: "seconds", expected: "a number from 1 to 30" })

@@ -52,11 +52,11 @@ struct BudgetState {
 #[derive(Debug)]
 struct OwnerQueue {
     owner: Owner,
-    waiting: VecDeque<Waiter>,
+    waiting: VecDeque<ShareWaiter>,
 }
 
 #[derive(Debug)]
-struct Waiter {
+struct ShareWaiter {
     bytes: usize,
     granted: oneshot::Sender<Share>,
 }
@@ -105,7 +105,7 @@ impl Budget {
                 return Ok(Share { owner, bytes, is_estimate: true, budget: Arc::clone(self) });
             }
             let (sender, granted) = oneshot::channel();
-            let waiting = Waiter { bytes, granted: sender };
+            let waiting = ShareWaiter { bytes, granted: sender };
             match state.queue(owner) {
                 Some(queue) => queue.waiting.push_back(waiting),
                 None => state.queues.push_back(OwnerQueue { owner, waiting: VecDeque::from([waiting]) }),
@@ -126,7 +126,7 @@ impl Budget {
             state.grant()
         };
         // Outside the lock: a share whose waiter is gone is dropped here, which takes the lock again.
-        for (owner, Waiter { bytes, granted }) in granted {
+        for (owner, ShareWaiter { bytes, granted }) in granted {
             let _ = granted.send(Share { owner, bytes, is_estimate: true, budget: Arc::clone(self) });
         }
     }
@@ -158,7 +158,7 @@ impl BudgetState {
 
     /// Removes and returns the waiters that now fit. Owners are served round-robin, regardless of their number of
     /// waiters. Each owner's waiters are served in order.
-    fn grant(&mut self) -> Vec<(Owner, Waiter)> {
+    fn grant(&mut self) -> Vec<(Owner, ShareWaiter)> {
         let mut granted = Vec::new();
         let mut passed = 0;
         while passed < self.queues.len()

@@ -20,7 +20,7 @@ pub(super) enum AdminTokenCommand {
         token: String,
     },
     /// Create a token; its secret is shown only once
-    Create(CreateArgs),
+    Create(CreateTokenArgs),
     /// Rename a token
     Rename {
         /// An id, a name, or the beginning of an id
@@ -29,7 +29,7 @@ pub(super) enum AdminTokenCommand {
         new_name: String,
     },
     /// Change a token's scope or expiration
-    Set(SetArgs),
+    Set(SetTokenArgs),
     /// Delete a token
     Delete {
         /// An id, a name, or the beginning of an id
@@ -47,7 +47,7 @@ pub(super) enum AdminTokenCommand {
 }
 
 #[derive(Debug, Args)]
-pub(super) struct CreateArgs {
+pub(super) struct CreateTokenArgs {
     /// The name of the token
     name: Option<String>,
     #[command(flatten)]
@@ -58,7 +58,7 @@ pub(super) struct CreateArgs {
 }
 
 #[derive(Debug, Args)]
-pub(super) struct SetArgs {
+pub(super) struct SetTokenArgs {
     /// An id, a name, or the beginning of an id
     token: String,
     #[command(flatten)]
@@ -112,7 +112,7 @@ async fn list(client: &Client) -> Result<Report, CliError> {
     Ok(Report::new(&tokens, text).short(ids.join("\n")))
 }
 
-async fn create(client: &Client, args: CreateArgs) -> Result<Report, CliError> {
+async fn create(client: &Client, args: CreateTokenArgs) -> Result<Report, CliError> {
     let request = UpdateAdminTokenRequestBody {
         name: args.name,
         expiration: args.expiration.date(),

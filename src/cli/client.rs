@@ -1,6 +1,6 @@
 //! The commands' client of the admin API: HTTP over the Unix socket in `metadata_dir`, or over the admin port.
 
-use super::remote::{Remote, Stream};
+use super::remote::{AdminStream, Remote};
 use crate::admin::endpoint::path_of;
 use crate::admin::model::ErrorBody;
 use http_body_util::{BodyExt, Full};
@@ -136,7 +136,7 @@ impl Client {
         Err(ClientError::Refused { message })
     }
 
-    async fn connect(&self) -> Result<Box<dyn Stream>, ClientError> {
+    async fn connect(&self) -> Result<Box<dyn AdminStream>, ClientError> {
         match self {
             Client::Socket(socket) => {
                 Ok(Box::new(UnixStream::connect(socket).await.map_err(|e| cannot_connect(socket, e))?))

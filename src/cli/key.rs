@@ -27,7 +27,7 @@ pub(super) enum KeyCommand {
         show_secret: bool,
     },
     /// Create an access key
-    Create(CreateArgs),
+    Create(CreateKeyArgs),
     /// Rename an access key
     Rename {
         /// An id, a name, or the beginning of an id
@@ -36,7 +36,7 @@ pub(super) enum KeyCommand {
         new_name: String,
     },
     /// Set or remove an expiration
-    Set(SetArgs),
+    Set(SetKeyArgs),
     /// Grant an access key permissions that are not tied to a bucket
     Allow(AllowArgs),
     /// Revoke permissions of an access key that are not tied to a bucket
@@ -60,7 +60,7 @@ pub(super) enum KeyCommand {
 }
 
 #[derive(Debug, Args)]
-pub(super) struct CreateArgs {
+pub(super) struct CreateKeyArgs {
     /// The name of the key
     name: Option<String>,
     #[command(flatten)]
@@ -69,7 +69,7 @@ pub(super) struct CreateArgs {
 
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("change").required(true).args(["expires", "expires_in", "never_expires"])))]
-pub(super) struct SetArgs {
+pub(super) struct SetKeyArgs {
     /// An id, a name, or the beginning of an id
     key: String,
     #[command(flatten)]

@@ -60,9 +60,9 @@ pub(super) enum RemoteError {
 }
 
 /// A connection of any kind.
-pub(super) trait Stream: AsyncRead + AsyncWrite + Unpin {}
+pub(super) trait AdminStream: AsyncRead + AsyncWrite + Unpin {}
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Stream for S {}
+impl<S: AsyncRead + AsyncWrite + Unpin> AdminStream for S {}
 
 /// An admin port and the token for it.
 #[derive(Clone)]
@@ -99,14 +99,14 @@ impl RemoteArgs {
 }
 
 impl Remote {
-    pub(super) async fn connect(&self) -> io::Result<Box<dyn Stream>> {
+    pub(super) async fn connect(&self) -> io::Result<Box<dyn AdminStream>> {
         let connecting = async {
             let tcp = TcpStream::connect((&*self.name.to_str(), self.port)).await?;
             tcp.set_nodelay(true)?;
             let keepalive =
                 TcpKeepalive::new().with_time(KEEPALIVE_INTERVAL).with_interval(KEEPALIVE_INTERVAL);
             SockRef::from(&tcp).set_tcp_keepalive(&keepalive)?;
-            let stream: Box<dyn Stream> = match &self.tls {
+            let stream: Box<dyn AdminStream> = match &self.tls {
                 Some(tls) => Box::new(tls.connect(self.name.clone(), tcp).await?),
                 None => Box::new(tcp),
             };

@@ -1,6 +1,6 @@
 //! Checks `docs/configuration.md` and `deploy/troupe.toml` against the list of keys and the defaults.
 
-use super::keys::{IGNORED_SECTIONS, KEYS, Key, Support};
+use super::keys::{ConfigKey, IGNORED_SECTIONS, KEYS, Support};
 use super::{Bytes, Config, OTHER_VARIABLES};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -130,7 +130,7 @@ fn the_sample_file_is_valid_and_shows_every_own_key_at_its_default() {
     let spelled_out = Config::parse(path, &shown.join("\n"), &BTreeMap::new()).unwrap();
     assert_eq!(format!("{:?}", spelled_out.requests), format!("{:?}", config.requests));
     assert_eq!(format!("{:?}", spelled_out.store.durability), format!("{:?}", config.store.durability));
-    for own in KEYS.iter().filter_map(|key: &Key| key.path.strip_prefix("troupe.")) {
+    for own in KEYS.iter().filter_map(|key: &ConfigKey| key.path.strip_prefix("troupe.")) {
         assert!(shown.iter().any(|line| line.starts_with(&format!("{own} ="))), "{own} is not shown");
     }
 }

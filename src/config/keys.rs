@@ -13,7 +13,7 @@ pub(super) enum Support {
 
 /// A known key.
 #[derive(Debug)]
-pub(super) struct Key {
+pub(super) struct ConfigKey {
     /// `key` or `section.key`.
     pub(super) path: &'static str,
     pub(super) used: Support,
@@ -28,57 +28,57 @@ pub(super) const IGNORED_SECTIONS: [&str; 3] = ["s3_web", "consul_discovery", "k
 pub(super) const OWN_SECTION: &str = "troupe";
 
 /// Every known key.
-pub(super) const KEYS: &[Key] = &[
-    obeyed("metadata_dir"),
-    obeyed("replication_factor"),
-    obeyed("replication_mode"),
-    obeyed("consistency_mode"),
-    obeyed("db_engine"),
-    obeyed("lmdb_map_size"),
-    obeyed("metadata_snapshots_dir"),
-    obeyed("metadata_auto_snapshot_interval"),
+pub(super) const KEYS: &[ConfigKey] = &[
+    supported("metadata_dir"),
+    supported("replication_factor"),
+    supported("replication_mode"),
+    supported("consistency_mode"),
+    supported("db_engine"),
+    supported("lmdb_map_size"),
+    supported("metadata_snapshots_dir"),
+    supported("metadata_auto_snapshot_interval"),
     from_garage("rpc_secret", "GARAGE_RPC_SECRET"),
     from_garage("rpc_secret_file", "GARAGE_RPC_SECRET_FILE"),
-    obeyed("rpc_secret_previous"),
-    obeyed("rpc_secret_previous_file"),
-    obeyed("rpc_bind_addr"),
-    obeyed("rpc_public_addr"),
-    obeyed("bootstrap_peers"),
-    Key {
+    supported("rpc_secret_previous"),
+    supported("rpc_secret_previous_file"),
+    supported("rpc_bind_addr"),
+    supported("rpc_public_addr"),
+    supported("bootstrap_peers"),
+    ConfigKey {
         path: "allow_world_readable_secrets",
         used: Support::Supported,
         garage_env: Some("GARAGE_ALLOW_WORLD_READABLE_SECRETS"),
     },
-    obeyed("s3_api.s3_region"),
-    obeyed("k2v_api.api_bind_addr"),
-    obeyed("k2v_api.s3_region"),
-    obeyed("k2v_api.tls_cert_file"),
-    obeyed("k2v_api.tls_key_file"),
-    obeyed("admin.api_bind_addr"),
+    supported("s3_api.s3_region"),
+    supported("k2v_api.api_bind_addr"),
+    supported("k2v_api.s3_region"),
+    supported("k2v_api.tls_cert_file"),
+    supported("k2v_api.tls_key_file"),
+    supported("admin.api_bind_addr"),
     from_garage("admin.admin_token", "GARAGE_ADMIN_TOKEN"),
     from_garage("admin.admin_token_file", "GARAGE_ADMIN_TOKEN_FILE"),
     from_garage("admin.metrics_token", "GARAGE_METRICS_TOKEN"),
     from_garage("admin.metrics_token_file", "GARAGE_METRICS_TOKEN_FILE"),
-    obeyed("admin.metrics_require_token"),
-    obeyed("admin.tls_cert_file"),
-    obeyed("admin.tls_key_file"),
-    obeyed("troupe.bootstrap_expect"),
-    obeyed("troupe.zone"),
-    obeyed("troupe.capacity"),
-    obeyed("troupe.durability"),
-    obeyed("troupe.lanes"),
-    obeyed("troupe.http_workers"),
-    obeyed("troupe.connections_max"),
-    obeyed("troupe.shard_workers"),
-    obeyed("troupe.value_bytes_max"),
-    obeyed("troupe.body_bytes_max"),
-    obeyed("troupe.concurrent_values_max"),
-    obeyed("troupe.item_bytes_max"),
-    obeyed("troupe.tombstone_delay_seconds"),
-    obeyed("troupe.clock_window_seconds"),
-    obeyed("troupe.slow_request_ms"),
-    obeyed("troupe.log_partition_keys"),
-    obeyed("troupe.stop_delay_seconds"),
+    supported("admin.metrics_require_token"),
+    supported("admin.tls_cert_file"),
+    supported("admin.tls_key_file"),
+    supported("troupe.bootstrap_expect"),
+    supported("troupe.zone"),
+    supported("troupe.capacity"),
+    supported("troupe.durability"),
+    supported("troupe.lanes"),
+    supported("troupe.http_workers"),
+    supported("troupe.connections_max"),
+    supported("troupe.shard_workers"),
+    supported("troupe.value_bytes_max"),
+    supported("troupe.body_bytes_max"),
+    supported("troupe.concurrent_values_max"),
+    supported("troupe.item_bytes_max"),
+    supported("troupe.tombstone_delay_seconds"),
+    supported("troupe.clock_window_seconds"),
+    supported("troupe.slow_request_ms"),
+    supported("troupe.log_partition_keys"),
+    supported("troupe.stop_delay_seconds"),
     ignored("data_dir"),
     ignored("data_fsync"),
     ignored("metadata_fsync"),
@@ -102,20 +102,20 @@ pub(super) const KEYS: &[Key] = &[
     ignored("admin.trace_sink"),
 ];
 
-const fn obeyed(path: &'static str) -> Key {
-    Key { path, used: Support::Supported, garage_env: None }
+const fn supported(path: &'static str) -> ConfigKey {
+    ConfigKey { path, used: Support::Supported, garage_env: None }
 }
 
-const fn from_garage(path: &'static str, variable: &'static str) -> Key {
-    Key { path, used: Support::Supported, garage_env: Some(variable) }
+const fn from_garage(path: &'static str, variable: &'static str) -> ConfigKey {
+    ConfigKey { path, used: Support::Supported, garage_env: Some(variable) }
 }
 
-const fn ignored(path: &'static str) -> Key {
-    Key { path, used: Support::Ignored, garage_env: None }
+const fn ignored(path: &'static str) -> ConfigKey {
+    ConfigKey { path, used: Support::Ignored, garage_env: None }
 }
 
 /// The known key at `path`.
-pub(super) fn find(path: &str) -> Option<&'static Key> {
+pub(super) fn find(path: &str) -> Option<&'static ConfigKey> {
     KEYS.iter().find(|key| key.path == path)
 }
 
@@ -141,7 +141,7 @@ pub(super) fn nearest(path: &str) -> Option<&'static str> {
     (distance <= 2.max(path.len() / 4)).then_some(candidate)
 }
 
-impl Key {
+impl ConfigKey {
     /// The key's environment variables, in order of precedence. Troupe's is `TROUPE_` and the path in capitals, with
     /// `__` after the section.
     pub(super) fn variables(&self) -> impl Iterator<Item = String> {
@@ -167,7 +167,7 @@ mod tests {
     #[test]
     fn no_key_is_listed_twice_and_no_two_share_a_variable() {
         let mut paths: Vec<_> = KEYS.iter().map(|key| key.path).collect();
-        let mut variables: Vec<_> = KEYS.iter().flat_map(Key::variables).collect();
+        let mut variables: Vec<_> = KEYS.iter().flat_map(ConfigKey::variables).collect();
         let (path_count, variable_count) = (paths.len(), variables.len());
         paths.sort_unstable();
         paths.dedup();

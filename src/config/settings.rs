@@ -2,7 +2,7 @@
 
 use super::cleaned;
 use super::error::{ConfigError, Origin};
-use super::keys::{self, KEYS, Key, Support};
+use super::keys::{self, ConfigKey, KEYS, Support};
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -174,7 +174,7 @@ impl Settings {
     }
 
     /// A secret from the environment also overrides the file's other form of it (inline or as a file).
-    fn remove_other_form(&mut self, key: &Key) {
+    fn remove_other_form(&mut self, key: &ConfigKey) {
         let other_form = KEYS.iter().map(|other| other.path).find(|other| {
             other.strip_suffix("_file") == Some(key.path) || key.path.strip_suffix("_file") == Some(other)
         });
@@ -195,7 +195,7 @@ impl Settings {
             }
             let meant = KEYS
                 .iter()
-                .flat_map(Key::variables)
+                .flat_map(ConfigKey::variables)
                 .map(|variable| (strsim::damerau_levenshtein(&variable, name), variable))
                 .min()
                 .filter(|(distance, _)| *distance <= 3 && distance * 2 <= name.len() - "TROUPE_".len());

@@ -72,7 +72,7 @@ pub(super) struct AdminApi {
 pub(super) struct TroupeSection {
     pub(super) bootstrap_expect: Option<Count>,
     pub(super) zone: Option<Text>,
-    pub(super) capacity: Option<Capacity>,
+    pub(super) capacity: Option<CapacityBytes>,
     pub(super) durability: Option<Durability>,
     pub(super) lanes: Option<ThreadCount>,
     pub(super) http_workers: Option<ThreadCount>,
@@ -133,7 +133,7 @@ pub(super) struct MapSize(pub(super) u64);
 
 /// A node's capacity in bytes.
 #[derive(Debug)]
-pub(super) struct Capacity(pub(super) u64);
+pub(super) struct CapacityBytes(pub(super) u64);
 
 /// A size limit on requests, in bytes.
 #[derive(Debug)]
@@ -252,8 +252,8 @@ taken!(Interval, "a time such as \"6h\", \"1h 30m\" or \"1 day\", at least a sec
 taken!(MapSize, "a number of bytes such as 1048576, \"10G\" or \"10GiB\"", |raw| {
     raw.bytes().filter(|bytes| *bytes > 0).map(MapSize)
 });
-taken!(Capacity, "a number of bytes such as \"100G\"", |raw| {
-    raw.bytes().filter(|bytes| *bytes > 0).map(Capacity)
+taken!(CapacityBytes, "a number of bytes such as \"100G\"", |raw| {
+    raw.bytes().filter(|bytes| *bytes > 0).map(CapacityBytes)
 });
 taken!(Limit, "a number of bytes such as 1048576 or \"1MiB\", at most 1GiB", |raw| {
     let bytes = raw.bytes().filter(|bytes| (1..=LIMIT_BYTES_MAX).contains(bytes))?;

@@ -18,7 +18,7 @@ pub(super) struct Slot(Arc<Capacity>);
 
 /// A request's part of its principal's share, released on drop.
 #[derive(Debug)]
-pub(super) struct Claim {
+pub(super) struct ShareClaim {
     capacity: Arc<Capacity>,
     pub(super) principal: Principal,
     purpose: Purpose,
@@ -52,13 +52,13 @@ impl Capacity {
 
 impl Slot {
     /// Counts a request in the share of `principal` at this slot's listener.
-    pub(super) fn claim(&self, principal: Principal, purpose: Purpose) -> Result<Claim, ShareUsedUp> {
+    pub(super) fn claim(&self, principal: Principal, purpose: Purpose) -> Result<ShareClaim, ShareUsedUp> {
         self.0.shares().take(principal, purpose)?;
-        Ok(Claim { capacity: Arc::clone(&self.0), principal, purpose })
+        Ok(ShareClaim { capacity: Arc::clone(&self.0), principal, purpose })
     }
 }
 
-impl Drop for Claim {
+impl Drop for ShareClaim {
     fn drop(&mut self) {
         self.capacity.shares().release(self.principal, self.purpose);
     }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 /// What the client is expected to do next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Phase {
+pub(super) enum ConnectionPhase {
     /// Nothing: its last response was sent, or it has just connected.
     Idle,
     /// Finish a head.
@@ -37,8 +37,8 @@ pub(super) enum CloseReason {
 
 /// The state of one connection. This is a core: it does no I/O.
 #[derive(Debug)]
-pub(super) struct Connection {
-    phase: Phase,
+pub(super) struct ConnectionCore {
+    phase: ConnectionPhase,
     since: Instant,
     /// Bytes read in this phase, other than those of a body that the application reads.
     non_body_bytes: usize,
@@ -54,11 +54,11 @@ pub(super) struct Connection {
     cut: Option<CloseReason>,
 }
 
-impl Connection {
+impl ConnectionCore {
     /// A new connection starts under the deadline for a head, because connecting costs a client nothing.
-    pub(super) fn new(now: Instant, head_share: Share) -> Connection {
-        Connection {
-            phase: Phase::Head,
+    pub(super) fn new(now: Instant, head_share: Share) -> ConnectionCore {
+        ConnectionCore {
+            phase: ConnectionPhase::Head,
             since: now,
             non_body_bytes: 0,
             ahead_bytes: 0,
@@ -88,7 +88,7 @@ impl Connection {
 
     /// Whether incoming bytes must wait until the current response is sent.
     pub(super) fn is_ahead(&self) -> bool {
-        self.phase == Phase::Answer
+        self.phase == ConnectionPhase::Answer
     }
 
     /// Records how many bytes are buffered by read-ahead.
@@ -100,20 +100,27 @@ impl Connection {
     pub(super) fn read(&mut self, bytes: usize, clock: impl FnOnce() -> Instant) {
         match self.phase {
             // Frames of HTTP/2 are bounded by its own settings.
-            Phase::Body | Phase::Answer | Phase::Streams => return,
-            Phase::Idle if self.streams.is_some() => return,
-            Phase::Idle => self.enter(Phase::Head, clock()),
-            Phase::Head | Phase::Leftover => {}
+            ConnectionPhase::Body | ConnectionPhase::Answer | ConnectionPhase::Streams => return,
+            ConnectionPhase::Idle if self.streams.is_some() => return,
+            ConnectionPhase::Idle => self.enter(ConnectionPhase::Head, clock()),
+            ConnectionPhase::Head | ConnectionPhase::Leftover => {}
         }
         self.non_body_bytes += bytes;
         match self.phase {
-            Phase::Head if self.non_body_bytes > UNCOUNTED_BYTES_MAX => {
+            ConnectionPhase::Head if self.non_body_bytes > UNCOUNTED_BYTES_MAX => {
                 if self.head_share.grow_to(self.non_body_bytes) == Err(BudgetExhausted) {
                     self.cut(CloseReason::BudgetExhausted);
                 }
             }
-            Phase::Leftover if self.non_body_bytes > LEFTOVER_BYTES_MAX => self.cut(CloseReason::Leftover),
-            Phase::Idle | Phase::Head | Phase::Body | Phase::Answer | Phase::Leftover | Phase::Streams => {}
+            ConnectionPhase::Leftover if self.non_body_bytes > LEFTOVER_BYTES_MAX => {
+                self.cut(CloseReason::Leftover)
+            }
+            ConnectionPhase::Idle
+            | ConnectionPhase::Head
+            | ConnectionPhase::Body
+            | ConnectionPhase::Answer
+            | ConnectionPhase::Leftover
+            | ConnectionPhase::Streams => {}
         }
     }
 
@@ -124,7 +131,7 @@ impl Connection {
     /// Switches to HTTP/2, where the connection can have several requests at a time.
     pub(super) fn multiplex(&mut self, now: Instant) {
         self.streams = Some(0);
-        self.enter(Phase::Idle, now);
+        self.enter(ConnectionPhase::Idle, now);
     }
 
     pub(super) fn has_streams(&self) -> bool {
@@ -137,7 +144,7 @@ impl Connection {
             return false;
         }
         self.streams = self.streams.map(|streams| streams + 1);
-        self.enter(Phase::Streams, now);
+        self.enter(ConnectionPhase::Streams, now);
         true
     }
 
@@ -145,7 +152,7 @@ impl Connection {
     pub(super) fn end_stream(&mut self, now: Instant) {
         self.streams = self.streams.map(|streams| streams.saturating_sub(1));
         if !self.has_streams() {
-            self.enter(Phase::Idle, now);
+            self.enter(ConnectionPhase::Idle, now);
         }
     }
 
@@ -156,7 +163,7 @@ impl Connection {
             return false;
         }
         self.is_body_read = !has_body;
-        self.enter(if has_body { Phase::Body } else { Phase::Answer }, now);
+        self.enter(if has_body { ConnectionPhase::Body } else { ConnectionPhase::Answer }, now);
         true
     }
 
@@ -168,8 +175,8 @@ impl Connection {
     /// Records that the application stopped reading the body. `is_read` is true if it reached the end.
     pub(super) fn end_body(&mut self, is_read: bool, now: Instant) {
         self.is_body_read = is_read;
-        if self.phase == Phase::Body {
-            self.enter(Phase::Answer, now);
+        if self.phase == ConnectionPhase::Body {
+            self.enter(ConnectionPhase::Answer, now);
         }
     }
 
@@ -177,10 +184,10 @@ impl Connection {
     pub(super) fn end(&mut self, now: Instant) -> bool {
         let waits = self.ahead_bytes > 0;
         let next = match (self.is_body_read, self.ahead_bytes) {
-            (false, _) => Phase::Leftover,
+            (false, _) => ConnectionPhase::Leftover,
             // The bytes read ahead may be the start of a head.
-            (true, 1..) => Phase::Head,
-            (true, 0) => Phase::Idle,
+            (true, 1..) => ConnectionPhase::Head,
+            (true, 0) => ConnectionPhase::Idle,
         };
         self.head_share.shrink_to(0);
         self.enter(next, now);
@@ -196,23 +203,26 @@ impl Connection {
     pub(super) fn check_time(&mut self, now: Instant) {
         if self.allowance().is_some_and(|allowance| now >= self.since + allowance) {
             self.cut(match self.phase {
-                Phase::Head => CloseReason::SlowHead,
-                Phase::Idle | Phase::Body | Phase::Answer | Phase::Streams => CloseReason::Idle,
-                Phase::Leftover => CloseReason::Leftover,
+                ConnectionPhase::Head => CloseReason::SlowHead,
+                ConnectionPhase::Idle
+                | ConnectionPhase::Body
+                | ConnectionPhase::Answer
+                | ConnectionPhase::Streams => CloseReason::Idle,
+                ConnectionPhase::Leftover => CloseReason::Leftover,
             });
         }
     }
 
     fn allowance(&self) -> Option<Duration> {
         match self.phase {
-            Phase::Idle => Some(KEEP_ALIVE),
-            Phase::Head => Some(HEAD_TIMEOUT),
-            Phase::Leftover => Some(LEFTOVER_TIMEOUT),
-            Phase::Body | Phase::Answer | Phase::Streams => None,
+            ConnectionPhase::Idle => Some(KEEP_ALIVE),
+            ConnectionPhase::Head => Some(HEAD_TIMEOUT),
+            ConnectionPhase::Leftover => Some(LEFTOVER_TIMEOUT),
+            ConnectionPhase::Body | ConnectionPhase::Answer | ConnectionPhase::Streams => None,
         }
     }
 
-    fn enter(&mut self, phase: Phase, now: Instant) {
+    fn enter(&mut self, phase: ConnectionPhase, now: Instant) {
         self.phase = phase;
         self.since = now;
         self.is_in_handshake = false;

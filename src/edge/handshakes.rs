@@ -3,12 +3,12 @@
 //! The budget limits time, because the cost of a handshake depends on the certificate's key. When it is used up, client
 //! addresses are served round-robin (McKenney, "Stochastic Fairness Queueing", 1990).
 
-use super::connection::Connection;
+use super::connection::ConnectionCore;
 use super::limits::{
     HANDSHAKE_BURST, HANDSHAKE_QUEUES, HANDSHAKE_TIME_DIVISOR, WORKERS_PER_HANDSHAKE_THREAD,
 };
-use super::link::Link;
-use super::shedding::Source;
+use super::link::ClientLink;
+use super::shedding::ClientNetwork;
 use super::tls::Certificate;
 use std::future::poll_fn;
 use std::hash::{BuildHasher, RandomState};
@@ -42,7 +42,7 @@ impl Handshakes {
     }
 
     /// Completes the handshake of a connection, unless the connection is closed first.
-    pub(super) async fn secure(&self, tcp: TcpStream, link: &Link) -> io::Result<TlsStream<TcpStream>> {
+    pub(super) async fn secure(&self, tcp: TcpStream, link: &ClientLink) -> io::Result<TlsStream<TcpStream>> {
         let cut = poll_fn(|context| link.wake_later(context).map_or(Poll::Pending, Poll::Ready));
         tokio::select! {
             secured = self.accept(tcp, link) => secured,
@@ -50,11 +50,11 @@ impl Handshakes {
         }
     }
 
-    async fn accept(&self, tcp: TcpStream, link: &Link) -> io::Result<TlsStream<TcpStream>> {
+    async fn accept(&self, tcp: TcpStream, link: &ClientLink) -> io::Result<TlsStream<TcpStream>> {
         if tcp.peek(&mut [0]).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        link.with(Connection::begin_handshake);
+        link.with(ConnectionCore::begin_handshake);
         let thread = &self.threads[rand::random_range(..self.threads.len())];
         // Dropping the set ends the task, which closes the socket.
         let mut task = JoinSet::new();
@@ -108,7 +108,11 @@ impl HandshakeScheduler {
     }
 
     /// Schedules every poll of `work` separately, because the client decides which poll is the expensive one.
-    async fn run<T>(self: Arc<HandshakeScheduler>, source: Source, work: impl Future<Output = T>) -> T {
+    async fn run<T>(
+        self: Arc<HandshakeScheduler>,
+        source: ClientNetwork,
+        work: impl Future<Output = T>,
+    ) -> T {
         let mut work = pin!(work);
         loop {
             let first_in_queue = self.queues[self.queue_of(source)].lock().await;
@@ -127,7 +131,7 @@ impl HandshakeScheduler {
         }
     }
 
-    fn queue_of(&self, source: Source) -> usize {
+    fn queue_of(&self, source: ClientNetwork) -> usize {
         self.hasher.hash_one(source) as usize % HANDSHAKE_QUEUES
     }
 }
@@ -176,8 +180,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_client_of_another_address_overtakes_a_flood() {
         let (scheduler, flood, served) =
-            (HandshakeScheduler::new(), Source::default(), &RefCell::new(Vec::new()));
-        let mut others = (0..=255).map(|last| Source::of([10, 0, 0, last].into()));
+            (HandshakeScheduler::new(), ClientNetwork::default(), &RefCell::new(Vec::new()));
+        let mut others = (0..=255).map(|last| ClientNetwork::of([10, 0, 0, last].into()));
         let other = others.find(|other| scheduler.queue_of(*other) != scheduler.queue_of(flood)).unwrap();
         scheduler.budget.lock().await.charge(Instant::now(), HANDSHAKE_BURST);
         let run =

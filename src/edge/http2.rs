@@ -13,9 +13,9 @@ mod exchange;
 pub(super) mod in_memory;
 mod outgoing;
 
-use self::outgoing::Outgoing;
+use self::outgoing::SendQuota;
 use super::limits::{HTTP2_HEAD_BYTES_MAX, HTTP2_STREAMS_MAX, HTTP2_WINDOW_BYTES, PIECE_BYTES_MAX};
-use super::link::Link;
+use super::link::ClientLink;
 use super::registry::Registry;
 use super::request::InProgress;
 use super::stream::Stream;
@@ -62,7 +62,7 @@ where
 {
     let link = Arc::clone(stream.link());
     link.with(|connection| connection.multiplex(monotonic_now()));
-    let outgoing = Rc::new(Outgoing::new(stream.is_write_pending()));
+    let outgoing = Rc::new(SendQuota::new(stream.is_write_pending()));
     let mut connection = settings().handshake::<_, Bytes>(stream).await.map_err(io::Error::other)?;
     let (mut exchanges, mut is_leaving) = (FuturesUnordered::new(), false);
     let mut stopped = pin!(services.stopping.notified());
@@ -118,7 +118,7 @@ fn settings() -> Builder {
 }
 
 /// Gives a request a slot. The only request of a connection uses the connection's slot.
-fn begin(link: &Arc<Link>, registry: &Registry, abort: AbortHandle) -> Option<InProgress> {
+fn begin(link: &Arc<ClientLink>, registry: &Registry, abort: AbortHandle) -> Option<InProgress> {
     let now = monotonic_now();
     let is_alone = link.with(|connection| !connection.has_streams());
     let slot = if is_alone { None } else { Some(registry.slot(now)?) };

@@ -1,11 +1,11 @@
 //! One connection, shared between its stream, its requests and the registry.
 
-use super::capacity::{Claim, Slot};
-use super::connection::{CloseReason, Connection};
+use super::capacity::{ShareClaim, Slot};
+use super::connection::{CloseReason, ConnectionCore};
 use super::limits::STALLED_AFTER;
 use super::progress::TransferProgress;
 use super::shares::{Principal, Purpose, ShareUsedUp};
-use super::shedding::{Candidate, Holder, Source};
+use super::shedding::{Candidate, ClientNetwork, Holder};
 use futures_util::future::AbortHandle;
 use smallvec::{SmallVec, smallvec};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -15,8 +15,8 @@ use std::time::Instant;
 /// A connection, shared by its worker and the registry. The lock is held for a few instructions at a time. Only the
 /// worker takes it, except when the registry checks the connection.
 #[derive(Debug)]
-pub(super) struct Link {
-    pub(super) source: Source,
+pub(super) struct ClientLink {
+    pub(super) source: ClientNetwork,
     state: Mutex<LinkInner>,
 }
 
@@ -26,7 +26,7 @@ pub(super) struct RequestNumber(u64);
 
 #[derive(Debug)]
 struct LinkInner {
-    connection: Connection,
+    connection: ConnectionCore,
     /// Wakes the task that drives the connection.
     waker: Option<Waker>,
     /// One for each request, and at least one until the connection is closed.
@@ -41,18 +41,18 @@ struct LinkInner {
 #[derive(Debug)]
 struct OpenRequest {
     number: RequestNumber,
-    claim: Option<Claim>,
+    claim: Option<ShareClaim>,
     progress: TransferProgress,
     /// Resets the request's HTTP/2 stream.
     abort: Option<AbortHandle>,
 }
 
-impl Link {
-    pub(super) fn new(connection: Connection, slot: Slot, source: Source) -> Link {
+impl ClientLink {
+    pub(super) fn new(connection: ConnectionCore, slot: Slot, source: ClientNetwork) -> ClientLink {
         let (slots, requests) = (smallvec![slot], SmallVec::new());
         let state =
             LinkInner { connection, waker: None, slots, requests, requests_begun: 0, principal: None };
-        Link { source, state: Mutex::new(state) }
+        ClientLink { source, state: Mutex::new(state) }
     }
 
     /// Begins an HTTP/1.1 request, unless the connection was closed.
@@ -120,7 +120,7 @@ impl Link {
     }
 
     /// Runs `f` on the connection's state, under the lock. Calls must not be nested.
-    pub(super) fn with<T>(&self, f: impl FnOnce(&mut Connection) -> T) -> T {
+    pub(super) fn with<T>(&self, f: impl FnOnce(&mut ConnectionCore) -> T) -> T {
         f(&mut self.lock().connection)
     }
 
@@ -211,7 +211,12 @@ impl LinkInner {
         request
     }
 
-    fn candidate(&self, number: Option<RequestNumber>, source: Source, now: Instant) -> Option<Candidate> {
+    fn candidate(
+        &self,
+        number: Option<RequestNumber>,
+        source: ClientNetwork,
+        now: Instant,
+    ) -> Option<Candidate> {
         if self.connection.close_reason().is_some() {
             return None;
         }

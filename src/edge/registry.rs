@@ -9,10 +9,10 @@
 //! additional stream, and once a second.
 
 use super::capacity::{Capacity, Slot};
-use super::connection::Connection;
+use super::connection::ConnectionCore;
 use super::limits::{SHED_DIVISOR, SWEEP_INTERVAL, UNAUTHENTICATED_DIVISOR};
-use super::link::Link;
-use super::shedding::{self, Source};
+use super::link::ClientLink;
+use super::shedding::{self, ClientNetwork};
 use crate::budget::Share;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Instant;
@@ -29,7 +29,7 @@ struct RegistryState {
     /// Clients refused since the last sweep.
     refused: usize,
     /// Closed connections stay listed until the next sweep.
-    links: Vec<Weak<Link>>,
+    links: Vec<Weak<ClientLink>>,
 }
 
 impl Registry {
@@ -49,10 +49,15 @@ impl Registry {
     }
 
     /// Admits a connection; `None` if it must be refused.
-    pub(super) fn admit(&self, now: Instant, source: Source, head_share: Share) -> Option<Arc<Link>> {
+    pub(super) fn admit(
+        &self,
+        now: Instant,
+        source: ClientNetwork,
+        head_share: Share,
+    ) -> Option<Arc<ClientLink>> {
         let mut state = self.lock();
         let slot = self.take_slot(&mut state, now)?;
-        let link = Arc::new(Link::new(Connection::new(now, head_share), slot, source));
+        let link = Arc::new(ClientLink::new(ConnectionCore::new(now, head_share), slot, source));
         state.links.push(Arc::downgrade(&link));
         Some(link)
     }
@@ -86,7 +91,7 @@ impl Registry {
         };
         if refused > 0 {
             log::warn!(
-                "{refused} clients were turned away: all {} connections are busy (`connections_max`)",
+                "{refused} clients were refused: all {} connections are busy (`connections_max`)",
                 self.capacity.connections_max
             );
         }
@@ -101,8 +106,8 @@ impl Registry {
 }
 
 /// Frees some slots, if any can be shed.
-fn shed(links: &[Weak<Link>], unauthenticated_share: usize, now: Instant) {
-    let links: Vec<Arc<Link>> = links.iter().filter_map(Weak::upgrade).collect();
+fn shed(links: &[Weak<ClientLink>], unauthenticated_share: usize, now: Instant) {
+    let links: Vec<Arc<ClientLink>> = links.iter().filter_map(Weak::upgrade).collect();
     let (mut slots, mut candidates) = (Vec::new(), Vec::new());
     for link in &links {
         link.candidates(now, |request, candidate| {
@@ -126,76 +131,76 @@ mod tests {
     use futures_util::future::AbortHandle;
     use std::time::Duration;
 
-    struct Story {
+    struct Fixture {
         registry: Arc<Registry>,
         now: Instant,
     }
 
-    impl Story {
-        fn admit(&self, after_ms: u64) -> Option<Arc<Link>> {
+    impl Fixture {
+        fn admit(&self, after_ms: u64) -> Option<Arc<ClientLink>> {
             let share = Budget::new(0, 0).empty_share(Owner::Anonymous);
-            self.registry.admit(self.now + Duration::from_millis(after_ms), Source::default(), share)
+            self.registry.admit(self.now + Duration::from_millis(after_ms), ClientNetwork::default(), share)
         }
     }
 
-    fn begin(connections_max: usize) -> Story {
-        Story { registry: Registry::start(Capacity::new(connections_max)), now: Instant::now() }
+    fn begin(connections_max: usize) -> Fixture {
+        Fixture { registry: Registry::start(Capacity::new(connections_max)), now: Instant::now() }
     }
 
-    fn is_cut(link: &Link) -> bool {
+    fn is_cut(link: &ClientLink) -> bool {
         link.with(|connection| connection.close_reason().is_some())
     }
 
     #[actix_web::test]
     async fn a_full_listener_sheds_the_stalest_connection() {
-        let story = begin(2);
-        let oldest = story.admit(0).unwrap();
-        let second = story.admit(1000).unwrap();
-        let newcomer = story.admit(2000).unwrap();
+        let fixture = begin(2);
+        let oldest = fixture.admit(0).unwrap();
+        let second = fixture.admit(1000).unwrap();
+        let newcomer = fixture.admit(2000).unwrap();
         assert!(is_cut(&oldest) && !is_cut(&second) && !is_cut(&newcomer));
     }
 
     #[actix_web::test]
     async fn a_client_that_waits_for_its_response_is_not_shed() {
-        let story = begin(1);
-        let busy = story.admit(0).unwrap();
-        busy.claim(busy.begin(false, story.now).unwrap(), Principal::Operator, Purpose::Call).unwrap();
-        assert!(story.admit(60_000).is_none());
+        let fixture = begin(1);
+        let busy = fixture.admit(0).unwrap();
+        busy.claim(busy.begin(false, fixture.now).unwrap(), Principal::Operator, Purpose::Call).unwrap();
+        assert!(fixture.admit(60_000).is_none());
         assert!(!is_cut(&busy));
         drop(busy);
-        assert!(story.admit(60_000).is_some());
+        assert!(fixture.admit(60_000).is_some());
     }
 
     #[actix_web::test]
     async fn the_sweep_checks_every_deadline_and_removes_closed_connections() {
-        let story = begin(2);
-        let (slow, gone) = (story.admit(0).unwrap(), story.admit(0).unwrap());
+        let fixture = begin(2);
+        let (slow, gone) = (fixture.admit(0).unwrap(), fixture.admit(0).unwrap());
         drop(gone);
-        story.registry.sweep(story.now + super::super::limits::HEAD_TIMEOUT);
+        fixture.registry.sweep(fixture.now + super::super::limits::HEAD_TIMEOUT);
         assert!(is_cut(&slow));
-        assert_eq!(story.registry.lock().links.len(), 1);
+        assert_eq!(fixture.registry.lock().links.len(), 1);
     }
 
     /// Regression test: a worker used to shed only its own connections. If it was delayed while the others took all
     /// slots, it refused clients despite any number of idle connections.
     #[actix_web::test]
     async fn a_worker_without_connections_sheds_those_of_another() {
-        let story = begin(2);
+        let fixture = begin(2);
         std::thread::scope(|workers| {
-            let all = workers.spawn(|| (story.admit(0).unwrap(), story.admit(1000).unwrap()));
+            let all = workers.spawn(|| (fixture.admit(0).unwrap(), fixture.admit(1000).unwrap()));
             let (oldest, second) = all.join().unwrap();
-            let newcomer = workers.spawn(|| story.admit(2000)).join().unwrap().unwrap();
+            let newcomer = workers.spawn(|| fixture.admit(2000)).join().unwrap().unwrap();
             assert!(is_cut(&oldest) && !is_cut(&second) && !is_cut(&newcomer));
         });
     }
 
     #[actix_web::test]
     async fn workers_that_are_full_at_once_shed_one_connection_for_each_newcomer() {
-        let story = begin(40);
-        let old: Vec<_> = (0..40).map(|i| story.admit(i).unwrap()).collect();
+        let fixture = begin(40);
+        let old: Vec<_> = (0..40).map(|i| fixture.admit(i).unwrap()).collect();
         let newcomers: Vec<_> = std::thread::scope(|workers| {
             let workers: Vec<_> = (0..4)
-                .map(|_| workers.spawn(|| (0..5).map(|_| story.admit(1000).unwrap()).collect::<Vec<_>>()))
+                .map(|_| workers.spawn(|| (0..5).map(|_| fixture.admit(1000).unwrap()).collect::<Vec<_>>()))
                 .collect();
             workers.into_iter().flat_map(|worker| worker.join().unwrap()).collect()
         });
@@ -208,26 +213,26 @@ mod tests {
 
     #[actix_web::test]
     async fn a_verified_request_is_shed_only_once_it_stalls_and_a_cut_connection_begins_none() {
-        let story = begin(1);
-        let link = story.admit(0).unwrap();
-        let request = link.begin(true, story.now).unwrap();
+        let fixture = begin(1);
+        let link = fixture.admit(0).unwrap();
+        let request = link.begin(true, fixture.now).unwrap();
         link.claim(request, Principal::Operator, Purpose::Call).unwrap();
-        link.report(request, |progress| progress.wait(story.now));
-        assert!(story.admit(999).is_none());
-        assert!(story.admit(1000).is_some());
-        assert_eq!(link.begin(false, story.now), None);
+        link.report(request, |progress| progress.wait(fixture.now));
+        assert!(fixture.admit(999).is_none());
+        assert!(fixture.admit(1000).is_some());
+        assert_eq!(link.begin(false, fixture.now), None);
     }
 
     #[actix_web::test]
     async fn a_stream_is_shed_without_the_others_of_its_connection_and_is_not_served_afterwards() {
-        let story = begin(2);
-        let link = story.admit(0).unwrap();
-        let [(unsigned, reset), (poll, kept)] = [None, story.registry.slot(story.now)].map(|slot| {
+        let fixture = begin(2);
+        let link = fixture.admit(0).unwrap();
+        let [(unsigned, reset), (poll, kept)] = [None, fixture.registry.slot(fixture.now)].map(|slot| {
             let (abort, _) = AbortHandle::new_pair();
-            (link.begin_stream(slot, abort.clone(), story.now).unwrap(), abort)
+            (link.begin_stream(slot, abort.clone(), fixture.now).unwrap(), abort)
         });
         link.claim(poll, Principal::Operator, Purpose::Poll).unwrap();
-        assert!(story.admit(0).is_some());
+        assert!(fixture.admit(0).is_some());
         assert!(reset.is_aborted() && !kept.is_aborted() && !is_cut(&link));
         assert!(link.claim(unsigned, Principal::Operator, Purpose::Call).is_err());
     }

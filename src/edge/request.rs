@@ -1,7 +1,7 @@
 //! Tracks one request on its connection: its start, the end of its body and the end of its response.
 
 use super::limits::PIECE_BYTES_MAX;
-use super::link::{Link, RequestNumber};
+use super::link::{ClientLink, RequestNumber};
 use super::shares::{Principal, Purpose, ShareUsedUp};
 use actix_http::error::PayloadError;
 use actix_http::{BoxedPayloadStream, ConnectionType, Payload, Request, Response};
@@ -41,7 +41,7 @@ pub(super) struct InProgress {
 /// Reports the progress of a request to its connection.
 #[derive(Debug, Clone)]
 struct ProgressReporter {
-    link: Arc<Link>,
+    link: Arc<ClientLink>,
     number: RequestNumber,
 }
 
@@ -58,7 +58,7 @@ impl ProgressReporter {
 impl InProgress {
     /// Begins an HTTP/1.1 request whose head is complete; `None` if the connection was closed, possibly by another
     /// thread.
-    pub(super) fn begin(link: Arc<Link>, request: &mut Request) -> Option<InProgress> {
+    pub(super) fn begin(link: Arc<ClientLink>, request: &mut Request) -> Option<InProgress> {
         let number = link.begin(!matches!(request.payload(), Payload::None), Instant::now())?;
         let asked_for_upgrade =
             request.headers().contains_key(UPGRADE) || request.method() == Method::CONNECT;
@@ -68,7 +68,7 @@ impl InProgress {
     }
 
     /// Wraps an HTTP/2 request that `link` has begun.
-    pub(super) fn of_stream(link: Arc<Link>, number: RequestNumber) -> InProgress {
+    pub(super) fn of_stream(link: Arc<ClientLink>, number: RequestNumber) -> InProgress {
         InProgress { reporter: ProgressReporter { link, number }, asked_for_upgrade: false }
     }
 
@@ -90,7 +90,7 @@ impl InProgress {
     }
 
     /// Ends a request whose body is refused.
-    pub(super) fn refuse(link: &Link) {
+    pub(super) fn refuse(link: &ClientLink) {
         let now = Instant::now();
         link.with(|connection| {
             if connection.begin(true, now) {

@@ -5,10 +5,10 @@ use super::capacity::Capacity;
 use super::handshakes::Handshakes;
 use super::http2::{self, WorkerServices};
 use super::limits::{CLIENT_SILENCE, LEFTOVER_TIMEOUT};
-use super::link::Link;
+use super::link::ClientLink;
 use super::registry::Registry;
 use super::request::InProgress;
-use super::shedding::Source;
+use super::shedding::ClientNetwork;
 use super::stream::Stream;
 use super::tls::{Certificate, HTTP2};
 use crate::budget::{Budget, Owner};
@@ -108,7 +108,7 @@ where
         }
         BoundSocket::Unix(listener) => {
             server = server.listen_uds(name, listener, move || {
-                let local = |_: &UnixStream| Source::default();
+                let local = |_: &UnixStream| ClientNetwork::default();
                 admission.clone().service(local).map(plain).and_then(http(
                     app(),
                     check_expect.clone(),
@@ -132,9 +132,14 @@ impl Admission {
     /// Admits each socket to the registry. `prepare` sets the socket up and returns its source address.
     fn service<Io>(
         self,
-        prepare: fn(&Io) -> Source,
-    ) -> impl ServiceFactory<Io, Config = (), Response = (Io, Arc<Link>), Error = DispatchError, InitError = ()>
-    {
+        prepare: fn(&Io) -> ClientNetwork,
+    ) -> impl ServiceFactory<
+        Io,
+        Config = (),
+        Response = (Io, Arc<ClientLink>),
+        Error = DispatchError,
+        InitError = (),
+    > {
         fn_factory(move || {
             let Admission { registry, requests, beats } = self.clone();
             beats.watch_this_thread(HTTP_WORKER);
@@ -153,7 +158,7 @@ impl Admission {
 /// A watched socket with its protocol and peer address.
 type AdmittedStream<Io> = (Stream<Io>, Protocol, Option<SocketAddr>);
 
-fn plain<Io: AsyncRead + AsyncWrite + Unpin>((io, link): (Io, Arc<Link>)) -> AdmittedStream<Io> {
+fn plain<Io: AsyncRead + AsyncWrite + Unpin>((io, link): (Io, Arc<ClientLink>)) -> AdmittedStream<Io> {
     (Stream::new(io, link), Protocol::Http1, None)
 }
 
@@ -164,7 +169,13 @@ fn https<Factory, Init>(
     stopping: GracefulShutdownSignal,
     registry: Arc<Registry>,
     handshakes: Arc<Handshakes>,
-) -> impl ServiceFactory<(TcpStream, Arc<Link>), Config = (), Response = (), Error = DispatchError, InitError = ()>
+) -> impl ServiceFactory<
+    (TcpStream, Arc<ClientLink>),
+    Config = (),
+    Response = (),
+    Error = DispatchError,
+    InitError = (),
+>
 where
     Init: IntoServiceFactory<Factory, Request> + 'static,
     Factory: ServiceFactory<Request, Config = AppConfig, Response = ServiceResponse, Error = Error> + 'static,
@@ -180,7 +191,7 @@ where
             let http1 = Rc::new(http1.await?);
             let app = app.await.map_err(|error| log::error!("HTTP/2 cannot be served: {error:?}"))?;
             let services = Rc::new(WorkerServices { app, check_expect, stopping, registry });
-            Ok(fn_service(move |(tcp, link): (TcpStream, Arc<Link>)| {
+            Ok(fn_service(move |(tcp, link): (TcpStream, Arc<ClientLink>)| {
                 let handshakes = Arc::clone(&handshakes);
                 let (http1, services) = (Rc::clone(&http1), Rc::clone(&services));
                 async move {
@@ -228,7 +239,7 @@ where
     Factory::InitError: std::fmt::Debug,
 {
     let watched = apply_fn_factory(requests(app), |mut request: Request, app: &_| {
-        let link = request.conn_data::<Arc<Link>>().map(Arc::clone);
+        let link = request.conn_data::<Arc<ClientLink>>().map(Arc::clone);
         let in_progress = link.and_then(|link| InProgress::begin(link, &mut request));
         let begun = in_progress.map(|in_progress| (in_progress, Service::call(app, request)));
         async move {
@@ -270,7 +281,7 @@ fn expect(
     match check_expect(&request) {
         Ok(()) => Ok(request),
         Err(mut refusal) => {
-            if let Some(link) = request.conn_data::<Arc<Link>>() {
+            if let Some(link) = request.conn_data::<Arc<ClientLink>>() {
                 InProgress::refuse(link);
             }
             // The client may send the body anyway, so only a new connection is sure to start with a head.
@@ -280,9 +291,9 @@ fn expect(
     }
 }
 
-fn prepare(stream: &TcpStream) -> Source {
+fn prepare(stream: &TcpStream) -> ClientNetwork {
     set_dead_client_timeouts(stream);
-    stream.peer_addr().map(|addr| Source::of(addr.ip())).unwrap_or_default()
+    stream.peer_addr().map(|addr| ClientNetwork::of(addr.ip())).unwrap_or_default()
 }
 
 /// Makes the kernel close a connection whose client has vanished or reads nothing for too long. Either would hold

@@ -14,11 +14,11 @@ use std::time::Duration;
 /// Where a client connects from: an IPv4 address, or an IPv6 /64 network, of which one machine can use every address.
 /// The default stands for a Unix socket.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) struct Source(Option<IpAddr>);
+pub(super) struct ClientNetwork(Option<IpAddr>);
 
-impl Source {
-    pub(super) fn of(ip: IpAddr) -> Source {
-        Source(Some(match ip.to_canonical() {
+impl ClientNetwork {
+    pub(super) fn of(ip: IpAddr) -> ClientNetwork {
+        ClientNetwork(Some(match ip.to_canonical() {
             IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() & (u128::MAX << 64)).into(),
             ip @ IpAddr::V4(_) => ip,
         }))
@@ -27,7 +27,7 @@ impl Source {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Holder {
-    Stranger(Source),
+    Stranger(ClientNetwork),
     Principal(Principal),
 }
 
@@ -77,30 +77,36 @@ mod tests {
     use super::*;
     use std::collections::BTreeSet;
 
-    fn stranger(ip: &str, lag_s: u64) -> Candidate {
-        let holder = Holder::Stranger(Source::of(ip.parse().unwrap()));
+    fn unauthenticated(ip: &str, lag_s: u64) -> Candidate {
+        let holder = Holder::Stranger(ClientNetwork::of(ip.parse().unwrap()));
         Candidate { holder, lag: Duration::from_secs(lag_s), is_in_handshake: false }
     }
 
     #[test]
     fn unauthenticated_clients_lose_their_excess_and_then_the_principal_with_most_slots_loses() {
-        let of =
-            |principal, lag_s| Candidate { holder: Holder::Principal(principal), ..stranger("::", lag_s) };
+        let of = |principal, lag_s| Candidate {
+            holder: Holder::Principal(principal),
+            ..unauthenticated("::", lag_s)
+        };
         let parties = [of(Principal::Scraper, 60), of(Principal::Operator, 5), of(Principal::Operator, 6)];
-        let strangers = [1, 2, 3].map(|lag_s| stranger("::", lag_s));
+        let strangers = [1, 2, 3].map(|lag_s| unauthenticated("::", lag_s));
         assert_eq!(order(&[parties, strangers].concat(), 1, rand::random), [5, 4, 2, 0, 1, 3]);
     }
 
     #[test]
     fn a_flood_displaces_its_own_network_first() {
-        let all =
-            [stranger("10.0.0.1", 9), stranger("fd00::1", 3), stranger("fd00::2", 2), stranger("fd00::3", 1)];
+        let all = [
+            unauthenticated("10.0.0.1", 9),
+            unauthenticated("fd00::1", 3),
+            unauthenticated("fd00::2", 2),
+            unauthenticated("fd00::3", 1),
+        ];
         assert_eq!(order(&all, 0, rand::random), [1, 2, 0, 3]);
     }
 
     #[test]
     fn an_old_silent_connection_is_shed_or_else_a_random_handshake() {
-        let silent = |lag_s| stranger("::", lag_s);
+        let silent = |lag_s| unauthenticated("::", lag_s);
         let handshake = |lag_s| Candidate { is_in_handshake: true, ..silent(lag_s) };
         let first =
             |all: &[Candidate]| (0..200).map(|_| order(all, 0, rand::random)[0]).collect::<BTreeSet<_>>();

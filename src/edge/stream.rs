@@ -6,7 +6,7 @@
 
 use super::connection::CloseReason;
 use super::limits::{AHEAD_BYTES_MAX, HEADS_AT_ONCE_MAX};
-use super::link::Link;
+use super::link::ClientLink;
 use bytes::BytesMut;
 use memchr::memchr_iter;
 use std::cell::Cell;
@@ -23,7 +23,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 #[derive(Debug)]
 pub(super) struct Stream<Io> {
     io: Io,
-    link: Arc<Link>,
+    link: Arc<ClientLink>,
     /// Whether the last write was partial.
     is_write_pending: Rc<Cell<bool>>,
     /// Whether a reader waits for the pending write to finish.
@@ -42,12 +42,12 @@ const SLOW_HEAD_ANSWER: &[u8] =
 const AHEAD_STEP_BYTES: usize = 4 << 10;
 
 impl<Io: AsyncRead + AsyncWrite + Unpin> Stream<Io> {
-    pub(super) fn new(io: Io, link: Arc<Link>) -> Stream<Io> {
+    pub(super) fn new(io: Io, link: Arc<ClientLink>) -> Stream<Io> {
         let (is_write_pending, ahead) = (Rc::default(), BytesMut::new());
         Stream { io, link, is_write_pending, is_read_paused: false, ahead, heads: 0 }
     }
 
-    pub(super) fn link(&self) -> &Arc<Link> {
+    pub(super) fn link(&self) -> &Arc<ClientLink> {
         &self.link
     }
 

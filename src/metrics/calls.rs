@@ -86,9 +86,9 @@ impl Default for OfKind {
 }
 
 /// Counts a request as in flight until it is dropped.
-pub(crate) struct InFlight<'m>(&'m CallMetrics);
+pub(crate) struct InFlightRequest<'m>(&'m CallMetrics);
 
-impl Drop for InFlight<'_> {
+impl Drop for InFlightRequest<'_> {
     fn drop(&mut self) {
         self.0.in_flight.fetch_sub(1, Ordering::Relaxed);
     }
@@ -96,9 +96,9 @@ impl Drop for InFlight<'_> {
 
 impl CallMetrics {
     /// Counts a request as in flight.
-    pub(crate) fn begin(&self) -> InFlight<'_> {
+    pub(crate) fn begin(&self) -> InFlightRequest<'_> {
         self.in_flight.fetch_add(1, Ordering::Relaxed);
-        InFlight(self)
+        InFlightRequest(self)
     }
 
     /// Records the status and duration of a request.

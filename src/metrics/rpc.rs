@@ -15,18 +15,18 @@ use troupe_actors::transport::{
 pub(crate) struct CountedPeers {
     peers: Peers,
     /// By [`Subsystem::ALL`].
-    counts: Arc<[Counts; Subsystem::ALL.len()]>,
+    counts: Arc<[RpcCounts; Subsystem::ALL.len()]>,
 }
 
 #[derive(Debug, Default)]
-struct Counts {
+struct RpcCounts {
     requests: AtomicU64,
     errors: AtomicU64,
     timeouts: AtomicU64,
     took: Histogram,
 }
 
-type Count = fn(&Counts) -> &AtomicU64;
+type Count = fn(&RpcCounts) -> &AtomicU64;
 
 fn name(subsystem: Subsystem) -> &'static str {
     match subsystem {
@@ -41,7 +41,7 @@ fn name(subsystem: Subsystem) -> &'static str {
 
 impl CountedPeers {
     pub(crate) fn new(peers: Peers) -> Arc<CountedPeers> {
-        Arc::new(CountedPeers { peers, counts: Arc::new(std::array::from_fn(|_| Counts::default())) })
+        Arc::new(CountedPeers { peers, counts: Arc::new(std::array::from_fn(|_| RpcCounts::default())) })
     }
 
     /// Writes the metrics under Garage's names. `rpc_endpoint` is the subsystem that receives the request.
@@ -73,7 +73,7 @@ impl CountedPeers {
     }
 }
 
-fn of(counts: &[Counts; Subsystem::ALL.len()], subsystem: Subsystem) -> &Counts {
+fn of(counts: &[RpcCounts; Subsystem::ALL.len()], subsystem: Subsystem) -> &RpcCounts {
     let at = Subsystem::ALL.iter().position(|other| *other == subsystem);
     &counts[at.expect("all subsystems are in the list of all")]
 }

@@ -2,7 +2,7 @@
 
 use super::operator::OperatorService;
 use super::{NodeError, first_layout, servers};
-use crate::admin::{Access, Admin, NodeIdentity, NodeView, PortTokens, findings, socket};
+use crate::admin::{Admin, ListenerAuth, NodeIdentity, NodeView, PortTokens, findings, socket};
 use crate::budget::Budget;
 use crate::config::{Config, ListenAddr};
 use crate::edge::{self, BoundSocket, Certificate, ConnectionLimits, Listener};
@@ -72,7 +72,7 @@ impl AdminServers {
             .serve(admin.clone(), bound, None, connection_limits)
             .map_err(cannot_listen(&ListenAddr::Unix(socket)))?;
         if let Some(addr) = &config.admin.bind_addr {
-            let admin = Admin { access: Access::Port, ..admin };
+            let admin = Admin { access: ListenerAuth::Port, ..admin };
             let bound = BoundSocket::bind(addr).map_err(cannot_listen(addr))?;
             servers.addr = bound.addrs().first().copied();
             servers.serve(admin, bound, certificate, connection_limits).map_err(cannot_listen(addr))?;
@@ -141,5 +141,5 @@ fn admin_of(config: &Config, parts: AdminParts) -> Result<Admin, NodeError> {
         metrics: config.admin.metrics_token.clone(),
         metrics_require_token: config.admin.metrics_require_token,
     };
-    Ok(Admin { control, view, identity, tokens, access: Access::Socket })
+    Ok(Admin { control, view, identity, tokens, access: ListenerAuth::Socket })
 }

@@ -8,7 +8,7 @@ use crate::admin::limits::BUCKETS_PER_REQUEST_MAX;
 use crate::admin::model::{FreeSpaceResp, PartitionConflicts, RepairType, WorkerInfoResp};
 use crate::admin::{
     BucketUsage, Gauge, LocalAnswer, LocalBucketTotals, LocalBucketTotalsAnswer, LocalCall, LocalServing,
-    NodeView, Peer, ShardAvailability, SnapshotArchive, UsageError, VariableError, local,
+    NodeView, PeerInfo, ShardAvailability, SnapshotArchive, UsageError, VariableError, local,
 };
 use crate::metrics::{Exposition, Top};
 use futures_util::FutureExt;
@@ -151,7 +151,7 @@ impl NodeView for StoreView {
         metrics::write(self, out);
     }
 
-    fn peers(&self) -> BTreeMap<NodeId, Peer> {
+    fn peers(&self) -> BTreeMap<NodeId, PeerInfo> {
         peers::seen(&self.peering.tcp.links(), &self.membership)
     }
 

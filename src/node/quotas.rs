@@ -3,7 +3,7 @@
 //! Every second, one replica of each shard is asked for its totals. In between, a bucket is assumed to grow as this
 //! node's replicas of it do. If no replica of a shard responds, its usage is extrapolated from the other shards.
 
-use super::totals::{CollectedTotals, Totals, usage};
+use super::totals::{CollectedTotals, TotalsCollector, usage};
 use crate::admin::BucketUsage;
 use arc_swap::ArcSwap;
 use std::collections::BTreeMap;
@@ -24,8 +24,8 @@ const INTERVAL_PER_NODE: Duration = Duration::from_millis(50);
 
 /// The totals of this node and of the others.
 #[derive(Clone)]
-struct Quotas {
-    totals: Totals,
+struct QuotaTracker {
+    totals: TotalsCollector,
     last_refresh: Arc<ArcSwap<LastRefresh>>,
 }
 
@@ -48,17 +48,17 @@ struct LastRefresh {
 }
 
 /// Makes this node's shards refuse writes that exceed a quota.
-pub(super) fn hold_to(totals: Totals) {
+pub(super) fn hold_to(totals: TotalsCollector) {
     let last_refresh = LastRefresh { own_copies: copies(&totals), ..LastRefresh::default() };
     let shards = totals.shards.clone();
-    let quotas = Quotas { totals, last_refresh: Arc::new(ArcSwap::from_pointee(last_refresh)) };
+    let quotas = QuotaTracker { totals, last_refresh: Arc::new(ArcSwap::from_pointee(last_refresh)) };
     let held_to = quotas.clone();
     shards.enforce_quotas(Arc::new(move |bucket| held_to.room(bucket)));
     // The task ends with the runtime.
     actix_rt::spawn(quotas.keep_refreshing());
 }
 
-impl Quotas {
+impl QuotaTracker {
     fn own(&self, bucket: BucketId) -> QuotaUsage {
         let stores = self.totals.shards.stores().iter();
         let sum = stores.map(|store| store.digests().buckets().of(bucket));
@@ -147,7 +147,7 @@ fn with_quota(snapshot: &ControlSnapshot) -> impl Iterator<Item = BucketId> {
 }
 
 /// How many shards this node holds.
-fn copies(totals: &Totals) -> usize {
+fn copies(totals: &TotalsCollector) -> usize {
     let layout = &totals.control.snapshot().layout;
     ShardIndex::all().filter(|shard| layout.is_holder(totals.node, *shard)).count()
 }

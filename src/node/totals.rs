@@ -24,7 +24,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Collects the totals from the replicas.
 #[derive(Clone)]
-pub(super) struct Totals {
+pub(super) struct TotalsCollector {
     pub(super) node: NodeId,
     pub(super) control: Control,
     pub(super) shards: Shards,
@@ -40,7 +40,7 @@ pub(super) struct CollectedTotals {
     pub(super) shards: ShardSet,
 }
 
-impl Totals {
+impl TotalsCollector {
     /// This node's totals in those of the requested shards for which its replica is complete.
     pub(super) fn own(&self, buckets: &[BucketId], asked: &ShardSet) -> CollectedTotals {
         let layout = &self.control.snapshot().layout;

@@ -4,7 +4,7 @@ use super::backups::Backups;
 use super::data_loss::ShardsOfNode;
 use super::lanes::Lanes;
 use super::repair::{RepairParts, Repairs};
-use super::totals::Totals;
+use super::totals::TotalsCollector;
 use super::{damaged_rows, quotas, row_check};
 use crate::config::Config;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use troupe_actors::transport::Peers;
 /// The maintenance tasks, as the admin API uses them.
 pub(super) struct Upkeep {
     pub(super) backups: Backups,
-    pub(super) totals: Totals,
+    pub(super) totals: TotalsCollector,
     pub(super) repairs: Repairs,
     lanes: Vec<LaneHandle>,
 }
@@ -39,7 +39,7 @@ impl Upkeep {
             backups.keep_taking(interval);
         }
         row_check::verify_all_shards(shards.clone());
-        let totals = Totals { node, control: control.clone(), shards: shards.clone(), peers };
+        let totals = TotalsCollector { node, control: control.clone(), shards: shards.clone(), peers };
         quotas::hold_to(totals.clone());
         let lanes: Vec<LaneHandle> = lanes.iter().map(|(_, lane)| lane.clone()).collect();
         let repairs = Repairs::start(RepairParts {

@@ -114,10 +114,10 @@ pub(crate) async fn run(beats: Beats, notify: Arc<Notify>) {
             match effect {
                 Effect::Ping => notify.ping(),
                 Effect::ReportStuck(WatchedThread { number, name }, ms) => log::error!(
-                    "{name} (thread {number}) has made no progress for {ms} ms: the service manager is not told that the node works"
+                    "{name} (thread {number}) has made no progress for {ms} ms: watchdog notifications are suspended"
                 ),
                 Effect::ReportRecovered(WatchedThread { number, name }) => {
-                    log::warn!("{name} (thread {number}) goes on");
+                    log::warn!("{name} (thread {number}) makes progress again");
                 }
             }
         }

@@ -1,5 +1,5 @@
 use super::bucket::{existing, info};
-use crate::admin::call::Call;
+use crate::admin::call::AdminCall;
 use crate::admin::error::{AdminError, AdminResult};
 use crate::admin::model::BucketAliasRequest;
 use crate::admin::{Admin, search};
@@ -11,7 +11,7 @@ enum Name {
     Local(KeyId, Alias),
 }
 
-pub(super) async fn add(admin: &Admin, call: &Call) -> AdminResult {
+pub(super) async fn add(admin: &Admin, call: &AdminCall) -> AdminResult {
     let (id, name) = read(admin, call)?;
     let command = match name {
         Name::Global(alias) => Command::AddGlobalAlias { id, alias },
@@ -22,7 +22,7 @@ pub(super) async fn add(admin: &Admin, call: &Call) -> AdminResult {
     info(admin, id).await
 }
 
-pub(super) async fn remove(admin: &Admin, call: &Call) -> AdminResult {
+pub(super) async fn remove(admin: &Admin, call: &AdminCall) -> AdminResult {
     let (id, name) = read(admin, call)?;
     let command = match name {
         Name::Global(alias) => Command::RemoveGlobalAlias { id, alias },
@@ -33,7 +33,7 @@ pub(super) async fn remove(admin: &Admin, call: &Call) -> AdminResult {
     info(admin, id).await
 }
 
-fn read(admin: &Admin, call: &Call) -> Result<(BucketId, Name), AdminError> {
+fn read(admin: &Admin, call: &AdminCall) -> Result<(BucketId, Name), AdminError> {
     let asked: BucketAliasRequest = call.body()?;
     let id = existing(&admin.control.snapshot(), &asked.bucket_id)?.id;
     let name = match (asked.global_alias, asked.local_alias, asked.access_key_id) {

@@ -1,4 +1,4 @@
-use crate::admin::call::{Call, json};
+use crate::admin::call::{AdminCall, json};
 use crate::admin::dates::rfc3339;
 use crate::admin::deletion::finish_deletion;
 use crate::admin::error::{AdminError, AdminResult};
@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use troupe_actors::control::{Alias, Bucket, Command, ControlSnapshot};
 use troupe_actors::ids::BucketId;
 
-pub(super) async fn list(admin: &Admin, call: &Call) -> AdminResult {
+pub(super) async fn list(admin: &Admin, call: &AdminCall) -> AdminResult {
     let mut totals = BTreeMap::new();
     if call.flag("totals")? {
         let buckets = admin.control.snapshot().buckets().iter().map(|bucket| bucket.id).collect();
@@ -31,7 +31,7 @@ pub(super) async fn list(admin: &Admin, call: &Call) -> AdminResult {
     json(&admin.control.snapshot().buckets().into_iter().map(item).collect::<Vec<_>>())
 }
 
-pub(super) async fn get(admin: &Admin, call: &Call) -> AdminResult {
+pub(super) async fn get(admin: &Admin, call: &AdminCall) -> AdminResult {
     let snapshot = admin.control.snapshot();
     let asked = (call.parameter("id"), call.parameter("globalAlias"), call.parameter("search"));
     let bucket = match asked {
@@ -49,7 +49,7 @@ pub(super) async fn get(admin: &Admin, call: &Call) -> AdminResult {
     info(admin, id).await
 }
 
-pub(super) async fn create(admin: &Admin, call: &Call) -> AdminResult {
+pub(super) async fn create(admin: &Admin, call: &AdminCall) -> AdminResult {
     let asked: CreateBucketRequest = call.body_or_default()?;
     let id = BucketId(rand::random());
     let global_alias = asked.global_alias.map(|alias| alias.parse()).transpose()?;
@@ -70,7 +70,7 @@ pub(super) async fn create(admin: &Admin, call: &Call) -> AdminResult {
 }
 
 /// Website settings are accepted only if they leave websites disabled.
-pub(super) async fn update(admin: &Admin, call: &Call) -> AdminResult {
+pub(super) async fn update(admin: &Admin, call: &AdminCall) -> AdminResult {
     let id = existing(&admin.control.snapshot(), call.needed("id")?)?.id;
     let asked: UpdateBucketRequestBody = call.body()?;
     let refuse =
@@ -85,7 +85,7 @@ pub(super) async fn update(admin: &Admin, call: &Call) -> AdminResult {
     info(admin, id).await
 }
 
-pub(super) async fn set_cors(admin: &Admin, call: &Call) -> AdminResult {
+pub(super) async fn set_cors(admin: &Admin, call: &AdminCall) -> AdminResult {
     let id = existing(&admin.control.snapshot(), call.needed("id")?)?.id;
     let SetBucketCorsRequest { cors_rules } = call.body()?;
     let rules = cors_rules.into_iter().map(Into::into).collect();
@@ -95,7 +95,7 @@ pub(super) async fn set_cors(admin: &Admin, call: &Call) -> AdminResult {
 }
 
 /// A write that commits after the bucket was closed is not acknowledged.
-pub(super) async fn delete(admin: &Admin, call: &Call) -> AdminResult {
+pub(super) async fn delete(admin: &Admin, call: &AdminCall) -> AdminResult {
     let id = existing(&admin.control.snapshot(), call.needed("id")?)?.id;
     // Close the bucket first, so that no write lands between the emptiness check and the deletion. If this call stops
     // here, another node finishes the deletion.

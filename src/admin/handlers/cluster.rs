@@ -1,12 +1,12 @@
 use super::layout::shard_bytes;
-use crate::admin::call::{Call, json};
+use crate::admin::call::{AdminCall, json};
 use crate::admin::error::{AdminError, AdminResult};
 use crate::admin::findings;
 use crate::admin::model::{
     ConnectNodeResponse, FindingResp, FreeSpaceResp, GetClusterStatusResponse,
     LocalGetNodeStatisticsResponse, NodeAssignedRole, NodeResp,
 };
-use crate::admin::{Admin, LocalAnswer, LocalCall, Peer, PeerState, health};
+use crate::admin::{Admin, LocalAnswer, LocalCall, PeerInfo, PeerLiveness, health};
 use crate::config::Bytes;
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,7 +46,7 @@ pub(super) async fn status(admin: &Admin) -> AdminResult {
     })
 }
 
-fn node_resp(admin: &Admin, node: NodeId, role: Option<&NodeRole>, peer: Option<&Peer>) -> NodeResp {
+fn node_resp(admin: &Admin, node: NodeId, role: Option<&NodeRole>, peer: Option<&PeerInfo>) -> NodeResp {
     let is_self = node == admin.identity.node;
     NodeResp {
         id: node.to_string(),
@@ -78,7 +78,7 @@ fn node_resp(admin: &Admin, node: NodeId, role: Option<&NodeRole>, peer: Option<
 }
 
 /// Connects to nodes, each given in the format that `troupe node id` prints.
-pub(super) async fn connect(admin: &Admin, call: &Call) -> AdminResult {
+pub(super) async fn connect(admin: &Admin, call: &AdminCall) -> AdminResult {
     let peers: Vec<String> = call.body()?;
     if peers.len() > CONNECTS_MAX {
         return Err(AdminError::Body(format!("it names more than {CONNECTS_MAX} nodes")));
@@ -95,7 +95,7 @@ pub(super) async fn connect(admin: &Admin, call: &Call) -> AdminResult {
 
 /// The free disk space of this node and of the nodes that respond.
 async fn free_space(admin: &Admin) -> BTreeMap<NodeId, FreeSpaceResp> {
-    let peers = admin.view.peers().into_iter().filter(|(_, peer)| peer.state == PeerState::Up);
+    let peers = admin.view.peers().into_iter().filter(|(_, peer)| peer.state == PeerLiveness::Up);
     let asked = peers.map(|(node, _)| async move {
         let answer = admin.view.ask(node, LocalCall::GetFreeSpace);
         match tokio::time::timeout(FREE_SPACE_TIMEOUT, answer).await {

@@ -1,7 +1,7 @@
 //! The effect of nodes that are down on a layout change.
 
 use crate::admin::model::DownNode;
-use crate::admin::{Admin, Peer, PeerState};
+use crate::admin::{Admin, PeerInfo, PeerLiveness};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +26,7 @@ pub(super) fn of_version(admin: &Admin, version: &LayoutVersion) -> (Vec<DownNod
         DownNode {
             id: node.to_string(),
             hostname: peer.and_then(|peer| peer.hostname.clone()),
-            state: peer.map_or(PeerState::Down, |peer| peer.state).word().to_owned(),
+            state: peer.map_or(PeerLiveness::Down, |peer| peer.state).word().to_owned(),
             state_secs: peer.and_then(|peer| peer.since_s),
             stored_partitions: version.assignment.shards_on(*node) as u64,
         }
@@ -46,7 +46,7 @@ pub(super) fn leaving(admin: &Admin, before: &LayoutVersion, after: &LayoutVersi
     leaving.filter(|node| !is_up(admin, &peers, **node)).copied().collect()
 }
 
-fn is_up(admin: &Admin, peers: &BTreeMap<NodeId, Peer>, node: NodeId) -> bool {
+fn is_up(admin: &Admin, peers: &BTreeMap<NodeId, PeerInfo>, node: NodeId) -> bool {
     node == admin.identity.node || peers.get(&node).is_some_and(|peer| peer.state.is_up())
 }
 
@@ -57,12 +57,12 @@ pub(super) async fn among(admin: &Admin, nodes: &[NodeId]) -> Vec<NodeId> {
     loop {
         let peers = admin.view.peers();
         let state = |node: &NodeId| match *node == admin.identity.node {
-            true => PeerState::Up,
-            false => peers.get(node).map_or(PeerState::Down, |peer| peer.state),
+            true => PeerLiveness::Up,
+            false => peers.get(node).map_or(PeerLiveness::Down, |peer| peer.state),
         };
-        let is_open = nodes.iter().any(|node| state(node) == PeerState::NotConnected);
+        let is_open = nodes.iter().any(|node| state(node) == PeerLiveness::NotConnected);
         if !is_open || began.elapsed() >= VERDICT_TIMEOUT {
-            return nodes.iter().filter(|node| state(node) == PeerState::Down).copied().collect();
+            return nodes.iter().filter(|node| state(node) == PeerLiveness::Down).copied().collect();
         }
         sleep(CHECK_INTERVAL).await;
     }

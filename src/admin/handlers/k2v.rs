@@ -1,18 +1,18 @@
 //! Calls that are specific to K2V.
 
 use crate::admin::Admin;
-use crate::admin::call::{Call, json};
+use crate::admin::call::{AdminCall, json};
 use crate::admin::error::AdminResult;
 use crate::admin::model::{GetShardMapResponse, ListConflictsResponse, ShardMapReplicas, ShardMapVersion};
 use std::collections::BTreeMap;
 use troupe_actors::ids::ShardIndex;
 
-pub(super) async fn bucket_totals(admin: &Admin, call: &Call) -> AdminResult {
+pub(super) async fn bucket_totals(admin: &Admin, call: &AdminCall) -> AdminResult {
     let bucket = super::bucket::existing(&admin.control.snapshot(), call.needed("id")?)?.id;
     json(&admin.view.bucket_usage(bucket).await?)
 }
 
-pub(super) async fn conflicts(admin: &Admin, call: &Call) -> AdminResult {
+pub(super) async fn conflicts(admin: &Admin, call: &AdminCall) -> AdminResult {
     let bucket = super::bucket::existing(&admin.control.snapshot(), call.needed("id")?)?.id;
     let after = call.parameter("after").map(str::to_owned);
     let partitions = admin.view.conflicts(bucket, after).await?;

@@ -1,4 +1,4 @@
-use crate::admin::call::{Call, json};
+use crate::admin::call::{AdminCall, json};
 use crate::admin::dates::{expiration, rfc3339};
 use crate::admin::error::{AdminError, AdminResult};
 use crate::admin::model::{
@@ -17,12 +17,12 @@ const NAME_IMPORTED: &str = "Imported key";
 
 /// Whether the response includes the key's secret.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Secret {
-    Shown,
-    Kept,
+enum SecretVisibility {
+    Included,
+    Omitted,
 }
 
-pub(super) fn list(admin: &Admin, call: &Call) -> AdminResult {
+pub(super) fn list(admin: &Admin, call: &AdminCall) -> AdminResult {
     let item = |key: &AccessKey| ListKeysResponseItem {
         id: key.id.to_string(),
         name: key.name.to_string(),
@@ -33,8 +33,9 @@ pub(super) fn list(admin: &Admin, call: &Call) -> AdminResult {
     json(&admin.control.snapshot().keys().into_iter().map(item).collect::<Vec<_>>())
 }
 
-pub(super) fn get(admin: &Admin, call: &Call) -> AdminResult {
-    let secret = if call.flag("showSecretKey")? { Secret::Shown } else { Secret::Kept };
+pub(super) fn get(admin: &Admin, call: &AdminCall) -> AdminResult {
+    let secret =
+        if call.flag("showSecretKey")? { SecretVisibility::Included } else { SecretVisibility::Omitted };
     let snapshot = admin.control.snapshot();
     let key = match (call.parameter("id"), call.parameter("search")) {
         (Some(id), None) => existing(&snapshot, id)?,
@@ -44,7 +45,7 @@ pub(super) fn get(admin: &Admin, call: &Call) -> AdminResult {
     info(&snapshot, key, secret, call.now)
 }
 
-pub(super) async fn create(admin: &Admin, call: &Call) -> AdminResult {
+pub(super) async fn create(admin: &Admin, call: &AdminCall) -> AdminResult {
     let asked: UpdateKeyRequestBody = call.body_or_default()?;
     let id = KeyId(rand::random());
     let may = |permissions: Option<KeyPerm>| permissions.is_some_and(|p| p.create_bucket);
@@ -57,10 +58,10 @@ pub(super) async fn create(admin: &Admin, call: &Call) -> AdminResult {
     };
     call.change(admin, command).await?;
     log::info!("access key {id} created");
-    info_by_id(admin, id, Secret::Shown, call.now)
+    info_by_id(admin, id, SecretVisibility::Included, call.now)
 }
 
-pub(super) async fn import(admin: &Admin, call: &Call) -> AdminResult {
+pub(super) async fn import(admin: &Admin, call: &AdminCall) -> AdminResult {
     let asked: ImportKeyRequest = call.body()?;
     let id: KeyId = asked.access_key_id.parse()?;
     let command = Command::CreateKey {
@@ -72,10 +73,10 @@ pub(super) async fn import(admin: &Admin, call: &Call) -> AdminResult {
     };
     call.change(admin, command).await?;
     log::info!("access key {id} imported");
-    info_by_id(admin, id, Secret::Kept, call.now)
+    info_by_id(admin, id, SecretVisibility::Omitted, call.now)
 }
 
-pub(super) async fn update(admin: &Admin, call: &Call) -> AdminResult {
+pub(super) async fn update(admin: &Admin, call: &AdminCall) -> AdminResult {
     let id = existing(&admin.control.snapshot(), call.needed("id")?)?.id;
     let asked: UpdateKeyRequestBody = call.body()?;
     let names = |permissions: Option<KeyPerm>| permissions.is_some_and(|p| p.create_bucket);
@@ -89,10 +90,10 @@ pub(super) async fn update(admin: &Admin, call: &Call) -> AdminResult {
     let expires_ms = expiration(asked.expiration.as_deref(), asked.never_expires)?;
     call.change(admin, Command::UpdateKey { id, name, expires_ms, may_create_buckets }).await?;
     log::info!("access key {id} changed");
-    info_by_id(admin, id, Secret::Kept, call.now)
+    info_by_id(admin, id, SecretVisibility::Omitted, call.now)
 }
 
-pub(super) async fn delete(admin: &Admin, call: &Call) -> AdminResult {
+pub(super) async fn delete(admin: &Admin, call: &AdminCall) -> AdminResult {
     let id = existing(&admin.control.snapshot(), call.needed("id")?)?.id;
     call.change(admin, Command::DeleteKey { id }).await?;
     log::info!("access key {id} deleted");
@@ -104,13 +105,13 @@ fn existing<'s>(snapshot: &'s ControlSnapshot, id: &str) -> Result<&'s AccessKey
     snapshot.key(id).ok_or_else(|| AdminError::NoKeyFound(id.to_owned()))
 }
 
-fn info_by_id(admin: &Admin, id: KeyId, secret: Secret, now: WallMs) -> AdminResult {
+fn info_by_id(admin: &Admin, id: KeyId, secret: SecretVisibility, now: WallMs) -> AdminResult {
     let snapshot = admin.control.snapshot();
     let key = snapshot.key_by_id(id).ok_or_else(|| AdminError::NoKeyFound(id.to_string()))?;
     info(&snapshot, key, secret, now)
 }
 
-fn info(snapshot: &ControlSnapshot, key: &AccessKey, secret: Secret, now: WallMs) -> AdminResult {
+fn info(snapshot: &ControlSnapshot, key: &AccessKey, secret: SecretVisibility, now: WallMs) -> AdminResult {
     let named = key.local_aliases().map(|(_, bucket)| bucket);
     let ids: BTreeSet<_> = key.buckets().chain(named).collect();
     let bucket = |bucket: &Bucket| KeyInfoBucketResponse {
@@ -130,7 +131,7 @@ fn info(snapshot: &ControlSnapshot, key: &AccessKey, secret: Secret, now: WallMs
         name: key.name.to_string(),
         expiration: key.expires_ms.map(rfc3339),
         expired: key.is_expired(now.0),
-        secret_access_key: (secret == Secret::Shown).then(|| key.secret.reveal().to_owned()),
+        secret_access_key: (secret == SecretVisibility::Included).then(|| key.secret.reveal().to_owned()),
         permissions: KeyPerm { create_bucket: key.may_create_buckets },
         buckets: ids.into_iter().filter_map(|id| snapshot.bucket(id)).map(bucket).collect(),
     })

@@ -1,5 +1,5 @@
 use super::down_nodes;
-use crate::admin::call::{Call, json};
+use crate::admin::call::{AdminCall, json};
 use crate::admin::error::{AdminError, AdminResult};
 use crate::admin::model::{
     ApplyClusterLayoutRequest, ApplyClusterLayoutResponse, ClusterLayoutSkipDeadNodesRequest,
@@ -77,7 +77,7 @@ fn trackers(layout: &Layout) -> Option<BTreeMap<String, NodeUpdateTrackers>> {
 }
 
 /// Running nodes are never skipped, because they report their own progress.
-pub(super) async fn skip_dead_nodes(admin: &Admin, call: &Call) -> AdminResult {
+pub(super) async fn skip_dead_nodes(admin: &Admin, call: &AdminCall) -> AdminResult {
     let asked: ClusterLayoutSkipDeadNodesRequest = call.body()?;
     let meant =
         asked.nodes.map(|ids| ids.iter().map(|id| search::node(id)).collect::<Result<BTreeSet<_>, _>>());
@@ -98,7 +98,7 @@ pub(super) async fn skip_dead_nodes(admin: &Admin, call: &Call) -> AdminResult {
     })
 }
 
-pub(super) async fn update(admin: &Admin, call: &Call) -> AdminResult {
+pub(super) async fn update(admin: &Admin, call: &AdminCall) -> AdminResult {
     let asked: UpdateClusterLayoutRequest = call.body()?;
     let roles = asked.roles.into_iter().map(staged).collect::<Result<_, _>>()?;
     let parameters = asked.parameters.map(Into::into);
@@ -121,7 +121,7 @@ fn staged(change: NodeRoleChange) -> Result<(NodeId, StagedRole), AdminError> {
 }
 
 /// Previews the staged changes together with those in the request, without staging the latter.
-pub(super) fn preview(admin: &Admin, call: &Call) -> AdminResult {
+pub(super) fn preview(admin: &Admin, call: &AdminCall) -> AdminResult {
     let asked: UpdateClusterLayoutRequest = call.body_or_default()?;
     let snapshot = admin.control.snapshot();
     let current = snapshot.layout.version();
@@ -149,7 +149,7 @@ pub(super) fn preview(admin: &Admin, call: &Call) -> AdminResult {
 /// Nodes that are down do not fail this call, because Garage's tools send only a version and must keep working. The
 /// response names them, and the command `troupe layout apply` refuses because of them. A node may also stop right after
 /// any check.
-pub(super) async fn apply(admin: &Admin, call: &Call) -> AdminResult {
+pub(super) async fn apply(admin: &Admin, call: &AdminCall) -> AdminResult {
     let ApplyClusterLayoutRequest { version } = call.body()?;
     let before = admin.control.snapshot().layout.version().clone();
     call.change(admin, Command::ApplyLayout { version }).await?;
@@ -169,7 +169,7 @@ pub(super) async fn apply(admin: &Admin, call: &Call) -> AdminResult {
 }
 
 /// Returns to the version that reads use. Does not wait for dead nodes that lose their role as a result.
-pub(super) async fn withdraw(admin: &Admin, call: &Call) -> AdminResult {
+pub(super) async fn withdraw(admin: &Admin, call: &AdminCall) -> AdminResult {
     let WithdrawClusterLayoutRequest { version, dry_run } = call.body()?;
     let layout = admin.control.snapshot().layout.clone();
     let (back_to, next) = layout.withdrawal(version).ok_or(ControlError::NotUnderWay(version))?;
@@ -197,7 +197,7 @@ fn awaited(node: &DownNode) -> String {
     format!("Node {} is {}: the change cannot finish until it is back.", node.id, node.state)
 }
 
-pub(super) async fn revert(admin: &Admin, call: &Call) -> AdminResult {
+pub(super) async fn revert(admin: &Admin, call: &AdminCall) -> AdminResult {
     call.change(admin, Command::RevertLayout).await?;
     log::info!("staged layout changes reverted");
     get(admin)

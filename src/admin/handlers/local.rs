@@ -1,7 +1,7 @@
 //! Calls that are addressed to particular nodes. `node` is `self` (the default), `*` or a node id.
 
 use crate::admin::Admin;
-use crate::admin::call::{Call, json};
+use crate::admin::call::{AdminCall, json};
 use crate::admin::error::{AdminError, AdminResult};
 use crate::admin::local::{self, LocalAnswer, LocalCall};
 use crate::admin::model::MultiResponse;
@@ -10,7 +10,7 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_actors::ids::NodeId;
 
-pub(super) async fn run(admin: &Admin, call: &Call, local_call: LocalCall) -> AdminResult {
+pub(super) async fn run(admin: &Admin, call: &AdminCall, local_call: LocalCall) -> AdminResult {
     let answers = asked(admin, call)?.into_iter().map(|node| {
         let local_call = local_call.clone();
         async move { (node, ask(admin, node, local_call).await) }
@@ -25,7 +25,7 @@ pub(super) async fn run(admin: &Admin, call: &Call, local_call: LocalCall) -> Ad
     json(&response)
 }
 
-fn asked(admin: &Admin, call: &Call) -> Result<Vec<NodeId>, AdminError> {
+fn asked(admin: &Admin, call: &AdminCall) -> Result<Vec<NodeId>, AdminError> {
     let this = admin.identity.node;
     match call.parameter("node") {
         None | Some("self") => Ok(vec![this]),

@@ -13,14 +13,14 @@ mod permission;
 mod snapshot;
 mod token;
 
-use super::call::{Call, json};
+use super::call::{AdminCall, json};
 use super::endpoint::Endpoint;
 use super::error::{AdminError, AdminResult};
 use super::local::LocalCall;
 use super::model::LocalLaunchRepairOperationRequest;
 use super::{Admin, openapi, top};
 
-pub(super) async fn run(admin: &Admin, name: &str, endpoint: Endpoint, call: &Call) -> AdminResult {
+pub(super) async fn run(admin: &Admin, name: &str, endpoint: Endpoint, call: &AdminCall) -> AdminResult {
     match endpoint {
         Endpoint::Health => Ok(node::health(admin).await),
         Endpoint::Live => Ok(node::live()),

@@ -1,4 +1,4 @@
-use crate::admin::call::{Call, json};
+use crate::admin::call::{AdminCall, json};
 use crate::admin::error::AdminResult;
 use crate::admin::model::AcceptDataLossResponse;
 use crate::admin::{Admin, expiry, findings, health};
@@ -23,7 +23,7 @@ pub(super) fn live() -> HttpResponse {
 }
 
 /// For load balancers: 200 while a read and a write through this node would succeed; with `readOnly`, a read.
-pub(super) async fn ready(admin: &Admin, call: &Call) -> AdminResult {
+pub(super) async fn ready(admin: &Admin, call: &AdminCall) -> AdminResult {
     let not_ready = if call.flag("readOnly")? {
         health::not_readable(admin).await
     } else {

@@ -1,5 +1,5 @@
-use crate::admin::access::{Access, Caller};
-use crate::admin::call::{Call, json};
+use crate::admin::access::{Caller, ListenerAuth};
+use crate::admin::call::{AdminCall, json};
 use crate::admin::dates::{expiration, rfc3339};
 use crate::admin::error::{AdminError, AdminResult};
 use crate::admin::model::{CreateAdminTokenResponse, GetAdminTokenInfoResponse, UpdateAdminTokenRequestBody};
@@ -12,13 +12,13 @@ use troupe_actors::control::{AdminToken, AdminTokenId, Command};
 
 const NAME_DEFAULT: &str = "Unnamed token";
 
-pub(super) fn list(admin: &Admin, call: &Call) -> AdminResult {
+pub(super) fn list(admin: &Admin, call: &AdminCall) -> AdminResult {
     let snapshot = admin.control.snapshot();
     let stored = snapshot.admin_tokens().map(|token| info(token, call.now));
     json(&configured(admin).into_iter().chain(stored).collect::<Vec<_>>())
 }
 
-pub(super) fn get(admin: &Admin, call: &Call) -> AdminResult {
+pub(super) fn get(admin: &Admin, call: &AdminCall) -> AdminResult {
     let snapshot = admin.control.snapshot();
     let token = match (call.parameter("id"), call.parameter("search")) {
         (Some(id), None) => {
@@ -31,16 +31,16 @@ pub(super) fn get(admin: &Admin, call: &Call) -> AdminResult {
     json(&info(token, call.now))
 }
 
-pub(super) fn current(admin: &Admin, call: &Call) -> AdminResult {
+pub(super) fn current(admin: &Admin, call: &AdminCall) -> AdminResult {
     json(&match (&call.caller, admin.access) {
         (Caller::Token { id, .. }, _) => info_by_id(admin, *id, call.now)?,
-        (Caller::Operator, Access::Port) => configured_info("admin_token", "*"),
-        (Caller::Operator, Access::Socket) => configured_info("admin.sock", "*"),
+        (Caller::Operator, ListenerAuth::Port) => configured_info("admin_token", "*"),
+        (Caller::Operator, ListenerAuth::Socket) => configured_info("admin.sock", "*"),
         (Caller::Reader, _) => configured_info("metrics_token", "Metrics"),
     })
 }
 
-pub(super) async fn create(admin: &Admin, call: &Call) -> AdminResult {
+pub(super) async fn create(admin: &Admin, call: &AdminCall) -> AdminResult {
     let asked: UpdateAdminTokenRequestBody = call.body_or_default()?;
     let id = AdminTokenId(rand::random());
     let secret_token = format!("{id}.{}", URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>()));
@@ -58,7 +58,7 @@ pub(super) async fn create(admin: &Admin, call: &Call) -> AdminResult {
     json(&CreateAdminTokenResponse { secret_token, info: info_by_id(admin, id, call.now)? })
 }
 
-pub(super) async fn update(admin: &Admin, call: &Call) -> AdminResult {
+pub(super) async fn update(admin: &Admin, call: &AdminCall) -> AdminResult {
     let id = token_id(call)?;
     let asked: UpdateAdminTokenRequestBody = call.body()?;
     let name = asked.name.map(|name| name.parse()).transpose()?;
@@ -69,7 +69,7 @@ pub(super) async fn update(admin: &Admin, call: &Call) -> AdminResult {
     json(&info_by_id(admin, id, call.now)?)
 }
 
-pub(super) async fn delete(admin: &Admin, call: &Call) -> AdminResult {
+pub(super) async fn delete(admin: &Admin, call: &AdminCall) -> AdminResult {
     let id = token_id(call)?;
     call.change(admin, Command::DeleteAdminToken { id }).await?;
     log::info!("admin token {id} deleted");
@@ -77,7 +77,7 @@ pub(super) async fn delete(admin: &Admin, call: &Call) -> AdminResult {
 }
 
 /// A malformed id names no token.
-fn token_id(call: &Call) -> Result<AdminTokenId, AdminError> {
+fn token_id(call: &AdminCall) -> Result<AdminTokenId, AdminError> {
     let id = call.needed("id")?;
     id.parse().map_err(|_| AdminError::NoTokenFound(id.to_owned()))
 }

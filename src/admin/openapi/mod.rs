@@ -5,7 +5,7 @@ mod operation;
 
 use super::endpoint::{CALLS, Endpoint, path_of};
 use super::model::ErrorBody;
-use operation::{Body, Operation, SuccessResponse, operation};
+use operation::{Operation, RequestBody, SuccessResponse, operation};
 use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
@@ -68,7 +68,7 @@ fn describe(name: &str, operation: &Operation, generator: &mut SchemaGenerator) 
     if operation.is_open {
         described["security"] = json!([]);
     }
-    if let Some(Body { schema, is_required }) = operation.request_body {
+    if let Some(RequestBody { schema, is_required }) = operation.request_body {
         let content = json!({ "application/json": { "schema": schema(generator) } });
         described["requestBody"] = json!({ "required": is_required, "content": content });
     }

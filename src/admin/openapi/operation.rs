@@ -14,7 +14,7 @@ pub(super) struct Operation {
     pub(super) summary: &'static str,
     /// The query parameters.
     pub(super) parameters: &'static [Parameter],
-    pub(super) request_body: Option<Body>,
+    pub(super) request_body: Option<RequestBody>,
     pub(super) response: SuccessResponse,
     /// Whether it needs no token.
     pub(super) is_open: bool,
@@ -30,7 +30,7 @@ pub(super) struct Parameter {
 
 /// The request body of a call.
 #[derive(Clone, Copy)]
-pub(super) struct Body {
+pub(super) struct RequestBody {
     pub(super) schema: ShapeOf,
     pub(super) is_required: bool,
 }
@@ -96,13 +96,13 @@ impl Operation {
 
     fn request_body<T: JsonSchema>(self) -> Operation {
         let schema = SchemaGenerator::subschema_for::<T>;
-        Operation { request_body: Some(Body { schema, is_required: true }), ..self }
+        Operation { request_body: Some(RequestBody { schema, is_required: true }), ..self }
     }
 
     /// Declares an optional request body.
     fn may_take<T: JsonSchema>(self) -> Operation {
         let schema = SchemaGenerator::subschema_for::<T>;
-        Operation { request_body: Some(Body { schema, is_required: false }), ..self }
+        Operation { request_body: Some(RequestBody { schema, is_required: false }), ..self }
     }
 }
 

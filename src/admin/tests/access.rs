@@ -11,19 +11,19 @@ fn tokens() -> PortTokens {
 
 #[actix_web::test]
 async fn a_port_requires_the_admin_token_for_everything_but_health() {
-    let api = Api::new(Access::Port, tokens()).await;
+    let api = Api::new(ListenerAuth::Port, tokens()).await;
     assert_eq!(status(&api, "/v2/ListBuckets", Some("root")).await, 200);
     for token in [None, Some("wrong"), Some(""), Some("numbers")] {
         assert_eq!(status(&api, "/v2/ListBuckets", token).await, 403, "{token:?}");
     }
-    let api = Api::without_layout(Access::Port, tokens()).await;
+    let api = Api::without_layout(ListenerAuth::Port, tokens()).await;
     assert_eq!(status(&api, "/readyz", None).await, 503, "no layout has been applied");
 }
 
 #[actix_web::test]
 async fn every_live_token_can_read_its_own_details() {
     const PATH: &str = "/v2/GetCurrentAdminTokenInfo";
-    let api = Api::new(Access::Port, tokens()).await;
+    let api = Api::new(ListenerAuth::Port, tokens()).await;
     let (id, narrow) = made(&api, json!({ "scope": ["ListBuckets"] })).await;
     for (token, id, scope) in
         [(&*narrow, Some(&*id), "ListBuckets"), ("root", None, "*"), ("numbers", None, "Metrics")]
@@ -39,19 +39,20 @@ async fn every_live_token_can_read_its_own_details() {
 
 #[actix_web::test]
 async fn metrics_have_a_token_of_their_own() {
-    let api = Api::new(Access::Port, tokens()).await;
+    let api = Api::new(ListenerAuth::Port, tokens()).await;
     assert_eq!(status(&api, "/metrics", Some("numbers")).await, 200);
     assert_eq!(status(&api, "/metrics", Some("root")).await, 200);
     assert_eq!(status(&api, "/metrics", None).await, 403);
-    let open = Api::new(Access::Port, PortTokens { admin: secret("root"), ..PortTokens::default() }).await;
+    let open =
+        Api::new(ListenerAuth::Port, PortTokens { admin: secret("root"), ..PortTokens::default() }).await;
     assert_eq!(status(&open, "/metrics", None).await, 200);
     let closed = PortTokens { metrics_require_token: true, ..PortTokens::default() };
-    assert_eq!(status(&Api::new(Access::Port, closed).await, "/metrics", None).await, 403);
+    assert_eq!(status(&Api::new(ListenerAuth::Port, closed).await, "/metrics", None).await, 403);
 }
 
 #[actix_web::test]
 async fn a_port_without_any_token_says_what_to_set() {
-    let api = Api::new(Access::Port, PortTokens::default()).await;
+    let api = Api::new(ListenerAuth::Port, PortTokens::default()).await;
     for token in [None, Some("anything")] {
         let (status, body) = api.raw("GET", "/v2/ListBuckets", token, "").await;
         assert_eq!(status, StatusCode::FORBIDDEN);
@@ -61,7 +62,7 @@ async fn a_port_without_any_token_says_what_to_set() {
 
 #[actix_web::test]
 async fn a_stored_token_is_valid_within_its_scope_until_it_expires() {
-    let api = Api::new(Access::Port, tokens()).await;
+    let api = Api::new(ListenerAuth::Port, tokens()).await;
     let make = json!({ "scope": ["ListBuckets"] }).to_string();
     let (_, made) = api.raw("POST", "/v2/CreateAdminToken", Some("root"), &make).await;
     let made: Value = serde_json::from_str(&made).unwrap();
@@ -113,7 +114,7 @@ async fn call(api: &Api, path: &str, token: &str, body: Value) -> u16 {
 
 #[actix_web::test]
 async fn a_token_cannot_grant_more_than_its_own_scope() {
-    let api = Api::new(Access::Port, tokens()).await;
+    let api = Api::new(ListenerAuth::Port, tokens()).await;
     let scope = json!(["CreateAdminToken", "UpdateAdminToken", "ListBuckets"]);
     let (id, token) = made(&api, json!({ "scope": scope })).await;
     for beyond in [json!({}), json!({ "scope": ["*"] }), json!({ "scope": ["ListBuckets", "ListKeys"] })] {
@@ -142,7 +143,7 @@ async fn a_token_cannot_grant_more_than_its_own_scope() {
 
 #[actix_web::test]
 async fn a_token_cannot_grant_a_later_expiration_than_its_own() {
-    let api = Api::new(Access::Port, tokens()).await;
+    let api = Api::new(ListenerAuth::Port, tokens()).await;
     let (id, token) = made(&api, json!({ "expiration": "2100-01-01T00:00:00Z" })).await;
     let myself = format!("/v2/UpdateAdminToken?id={id}");
     for beyond in [json!({ "neverExpires": true }), json!({ "expiration": "2100-01-01T00:00:01Z" })] {
@@ -157,7 +158,7 @@ async fn a_token_cannot_grant_a_later_expiration_than_its_own() {
 
 #[actix_web::test]
 async fn a_token_neither_weakens_nor_deletes_a_stronger_one() {
-    let api = Api::new(Access::Port, tokens()).await;
+    let api = Api::new(ListenerAuth::Port, tokens()).await;
     let own =
         json!({ "scope": ["UpdateAdminToken", "DeleteAdminToken"], "expiration": "2100-01-01T00:00:00Z" });
     let (_, token) = made(&api, own.clone()).await;

@@ -233,6 +233,6 @@ async fn k2v_specific_calls_have_their_own_path_prefix() {
     let rest = api.get(&format!("/troupe/v1/ListConflicts?id={id}&after=pk")).await;
     assert_eq!(rest, json!({ "partitions": [], "next": null }));
     assert_eq!(api.get("/troupe/v1/GetPollers").await["success"][NODE.to_string()], json!({ "pollers": 3 }));
-    let api = Api::without_layout(Access::Socket, PortTokens::default()).await;
+    let api = Api::without_layout(ListenerAuth::Socket, PortTokens::default()).await;
     assert_eq!(api.get("/troupe/v1/GetShardMap").await, json!({ "versions": [] }), "no layout was applied");
 }

@@ -77,7 +77,7 @@ async fn a_search_that_several_keys_match_is_refused() {
 async fn admin_tokens_are_created_listed_changed_and_deleted() {
     let tokens =
         PortTokens { admin: secret("root"), metrics: secret("numbers"), metrics_require_token: false };
-    let api = Api::new(Access::Socket, tokens).await;
+    let api = Api::new(ListenerAuth::Socket, tokens).await;
     let made = api
         .post("/v2/CreateAdminToken", json!({ "name": "ci", "scope": ["ListBuckets", "GetKeyInfo"] }))
         .await;

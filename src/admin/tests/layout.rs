@@ -9,7 +9,7 @@ fn assign(capacity: &Value) -> Value {
 
 #[actix_web::test]
 async fn a_layout_is_staged_previewed_and_applied() {
-    let api = Api::without_layout(Access::Socket, PortTokens::default()).await;
+    let api = Api::without_layout(ListenerAuth::Socket, PortTokens::default()).await;
     let staged = api.post("/v2/UpdateClusterLayout", assign(&json!(1_024_000))).await;
     check_fields(&staged, &LAYOUT_FIELDS, &["stagedParameters"]);
     check_fields(&staged["stagedRoleChanges"][0], &["id", "zone", "tags"], &["capacity"]);
@@ -46,7 +46,7 @@ async fn a_layout_is_staged_previewed_and_applied() {
 
 #[actix_web::test]
 async fn the_preview_of_an_impossible_layout_gives_the_reason() {
-    let api = Api::without_layout(Access::Socket, PortTokens::default()).await;
+    let api = Api::without_layout(ListenerAuth::Socket, PortTokens::default()).await;
     api.post("/v2/UpdateClusterLayout", assign(&Value::Null)).await;
     let preview = api.post("/v2/PreviewClusterLayoutChanges", json!({})).await;
     check_fields(&preview, &["error"], &[]);
@@ -56,7 +56,7 @@ async fn the_preview_of_an_impossible_layout_gives_the_reason() {
 
 #[actix_web::test]
 async fn parameters_and_removals_are_staged_as_well() {
-    let api = Api::without_layout(Access::Socket, PortTokens::default()).await;
+    let api = Api::without_layout(ListenerAuth::Socket, PortTokens::default()).await;
     api.post("/v2/UpdateClusterLayout", assign(&json!(1_000_000))).await;
     let body = json!({ "parameters": { "zoneRedundancy": { "atLeast": 1 } } });
     let staged = api.post("/v2/UpdateClusterLayout", body.clone()).await;
@@ -87,7 +87,7 @@ async fn a_preview_names_storage_nodes_that_are_down_and_stages_nothing() {
     let preview = api.post("/v2/PreviewClusterLayoutChanges", more.clone()).await;
     assert_eq!((&preview["downNodes"], &preview["unservedPartitions"]), (&json!([]), &json!(0)));
 
-    api.set_peer(PeerState::Down);
+    api.set_peer(PeerLiveness::Down);
     let preview = api.post("/v2/PreviewClusterLayoutChanges", more).await;
     let down = json!({
         "id": PEER.to_string(), "hostname": "host-b", "state": "down", "stateSecs": 90, "storedPartitions": 768
@@ -111,11 +111,11 @@ async fn only_selected_nodes_that_are_down_are_skipped() {
     tokio::time::pause();
     let (this, peer) = (json!([NODE.to_string()]), json!([PEER.to_string()]));
     let cases = [
-        (PeerState::Up, &Value::Null, json!([])),
-        (PeerState::NotConnected, &peer, json!([])),
-        (PeerState::Down, &this, json!([])),
-        (PeerState::Down, &peer, peer.clone()),
-        (PeerState::Down, &Value::Null, peer.clone()),
+        (PeerLiveness::Up, &Value::Null, json!([])),
+        (PeerLiveness::NotConnected, &peer, json!([])),
+        (PeerLiveness::Down, &this, json!([])),
+        (PeerLiveness::Down, &peer, peer.clone()),
+        (PeerLiveness::Down, &Value::Null, peer.clone()),
     ];
     let skip = |nodes: &Value| json!({ "version": 2, "allowMissingData": false, "nodes": nodes });
     for (state, nodes, expected) in cases {

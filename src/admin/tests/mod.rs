@@ -41,7 +41,7 @@ pub(super) const PEER: NodeId = NodeId([0xbb; 32]);
 pub(super) struct FixedView {
     usage: Mutex<BucketUsage>,
     /// Up, with the same clock, unless a test says otherwise.
-    peer_state: Mutex<Option<PeerState>>,
+    peer_state: Mutex<Option<PeerLiveness>>,
     is_loss_accepted: Mutex<bool>,
     rate: Mutex<String>,
     is_stopping: Mutex<bool>,
@@ -111,11 +111,11 @@ impl NodeView for FixedView {
         out.single("counted", "A count.", crate::metrics::Kind::Counter, 7.0);
     }
 
-    fn peers(&self) -> BTreeMap<NodeId, Peer> {
+    fn peers(&self) -> BTreeMap<NodeId, PeerInfo> {
         let text = |text: &str| Some(text.to_owned());
         let state = *self.peer_state.lock().unwrap();
-        let peer = Peer {
-            state: state.unwrap_or(PeerState::Up),
+        let peer = PeerInfo {
+            state: state.unwrap_or(PeerLiveness::Up),
             since_s: Some(90),
             addr: text("b:1"),
             version: Some(health::version()),
@@ -235,7 +235,7 @@ pub(super) struct Api {
 
 impl Api {
     /// The API of a single-node cluster.
-    pub(super) async fn new(access: Access, tokens: PortTokens) -> Api {
+    pub(super) async fn new(access: ListenerAuth, tokens: PortTokens) -> Api {
         let api = Api::without_layout(access, tokens).await;
         let role = NodeRole { zone: "here".to_owned(), capacity_bytes: Some(1_000_000), tags: Vec::new() };
         let roles = vec![(NODE, StagedRole::Assign(role))];
@@ -248,7 +248,7 @@ impl Api {
         &self.admin.control
     }
 
-    pub(super) async fn without_layout(access: Access, tokens: PortTokens) -> Api {
+    pub(super) async fn without_layout(access: ListenerAuth, tokens: PortTokens) -> Api {
         let options = ControlOptions {
             node: NODE,
             first_parameters: LayoutParameters::replicated(1),
@@ -271,11 +271,11 @@ impl Api {
     }
 
     pub(super) async fn on_socket() -> Api {
-        Api::new(Access::Socket, PortTokens::default()).await
+        Api::new(ListenerAuth::Socket, PortTokens::default()).await
     }
 
     /// Sets the peer's state, and its clock to a minute behind.
-    pub(super) fn set_peer(&self, state: PeerState) {
+    pub(super) fn set_peer(&self, state: PeerLiveness) {
         *self.view.peer_state.lock().unwrap() = Some(state);
     }
 

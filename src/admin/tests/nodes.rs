@@ -3,7 +3,7 @@ use serde_json::json;
 
 #[actix_web::test]
 async fn status_and_health_follow_the_layout() {
-    let api = Api::without_layout(Access::Socket, PortTokens::default()).await;
+    let api = Api::without_layout(ListenerAuth::Socket, PortTokens::default()).await;
     *api.view.is_alone.lock().unwrap() = true;
     let health = api.get("/v2/GetClusterHealth").await;
     let fields = [
@@ -139,7 +139,7 @@ async fn disks_certificates_and_keys_are_reported_before_they_fail() {
         said[3].1.contains("troupe admin-token set") && said[4].1.contains("troupe key set GK"),
         "{said:?}"
     );
-    api.set_peer(PeerState::Up);
+    api.set_peer(PeerLiveness::Up);
     let (_, metrics) = api.raw("GET", "/metrics", None, "").await;
     for line in [
         "troupe_disk_available_bytes 99",
@@ -152,14 +152,14 @@ async fn disks_certificates_and_keys_are_reported_before_they_fail() {
 
 #[actix_web::test]
 async fn status_reports_the_state_its_duration_and_the_clock_skew_of_a_peer() {
-    let api = Api::without_layout(Access::Socket, PortTokens::default()).await;
+    let api = Api::without_layout(ListenerAuth::Socket, PortTokens::default()).await;
     let said = findings(&api).await;
     let (_, lost) = said.iter().find(|(kind, _)| kind == "lost_memory").unwrap();
     assert!(lost.starts_with("this node lost data") && lost.contains("troupe repair lost-data"), "{lost}");
     let accepted = api.post("/troupe/v1/AcceptDataLoss", json!(null)).await;
     assert_eq!(accepted, json!({ "wasWaiting": "this node lost data" }));
     assert_eq!(kinds(&findings(&api).await), ["no_layout"]);
-    api.set_peer(PeerState::Suspected);
+    api.set_peer(PeerLiveness::Suspected);
     let said = findings(&api).await;
     assert_eq!(kinds(&said), ["clock_off", "no_layout"]);
     assert!(said[0].1.contains("(host-b) is 61 s behind this node's"), "{}", said[0].1);
@@ -169,7 +169,7 @@ async fn status_reports_the_state_its_duration_and_the_clock_skew_of_a_peer() {
     };
     assert_eq!(shown(&status["nodes"][1]), (json!(true), json!(null), json!("suspected")));
     assert_eq!(api.get("/v2/GetClusterHealth").await["connectedNodes"], json!(2));
-    api.set_peer(PeerState::NotConnected);
+    api.set_peer(PeerLiveness::NotConnected);
     let status = api.get("/v2/GetClusterStatus").await;
     assert_eq!(shown(&status["nodes"][1]), (json!(false), json!(90), json!("not connected")));
     assert_eq!(api.get("/v2/GetClusterHealth").await["connectedNodes"], json!(1));
@@ -177,7 +177,7 @@ async fn status_reports_the_state_its_duration_and_the_clock_skew_of_a_peer() {
 
 #[actix_web::test]
 async fn connecting_reports_a_result_for_each_node() {
-    let api = Api::without_layout(Access::Socket, PortTokens::default()).await;
+    let api = Api::without_layout(ListenerAuth::Socket, PortTokens::default()).await;
     let peers = [format!("{PEER}@b:1"), "b:1".to_owned(), "b".to_owned()];
     let outcomes = api.post("/v2/ConnectClusterNodes", json!(peers)).await;
     assert_eq!(outcomes[0], json!({ "success": true, "error": null }));
@@ -190,7 +190,7 @@ async fn connecting_reports_a_result_for_each_node() {
 
 #[actix_web::test]
 async fn a_node_reports_its_version_and_statistics() {
-    let api = Api::without_layout(Access::Socket, PortTokens::default()).await;
+    let api = Api::without_layout(ListenerAuth::Socket, PortTokens::default()).await;
     *api.view.is_alone.lock().unwrap() = true;
     for node in ["self", "*", &NODE.to_string()] {
         let info = api.get(&format!("/v2/GetNodeInfo?node={node}")).await;

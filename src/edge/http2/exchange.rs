@@ -1,7 +1,7 @@
 //! Adapts one HTTP/2 request and its response to the types that the application uses for HTTP/1.1.
 
 use super::WorkerServices;
-use super::outgoing::Outgoing;
+use super::outgoing::SendQuota;
 use crate::edge::Principal;
 use crate::edge::limits::{CLIENT_SILENCE, PIECE_BYTES_MAX};
 use crate::edge::request::{InProgress, ResponseBody};
@@ -33,7 +33,7 @@ pub(super) async fn run<App, CheckExpect>(
     in_progress: InProgress,
     request: http::Request<RecvStream>,
     mut respond: SendResponse<Bytes>,
-    outgoing: &Outgoing,
+    outgoing: &SendQuota,
 ) -> bool
 where
     App: Service<Request, Response = ServiceResponse, Error = Response<BoxBody>>,
@@ -83,7 +83,7 @@ fn to_http1_request(request: http::Request<RecvStream>) -> Option<Request> {
     let payload = if body.is_end_stream() {
         Payload::None
     } else {
-        let body: BoxedPayloadStream = Box::pin(Body(body));
+        let body: BoxedPayloadStream = Box::pin(StreamBody(body));
         Payload::from(body)
     };
     let mut request = Request::with_payload(payload);
@@ -102,9 +102,9 @@ fn to_http1_request(request: http::Request<RecvStream>) -> Option<Request> {
 }
 
 /// A request body that reopens the flow-control window as the application reads it.
-struct Body(RecvStream);
+struct StreamBody(RecvStream);
 
-impl Stream for Body {
+impl Stream for StreamBody {
     type Item = Result<Bytes, PayloadError>;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
@@ -154,7 +154,7 @@ async fn send(
     answer: Response<ResponseBody>,
     delivery: Delivery,
     mut respond: SendResponse<Bytes>,
-    outgoing: &Outgoing,
+    outgoing: &SendQuota,
 ) -> io::Result<()> {
     let (answer, body) = answer.into_parts();
     let size = body.size();
@@ -187,7 +187,11 @@ fn has_window(stream: &mut SendStream<Bytes>, bytes: usize) -> bool {
     stream.capacity() >= bytes
 }
 
-async fn send_piece(mut piece: Bytes, stream: &mut SendStream<Bytes>, outgoing: &Outgoing) -> io::Result<()> {
+async fn send_piece(
+    mut piece: Bytes,
+    stream: &mut SendStream<Bytes>,
+    outgoing: &SendQuota,
+) -> io::Result<()> {
     while !piece.is_empty() {
         stream.reserve_capacity(piece.len().min(PIECE_BYTES_MAX));
         let room = match stream.capacity() {

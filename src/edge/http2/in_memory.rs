@@ -5,7 +5,7 @@ use crate::budget::{Budget, Owner};
 use crate::edge::limits::CLIENT_SILENCE;
 use crate::edge::registry::Registry;
 use crate::edge::server::requests;
-use crate::edge::shedding::Source;
+use crate::edge::shedding::ClientNetwork;
 use crate::edge::stream::Stream;
 use crate::edge::{Capacity, Principal, Purpose, claim};
 use actix_http::Request;
@@ -33,7 +33,8 @@ pub(crate) fn serve_frames(frames: &[u8]) -> Vec<u8> {
         let capacity = Capacity::new(SLOTS);
         let registry = Registry::start(Arc::clone(&capacity));
         let head_share = Budget::new(0, 0).empty_share(Owner::Anonymous);
-        let link = registry.admit(Instant::now(), Source::default(), head_share).expect("all slots are free");
+        let link =
+            registry.admit(Instant::now(), ClientNetwork::default(), head_share).expect("all slots are free");
         let app = requests(App::new().default_service(web::to(answer)))
             .new_service(())
             .await

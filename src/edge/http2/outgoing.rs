@@ -6,16 +6,16 @@ use std::rc::Rc;
 use tokio::sync::Notify;
 
 /// Shared by the responses of one connection: together they may queue one piece that is not written yet.
-pub(super) struct Outgoing {
+pub(super) struct SendQuota {
     handed_over: Cell<usize>,
     /// Whether the last write to the socket was partial.
     is_write_pending: Rc<Cell<bool>>,
     flushed: Notify,
 }
 
-impl Outgoing {
-    pub(super) fn new(is_write_pending: Rc<Cell<bool>>) -> Outgoing {
-        Outgoing { handed_over: Cell::new(0), is_write_pending, flushed: Notify::new() }
+impl SendQuota {
+    pub(super) fn new(is_write_pending: Rc<Cell<bool>>) -> SendQuota {
+        SendQuota { handed_over: Cell::new(0), is_write_pending, flushed: Notify::new() }
     }
 
     /// Waits until `bytes` may be queued.
@@ -43,7 +43,7 @@ mod tests {
     #[test]
     fn while_the_socket_is_full_all_responses_together_queue_one_piece() {
         let is_write_pending = Rc::new(Cell::new(true));
-        let outgoing = Outgoing::new(Rc::clone(&is_write_pending));
+        let outgoing = SendQuota::new(Rc::clone(&is_write_pending));
         assert!(outgoing.reserve(PIECE_BYTES_MAX).now_or_never().is_some());
         let mut waiting: Vec<_> = (0..3).map(|_| Box::pin(outgoing.reserve(PIECE_BYTES_MAX / 2))).collect();
         let mut served = || waiting.iter_mut().filter_map(FutureExt::now_or_never).count();

@@ -18,11 +18,11 @@ pub(super) mod parameter {
 #[derive(Default)]
 pub(super) struct CanonicalQuery {
     encoded: Vec<u8>,
-    pairs: Vec<Pair>,
+    pairs: Vec<QueryPair>,
 }
 
 /// Where a name and its value lie in `encoded`.
-struct Pair {
+struct QueryPair {
     name: Range<usize>,
     value: Range<usize>,
 }
@@ -40,10 +40,10 @@ impl CanonicalQuery {
             };
             let name = self.push(name)?;
             let value = self.push(value)?;
-            self.pairs.push(Pair { name, value });
+            self.pairs.push(QueryPair { name, value });
         }
         let encoded = &self.encoded;
-        let key = |pair: &Pair| (&encoded[pair.name.clone()], &encoded[pair.value.clone()]);
+        let key = |pair: &QueryPair| (&encoded[pair.name.clone()], &encoded[pair.value.clone()]);
         self.pairs.sort_unstable_by(|left, right| key(left).cmp(&key(right)));
         Ok(())
     }
@@ -94,7 +94,7 @@ impl CanonicalQuery {
 
     /// The capacity of the buffers, in bytes.
     pub(super) fn bytes_kept(&self) -> usize {
-        self.encoded.capacity() + self.pairs.capacity() * size_of::<Pair>()
+        self.encoded.capacity() + self.pairs.capacity() * size_of::<QueryPair>()
     }
 }
 

@@ -48,7 +48,7 @@ pub(super) struct Signer<'a> {
     pub(super) region: &'a str,
 }
 
-struct Slot {
+struct CacheSlot {
     key_id: Box<str>,
     secret: Box<str>,
     day: [u8; 8],
@@ -56,7 +56,7 @@ struct Slot {
     key: SigningKey,
 }
 
-impl Slot {
+impl CacheSlot {
     /// Compares only the server's own data, so it need not run in constant time.
     fn holds(&self, signer: &Signer<'_>) -> bool {
         self.day == signer.day
@@ -69,7 +69,7 @@ impl Slot {
 /// A direct-mapped cache: colliding keys evict each other. The slot index need not be secret, because only existing
 /// keys get here and an eviction costs one derivation.
 struct Cache {
-    slots: Vec<Option<Slot>>,
+    slots: Vec<Option<CacheSlot>>,
 }
 
 impl Cache {
@@ -79,7 +79,7 @@ impl Cache {
             Some(slot) if slot.holds(signer) => slot.key.clone(),
             Some(_) | None => {
                 let key = SigningKey::derive(signer.secret, signer.day, signer.region, SERVICE);
-                *slot = Some(Slot {
+                *slot = Some(CacheSlot {
                     key_id: signer.key_id.into(),
                     secret: signer.secret.into(),
                     day: signer.day,

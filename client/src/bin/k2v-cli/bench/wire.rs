@@ -27,7 +27,7 @@ pub(crate) enum WireError {
     Timeout,
     #[error("the answer is not HTTP: {0}")]
     NotHttp(#[from] httparse::Error),
-    #[error("the answer's length cannot be told")]
+    #[error("the answer's length is unknown")]
     NoLength,
     #[error("the answer is longer than {ANSWER_BYTES_MAX} bytes")]
     TooLong,
@@ -203,12 +203,9 @@ mod tests {
     #[tokio::test]
     async fn an_invalid_response_is_an_error() {
         check(b"SSH-2.0-OpenSSH\r\n\r\n", Err("not HTTP")).await;
-        check(b"HTTP/1.1 200 OK\r\n\r\n", Err("length cannot be told")).await;
+        check(b"HTTP/1.1 200 OK\r\n\r\n", Err("length is unknown")).await;
         check(b"HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nhel", Err("closed")).await;
-        check(
-            b"HTTP/1.1 200 OK\r\ncontent-length: 99999999999999999999\r\n\r\n",
-            Err("length cannot be told"),
-        )
-        .await;
+        check(b"HTTP/1.1 200 OK\r\ncontent-length: 99999999999999999999\r\n\r\n", Err("length is unknown"))
+            .await;
     }
 }

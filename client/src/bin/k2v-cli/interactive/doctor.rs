@@ -164,7 +164,7 @@ async fn reach(connection: &Connection, bucket: &str) -> Result<(Finding, Option
         let message =
             format!("{} accepts connections but did not respond within {after:?}", connection.endpoint.value);
         return Err(Failure::Explained(Box::new((Exit::Timeout, message)))
-            .with_hint("The process may be stopped or hang: look at its log, and restart it."));
+            .with_hint("The process may be stopped or hanging: check its log, and restart it."));
     };
     let Ok(response) = sent else {
         // Retry through the library, which reports transport errors more precisely.

@@ -11,7 +11,7 @@ pub(super) fn open(path: &str) -> Result<(Box<dyn BufRead>, Option<u64>), Failur
         return Ok((Box::new(BufReader::new(io::stdin())), None));
     }
     let file = File::open(path).map_err(Failure::io(format!("open {path}")))?;
-    let metadata = file.metadata().map_err(Failure::io(format!("look at {path}")))?;
+    let metadata = file.metadata().map_err(Failure::io(format!("read the metadata of {path}")))?;
     let length = metadata.is_file().then_some(metadata.len());
     Ok((Box::new(BufReader::new(file)), length))
 }
