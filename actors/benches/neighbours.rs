@@ -2,9 +2,10 @@
 //! shards, a lane and a node's store with its checkpoints.
 //!
 //! ```text
-//! cargo bench -p troupe-actors --bench neighbours [-- FOLDER]
+//! cargo bench -p troupe-actors --bench neighbours [-- [--writes COUNT] [FOLDER]]
 //! ```
 //!
+//! COUNT is the number of small writes in each measurement (default: 1000).
 //! FOLDER (default: the system's folder for temporary files) should be on the disk that is to be measured.
 
 #![expect(clippy::unwrap_used, reason = "a measurement that cannot go on stops")]
@@ -33,7 +34,7 @@ static PLAN: LazyLock<WritePlan> = LazyLock::new(|| WritePlan::sole_replica(NODE
 
 const NODE: NodeId = NodeId([1; 32]);
 
-const SMALL_WRITES: usize = 1000;
+const SMALL_WRITES_DEFAULT: usize = 1000;
 const HAMMERED_PARTITIONS: usize = 8;
 const WRITERS_PER_PARTITION: usize = 4;
 
@@ -68,9 +69,9 @@ async fn hammer(shards: Shards, partition: usize, writer: usize, is_over: Rc<Cel
 }
 
 /// The latency of each small write in microseconds, ascending.
-async fn small_writes(shards: &Shards, partition: &str) -> Vec<u128> {
-    let mut waits = Vec::with_capacity(SMALL_WRITES);
-    for number in 0..SMALL_WRITES {
+async fn small_writes(shards: &Shards, partition: &str, count: usize) -> Vec<u128> {
+    let mut waits = Vec::with_capacity(count);
+    for number in 0..count {
         let begun = now();
         put(shards, partition, &format!("{number:06}"), 256).await.unwrap();
         waits.push(begun.elapsed().as_micros());
@@ -102,22 +103,26 @@ fn start(store: Arc<NodeStore>, lane: &Arbiter, shards: &Arbiter) -> Shards {
 
 fn main() {
     // Cargo passes `--bench` itself.
-    let folder = std::env::args().skip(1).find(|argument| !argument.starts_with("--"));
+    let arguments: Vec<String> = std::env::args().skip(1).filter(|argument| argument != "--bench").collect();
+    let (count, folder) = match arguments.as_slice() {
+        [option, count, rest @ ..] if option == "--writes" => (count.parse().unwrap(), rest.first()),
+        rest => (SMALL_WRITES_DEFAULT, rest.first()),
+    };
     let dir = tempfile::tempdir_in(folder.map_or_else(std::env::temp_dir, Into::into)).unwrap();
     let heads = ["small writes", "p50 ms", "p99 ms", "max ms"];
     println!("{:>16} {:>10} {:>10} {:>10}", heads[0], heads[1], heads[2], heads[3]);
     let store = open(dir.path());
     std::thread::scope(|scope| {
         scope.spawn(|| store.run_checkpoints().unwrap());
-        System::new().block_on(measure(&store));
+        System::new().block_on(measure(&store, count));
         store.stop_background();
     });
 }
 
-async fn measure(store: &Arc<NodeStore>) {
+async fn measure(store: &Arc<NodeStore>, count: usize) {
     let (lane, shard) = (Arbiter::new(), Arbiter::new());
     let shards = start(Arc::clone(store), &lane, &shard);
-    print_row("alone", &small_writes(&shards, "alone").await);
+    print_row("alone", &small_writes(&shards, "alone", count).await);
     let is_over = Rc::new(Cell::new(false));
     for partition in 0..HAMMERED_PARTITIONS {
         for writer in 0..WRITERS_PER_PARTITION {
@@ -125,7 +130,7 @@ async fn measure(store: &Arc<NodeStore>) {
         }
     }
     tokio::time::sleep(Duration::from_secs(1)).await;
-    print_row("beside a hammer", &small_writes(&shards, "beside").await);
+    print_row("beside a hammer", &small_writes(&shards, "beside", count).await);
     is_over.set(true);
     lane.stop();
     shard.stop();
