@@ -1,8 +1,11 @@
-//! Limits how many clusters run at a time. Their nodes keep the processors busy, while most other tests wait.
+//! Limits how many clusters run at a time, because a cluster takes more processor time than other tests.
 
 use std::num::NonZero;
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::thread::available_parallelism;
+
+/// A cluster spends most of a test waiting for its timers.
+const CLUSTERS_PER_PROCESSOR: usize = 3;
 
 static RUNNING: Mutex<usize> = Mutex::new(0);
 static ENDED: Condvar = Condvar::new();
@@ -14,7 +17,7 @@ pub(crate) struct ClusterPermit(());
 impl ClusterPermit {
     /// Waits for a permit.
     pub(crate) fn take() -> ClusterPermit {
-        let permits = available_parallelism().map_or(1, NonZero::get);
+        let permits = CLUSTERS_PER_PROCESSOR * available_parallelism().map_or(1, NonZero::get);
         let running = RUNNING.lock().unwrap_or_else(PoisonError::into_inner);
         let mut running =
             ENDED.wait_while(running, |running| *running >= permits).unwrap_or_else(PoisonError::into_inner);
