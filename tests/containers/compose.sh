@@ -30,8 +30,8 @@ fail() {
 # Waits until a command succeeds, for a minute at most.
 wait_for() {
     local deadline=$((SECONDS + 60))
-    until "$@" >"$scratch/said" 2>&1; do
-        [ $SECONDS -lt $deadline ] || fail "not within a minute: $*: $(cat "$scratch/said")"
+    until "$@" >"$scratch/output" 2>&1; do
+        [ $SECONDS -lt $deadline ] || fail "not within a minute: $*: $(cat "$scratch/output")"
         sleep 0.2
     done
 }
@@ -132,7 +132,7 @@ growth() {
     local node
     for node in node1 node2 node3; do
         wait_for k2v "$node" read mail first --raw
-        grep -q hello "$scratch/said" || fail "$node does not show what the single node acknowledged: $(cat "$scratch/said")"
+        grep -q hello "$scratch/output" || fail "$node does not show what the single node acknowledged: $(cat "$scratch/output")"
     done
     compose kill node1
     wait_for k2v node3 insert mail second --text world
@@ -143,7 +143,7 @@ growth() {
     unset COMPOSE_FILE
     file=deploy/docker-compose.single.yml
     wait_for k2v node read mail second --raw
-    grep -q world "$scratch/said" || fail "the node does not show what three acknowledged: $(cat "$scratch/said")"
+    grep -q world "$scratch/output" || fail "the node does not show what three acknowledged: $(cat "$scratch/output")"
     compose down --timeout 20
     # The volumes of all three.
     file=deploy/docker-compose.yml
@@ -159,7 +159,7 @@ single_node() {
     compose kill node
     compose start node
     wait_for k2v node read mail first --raw
-    grep -q hello "$scratch/said" || fail "the node does not show what it acknowledged: $(cat "$scratch/said")"
+    grep -q hello "$scratch/output" || fail "the node does not show what it acknowledged: $(cat "$scratch/output")"
     compose down --volumes --timeout 20
     file=
 }

@@ -14,12 +14,7 @@ base=troupe-test-base:bookworm
 context=$(mktemp -d)
 trap 'rm -rf "$context"' EXIT
 
-if ! docker image inspect "$base" >/dev/null 2>&1; then
-    command -v debootstrap >/dev/null || { echo "debootstrap is missing: apt-get install debootstrap" >&2; exit 1; }
-    debootstrap --variant=minbase bookworm "$context/base" >"$context/log" 2>&1 || { tail -20 "$context/log" >&2; exit 1; }
-    tar --directory "$context/base" --create . | docker import - "$base" >/dev/null
-    rm -rf "$context/base"
-fi
+tests/containers/base.sh minimal
 
 cargo build --release --bin troupe
 cargo build --release --package k2v-client --features cli --bin k2v-cli

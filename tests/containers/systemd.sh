@@ -32,19 +32,13 @@ inside() {
 wait_for() { # WHAT COMMAND...
     local what=$1 deadline=$((SECONDS + 60))
     shift
-    until inside "$@" >"$scratch/said" 2>&1; do
-        [ $SECONDS -lt $deadline ] || fail "not within a minute: $what: $(cat "$scratch/said")"
+    until inside "$@" >"$scratch/output" 2>&1; do
+        [ $SECONDS -lt $deadline ] || fail "not within a minute: $what: $(cat "$scratch/output")"
         sleep 0.2
     done
 }
 
-if ! docker image inspect "$base" >/dev/null 2>&1; then
-    command -v debootstrap >/dev/null || { echo "debootstrap is missing: apt-get install debootstrap" >&2; exit 1; }
-    debootstrap --variant=minbase --include=systemd,systemd-sysv,curl,openssl,ca-certificates bookworm "$scratch/base" \
-        >"$scratch/log" 2>&1 || { tail -20 "$scratch/log" >&2; exit 1; }
-    tar --directory "$scratch/base" --create . | docker import - "$base" >/dev/null
-    rm -rf "$scratch/base"
-fi
+tests/containers/base.sh systemd
 docker run --detach --name "$machine" --cap-add SYS_ADMIN --cap-add NET_ADMIN --cap-add SYS_PTRACE --cap-add SYS_TIME \
     --cap-add SYSLOG --cap-add IPC_LOCK --cap-add SYS_NICE --cap-add SYS_BOOT --cap-add SYS_TTY_CONFIG --cap-add LINUX_IMMUTABLE \
     --cap-add DAC_READ_SEARCH --security-opt seccomp=unconfined --security-opt apparmor=unconfined \
@@ -81,9 +75,9 @@ END
     systemctl daemon-reload
 ' || fail "the machine cannot be prepared"
 inside systemctl enable --now troupe || fail "the unit does not start"
-# `systemctl` returned as the node had said that it serves.
+# `systemctl` returned when the node notified systemd that it serves.
 [ "$(inside systemctl is-active troupe)" = active ] || fail "it is not active"
-inside curl --silent --fail http://127.0.0.1:3903/livez >/dev/null || fail "systemd was told too early"
+inside curl --silent --fail http://127.0.0.1:3903/livez >/dev/null || fail "systemd was notified too early"
 wait_for "one node has every shard" troupe healthcheck
 inside troupe bucket create data >/dev/null
 [ "$(inside stat --format=%a /var/lib/private/troupe)" = 700 ] || fail "others can read the data"
@@ -113,5 +107,5 @@ wait_for "systemd starts a node that was killed" sh -c "[ \$(systemctl show --pr
 
 inside systemctl stop troupe
 [ "$(inside systemctl show --property Result --value troupe)" = success ] || fail "it did not stop cleanly"
-inside journalctl --no-pager --unit troupe | grep -q 'SIGTERM' || fail "the log does not tell of the stop"
+inside journalctl --no-pager --unit troupe | grep -q 'SIGTERM' || fail "the log does not mention the stop"
 echo "systemd: started when it served, reloaded, started again after a hang and a kill, and stopped cleanly"
