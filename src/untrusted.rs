@@ -6,7 +6,7 @@
 use crate::config::Config;
 use crate::http::k2v::fuzz as k2v;
 use crate::http::sigv4::{
-    AccessKey, Authentication, HeaderSource, RequestHead, VerifierConfig, authenticate, claimed_key_id,
+    Authentication, HeaderSource, RequestHead, SignerKey, VerifierConfig, authenticate, claimed_key_id,
     diagnose,
 };
 use std::collections::BTreeMap;
@@ -34,7 +34,7 @@ fn token_key() -> TokenKey {
 
 struct Key;
 
-impl AccessKey for Key {
+impl SignerKey for Key {
     fn secret(&self) -> &'static str {
         "b892c0665f0ada8a4755dae98baa3b133590e11dae3bcc1f9d769d67f16c3835"
     }

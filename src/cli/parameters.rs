@@ -6,8 +6,8 @@ use super::error::CliError;
 use super::report::Report;
 use crate::admin::guarantees::{are_weaker, in_words};
 use crate::admin::model::{
-    ConsistencyMode, GetClusterLayoutResponse, LayoutParameterChanges, LayoutParameters,
-    UpdateClusterLayoutRequest, ZoneRedundancy,
+    ApiLayoutParameters, ApiZoneRedundancy, ConsistencyMode, GetClusterLayoutResponse,
+    LayoutParameterChanges, UpdateClusterLayoutRequest,
 };
 use clap::{ArgGroup, Args};
 
@@ -62,19 +62,19 @@ pub(super) async fn config(client: &Client, args: ConfigArgs) -> Result<Report, 
 }
 
 /// The parameters in one line.
-pub(super) fn described(parameters: LayoutParameters) -> String {
+pub(super) fn described(parameters: ApiLayoutParameters) -> String {
     let zones = match parameters.zone_redundancy {
-        ZoneRedundancy::Maximum => "as many zones as there are".to_owned(),
-        ZoneRedundancy::AtLeast(zones) => format!("at least {zones} zone(s)"),
+        ApiZoneRedundancy::Maximum => "as many zones as there are".to_owned(),
+        ApiZoneRedundancy::AtLeast(zones) => format!("at least {zones} zone(s)"),
     };
     format!("{}. They lie in {zones}.", in_words(parameters.into()))
 }
 
-fn read_redundancy(text: &str) -> Result<ZoneRedundancy, CliError> {
+fn read_redundancy(text: &str) -> Result<ApiZoneRedundancy, CliError> {
     match text {
-        "max" | "maximum" => Ok(ZoneRedundancy::Maximum),
+        "max" | "maximum" => Ok(ApiZoneRedundancy::Maximum),
         zones => {
-            zones.parse().map(ZoneRedundancy::AtLeast).map_err(|_| CliError::Redundancy(text.to_owned()))
+            zones.parse().map(ApiZoneRedundancy::AtLeast).map_err(|_| CliError::Redundancy(text.to_owned()))
         }
     }
 }

@@ -6,8 +6,8 @@ use super::secret::{Secret, open_config_notice, read_secret_file};
 use super::settings::Settings;
 use super::shape::{AdminApi, Count, Engine, Limit, Shape, Text, TroupeSection};
 use super::{
-    AdminConfig, BootstrapConfig, Config, ConsistencyMode, K2vConfig, ListenAddr, RequestConfig, RpcConfig,
-    SnapshotConfig, StoreConfig, TlsFiles,
+    AdminConfig, BootstrapConfig, Config, ConsistencySetting, K2vConfig, ListenAddr, RequestConfig,
+    RpcConfig, SnapshotConfig, StoreConfig, TlsFiles,
 };
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
@@ -113,11 +113,16 @@ fn absent(settings: &Settings, key: &'static str) -> ConfigError {
 }
 
 /// `replication_factor` and `consistency_mode`, or what Garage had before 1.0: `replication_mode` for both.
-fn replication(settings: &Settings, shape: &Shape) -> Result<(NonZeroUsize, ConsistencyMode), ConfigError> {
+fn replication(
+    settings: &Settings,
+    shape: &Shape,
+) -> Result<(NonZeroUsize, ConsistencySetting), ConfigError> {
     match (&shape.replication_factor, &shape.replication_mode) {
         (Some(_), Some(_)) => Err(twice(settings, "replication_factor", "replication_mode")),
         (None, Some(mode)) => Ok((mode.0, mode.1)),
-        (Some(factor), None) => Ok((factor.0, shape.consistency_mode.unwrap_or(ConsistencyMode::Consistent))),
+        (Some(factor), None) => {
+            Ok((factor.0, shape.consistency_mode.unwrap_or(ConsistencySetting::Consistent)))
+        }
         (None, None) => Err(absent(settings, "replication_factor")),
     }
 }

@@ -61,7 +61,7 @@ pub struct Config {
     /// The number of nodes that store each item.
     pub replication_factor: NonZeroUsize,
     /// How many of them a read or write waits for.
-    pub consistency_mode: ConsistencyMode,
+    pub consistency_mode: ConsistencySetting,
     /// Whether secret files may be readable by other users.
     pub allow_world_readable_secrets: bool,
     /// How the nodes of a cluster find and authenticate each other.
@@ -92,7 +92,7 @@ pub struct Config {
 
 /// How many replicas a request waits for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ConsistencyMode {
+pub enum ConsistencySetting {
     /// A majority for reads and for writes: a read sees every acknowledged write.
     Consistent,
     /// A majority for writes, one replica for reads.
@@ -168,7 +168,7 @@ pub struct AdminConfig {
 #[derive(Clone, Debug)]
 pub struct StoreConfig {
     /// When a write counts as durable.
-    pub durability: Durability,
+    pub durability: DurabilitySetting,
     /// How large an LMDB map may grow, in bytes.
     pub map_size_bytes: u64,
     /// How many LMDB environments the shards are spread over; by default chosen by the node. Fixed once the store
@@ -187,7 +187,7 @@ pub struct SnapshotConfig {
 
 /// When a write counts as durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Durability {
+pub enum DurabilitySetting {
     /// After an fsync, one per group of writes.
     Commit,
     /// After the write, without an fsync. A power cut may lose the latest writes, but never corrupts the store.
@@ -256,7 +256,7 @@ impl Config {
         Config {
             metadata_dir,
             replication_factor: NonZeroUsize::MIN,
-            consistency_mode: ConsistencyMode::Consistent,
+            consistency_mode: ConsistencySetting::Consistent,
             allow_world_readable_secrets: false,
             rpc: RpcConfig {
                 bind_addr: ListenAddr::Tcp(RPC_ADDR_DEFAULT.to_owned()),
@@ -275,7 +275,7 @@ impl Config {
                 tls: None,
             },
             store: StoreConfig {
-                durability: Durability::Commit,
+                durability: DurabilitySetting::Commit,
                 map_size_bytes: MAP_SIZE_BYTES_DEFAULT,
                 lanes: None,
             },

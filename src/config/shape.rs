@@ -2,7 +2,7 @@
 
 use super::secret::Secret;
 use super::size::Bytes;
-use super::{ConsistencyMode, Durability, ListenAddr};
+use super::{ConsistencySetting, DurabilitySetting, ListenAddr};
 use jiff::{Span, SpanRelativeTo};
 use serde::Deserialize;
 use serde::de::{Deserializer, Error, IgnoredAny};
@@ -16,7 +16,7 @@ pub(super) struct Shape {
     pub(super) metadata_dir: Option<Text>,
     pub(super) replication_factor: Option<Factor>,
     pub(super) replication_mode: Option<ReplicationMode>,
-    pub(super) consistency_mode: Option<ConsistencyMode>,
+    pub(super) consistency_mode: Option<ConsistencySetting>,
     pub(super) db_engine: Option<Engine>,
     pub(super) lmdb_map_size: Option<MapSize>,
     pub(super) metadata_snapshots_dir: Option<Text>,
@@ -73,7 +73,7 @@ pub(super) struct TroupeSection {
     pub(super) bootstrap_expect: Option<Count>,
     pub(super) zone: Option<Text>,
     pub(super) capacity: Option<CapacityBytes>,
-    pub(super) durability: Option<Durability>,
+    pub(super) durability: Option<DurabilitySetting>,
     pub(super) lanes: Option<ThreadCount>,
     pub(super) http_workers: Option<ThreadCount>,
     pub(super) connections_max: Option<Count>,
@@ -95,7 +95,7 @@ pub(super) struct Factor(pub(super) NonZeroUsize);
 
 /// Garage's spelling, before 1.0, of factor and consistency in one.
 #[derive(Debug)]
-pub(super) struct ReplicationMode(pub(super) NonZeroUsize, pub(super) ConsistencyMode);
+pub(super) struct ReplicationMode(pub(super) NonZeroUsize, pub(super) ConsistencySetting);
 
 /// The requested database engine. Troupe always uses LMDB.
 #[derive(Debug)]
@@ -266,24 +266,28 @@ taken!(
     |raw| {
         let mode = if let Raw::Number(number) = raw { number.to_string() } else { raw.text()? };
         let (replicas, consistency) = match mode.split_once('-') {
-            None => (mode.as_str(), ConsistencyMode::Consistent),
-            Some((replicas, "degraded")) => (replicas, ConsistencyMode::Degraded),
-            Some((replicas, "dangerous")) => (replicas, ConsistencyMode::Dangerous),
+            None => (mode.as_str(), ConsistencySetting::Consistent),
+            Some((replicas, "degraded")) => (replicas, ConsistencySetting::Degraded),
+            Some((replicas, "dangerous")) => (replicas, ConsistencySetting::Dangerous),
             Some(_) => return None,
         };
         let replicas = if replicas == "none" { NonZeroUsize::MIN } else { replicas.parse().ok()? };
         Some(ReplicationMode(factor(replicas)?, consistency))
     }
 );
-taken!(ConsistencyMode, "\"consistent\", \"degraded\" or \"dangerous\"", |raw| match raw.text()?.as_str() {
-    "consistent" => Some(ConsistencyMode::Consistent),
-    "degraded" => Some(ConsistencyMode::Degraded),
-    "dangerous" => Some(ConsistencyMode::Dangerous),
-    _ => None,
-});
-taken!(Durability, "\"commit\" or \"relaxed\"", |raw| match raw.text()?.as_str() {
-    "commit" => Some(Durability::Commit),
-    "relaxed" => Some(Durability::Relaxed),
+taken!(
+    ConsistencySetting,
+    "\"consistent\", \"degraded\" or \"dangerous\"",
+    |raw| match raw.text()?.as_str() {
+        "consistent" => Some(ConsistencySetting::Consistent),
+        "degraded" => Some(ConsistencySetting::Degraded),
+        "dangerous" => Some(ConsistencySetting::Dangerous),
+        _ => None,
+    }
+);
+taken!(DurabilitySetting, "\"commit\" or \"relaxed\"", |raw| match raw.text()?.as_str() {
+    "commit" => Some(DurabilitySetting::Commit),
+    "relaxed" => Some(DurabilitySetting::Relaxed),
     _ => None,
 });
 taken!(Engine, "\"lmdb\"", |raw| match raw.text()? {

@@ -59,7 +59,7 @@ fn an_existing_garage_file_works_unchanged() {
     let config = parse(GARAGE_V2, &[]).unwrap();
     assert_eq!(config.metadata_dir, Path::new("/var/lib/garage/meta"));
     assert_eq!(config.replication_factor.get(), 3);
-    assert_eq!(config.consistency_mode, ConsistencyMode::Degraded);
+    assert_eq!(config.consistency_mode, ConsistencySetting::Degraded);
     assert_eq!(config.store.map_size_bytes, 1_000_000_000_000);
     assert_eq!(config.rpc.public_addr.as_deref(), Some("192.0.2.1:3901"));
     assert_eq!(config.rpc.bootstrap_peers.len(), 1);
@@ -197,11 +197,11 @@ fn the_replication_mode_of_old_files_means_factor_and_consistency() {
             "{mode}"
         );
     };
-    check("\"none\"", 1, ConsistencyMode::Consistent);
-    check("\"3\"", 3, ConsistencyMode::Consistent);
-    check("3", 3, ConsistencyMode::Consistent);
-    check("\"3-degraded\"", 3, ConsistencyMode::Degraded);
-    check("\"2-dangerous\"", 2, ConsistencyMode::Dangerous);
+    check("\"none\"", 1, ConsistencySetting::Consistent);
+    check("\"3\"", 3, ConsistencySetting::Consistent);
+    check("3", 3, ConsistencySetting::Consistent);
+    check("\"3-degraded\"", 3, ConsistencySetting::Degraded);
+    check("\"2-dangerous\"", 2, ConsistencySetting::Dangerous);
     check_error(
         "replication_mode = \"3\"",
         "garage.toml:3: `replication_mode` and `replication_factor` (garage.toml:2) exclude each other: keep one",
@@ -241,7 +241,7 @@ fn every_type_of_key_can_come_from_the_environment_which_wins_over_the_file() {
     assert_eq!(config.rpc.bootstrap_peers, expected);
     assert_eq!(config.store.map_size_bytes, 10 << 30);
     assert_eq!(config.k2v.bind_addr, Some(ListenAddr::Tcp("127.0.0.1:0".to_owned())));
-    assert_eq!(config.store.durability, Durability::Relaxed);
+    assert_eq!(config.store.durability, DurabilitySetting::Relaxed);
     assert!(config.admin.metrics_require_token);
     assert_eq!(config.admin.admin_token, Some(Secret::new("from garage")));
 }

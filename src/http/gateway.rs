@@ -62,7 +62,7 @@ pub(crate) struct Gateway {
     pub(crate) requests: Arc<Budget>,
 }
 
-impl sigv4::AccessKey for AccessKey {
+impl sigv4::SignerKey for AccessKey {
     fn secret(&self) -> &str {
         self.secret.reveal()
     }

@@ -2,16 +2,16 @@
 //! itself holds them.
 
 use super::NodeError;
-use crate::config::{Config, ConsistencyMode};
+use crate::config::{Config, ConsistencySetting};
 use troupe_actors::layout::{Consistency, LayoutParameters};
 
 /// The parameters of a first layout version that this node creates.
 pub(super) fn parameters(config: &Config) -> Result<LayoutParameters, NodeError> {
     let copies = u8::try_from(config.replication_factor.get()).map_err(|_| NodeError::ReplicationFactor)?;
     let consistency = match config.consistency_mode {
-        ConsistencyMode::Consistent => Consistency::Consistent,
-        ConsistencyMode::Degraded => Consistency::Degraded,
-        ConsistencyMode::Dangerous => Consistency::Dangerous,
+        ConsistencySetting::Consistent => Consistency::Consistent,
+        ConsistencySetting::Degraded => Consistency::Degraded,
+        ConsistencySetting::Dangerous => Consistency::Dangerous,
     };
     Ok(LayoutParameters { consistency, ..LayoutParameters::replicated(copies) })
 }

@@ -48,8 +48,8 @@ impl Lanes {
             lanes_if_new,
             map_size: usize::try_from(fitting_map_bytes(config.map_size_bytes)).unwrap_or(usize::MAX),
             durability: match config.durability {
-                config::Durability::Commit => Durability::Commit,
-                config::Durability::Relaxed => Durability::Relaxed,
+                config::DurabilitySetting::Commit => Durability::Commit,
+                config::DurabilitySetting::Relaxed => Durability::Relaxed,
             },
             journal_bytes_max: JOURNAL_BYTES_MAX,
             fresh_epoch: Epoch(rand::rng().next_u64()),

@@ -15,7 +15,7 @@ fn a_read_repairs_a_replica_that_was_behind_before_it_answers() {
         cluster.write_only_at(2, "key", context, "new").await;
         assert_eq!(cluster.values(2, "key").await.expect("nothing fails here"), ["new"]);
         let holders = (0..3).filter(|at| cluster.held(*at, "key") == ["new"]).count();
-        assert!(holders >= 2, "whoever reads from now on sees it");
+        assert!(holders >= 2, "every later read returns it");
         cluster.sever(2);
         assert_eq!(cluster.values(0, "key").await.expect("nothing fails here"), ["new"]);
     });

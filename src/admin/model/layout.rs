@@ -12,14 +12,14 @@ pub struct GetClusterLayoutResponse {
     /// Every node that has a role.
     pub roles: Vec<LayoutNodeRole>,
     /// The number of copies and their placement. Before the first version, these come from this node's configuration.
-    pub parameters: LayoutParameters,
+    pub parameters: ApiLayoutParameters,
     /// Bytes that one shard may grow to before a node's capacity is used up.
     pub partition_size: u64,
     /// The role changes staged for the next version.
     pub staged_role_changes: Vec<NodeRoleChange>,
     /// Parameters of the next version, if they change.
     #[serde(default)]
-    pub staged_parameters: Option<LayoutParameters>,
+    pub staged_parameters: Option<ApiLayoutParameters>,
 }
 
 /// A node's role.
@@ -46,9 +46,10 @@ pub struct LayoutNodeRole {
 /// The parameters of a layout version, which apply to all shards.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub struct LayoutParameters {
+#[schemars(rename = "LayoutParameters")]
+pub struct ApiLayoutParameters {
     /// The number of zones over which the replicas of a shard are spread.
-    pub zone_redundancy: ZoneRedundancy,
+    pub zone_redundancy: ApiZoneRedundancy,
     /// The number of nodes that store each item.
     pub replication_factor: u8,
     /// How many replicas reads and writes need.
@@ -61,7 +62,7 @@ pub struct LayoutParameters {
 pub struct LayoutParameterChanges {
     /// The number of zones over which the replicas of a shard are spread.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub zone_redundancy: Option<ZoneRedundancy>,
+    pub zone_redundancy: Option<ApiZoneRedundancy>,
     /// The number of nodes that store each item.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication_factor: Option<u8>,
@@ -85,19 +86,20 @@ pub enum ConsistencyMode {
 /// The number of zones over which the replicas of a shard are spread.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub enum ZoneRedundancy {
+#[schemars(rename = "ZoneRedundancy")]
+pub enum ApiZoneRedundancy {
     /// As many zones as possible.
     Maximum,
     /// At least this many.
     AtLeast(u8),
 }
 
-impl From<layout::LayoutParameters> for LayoutParameters {
-    fn from(parameters: layout::LayoutParameters) -> LayoutParameters {
-        LayoutParameters {
+impl From<layout::LayoutParameters> for ApiLayoutParameters {
+    fn from(parameters: layout::LayoutParameters) -> ApiLayoutParameters {
+        ApiLayoutParameters {
             zone_redundancy: match parameters.zone_redundancy {
-                layout::ZoneRedundancy::Maximum => ZoneRedundancy::Maximum,
-                layout::ZoneRedundancy::AtLeast(zones) => ZoneRedundancy::AtLeast(zones),
+                layout::ZoneRedundancy::Maximum => ApiZoneRedundancy::Maximum,
+                layout::ZoneRedundancy::AtLeast(zones) => ApiZoneRedundancy::AtLeast(zones),
             },
             replication_factor: parameters.replication_factor,
             consistency_mode: match parameters.consistency {
@@ -109,8 +111,8 @@ impl From<layout::LayoutParameters> for LayoutParameters {
     }
 }
 
-impl From<LayoutParameters> for layout::LayoutParameters {
-    fn from(parameters: LayoutParameters) -> layout::LayoutParameters {
+impl From<ApiLayoutParameters> for layout::LayoutParameters {
+    fn from(parameters: ApiLayoutParameters) -> layout::LayoutParameters {
         layout::LayoutParameters {
             zone_redundancy: parameters.zone_redundancy.into(),
             replication_factor: parameters.replication_factor,
@@ -129,11 +131,11 @@ impl From<LayoutParameterChanges> for layout::ParameterChanges {
     }
 }
 
-impl From<ZoneRedundancy> for layout::ZoneRedundancy {
-    fn from(redundancy: ZoneRedundancy) -> layout::ZoneRedundancy {
+impl From<ApiZoneRedundancy> for layout::ZoneRedundancy {
+    fn from(redundancy: ApiZoneRedundancy) -> layout::ZoneRedundancy {
         match redundancy {
-            ZoneRedundancy::Maximum => layout::ZoneRedundancy::Maximum,
-            ZoneRedundancy::AtLeast(zones) => layout::ZoneRedundancy::AtLeast(zones),
+            ApiZoneRedundancy::Maximum => layout::ZoneRedundancy::Maximum,
+            ApiZoneRedundancy::AtLeast(zones) => layout::ZoneRedundancy::AtLeast(zones),
         }
     }
 }

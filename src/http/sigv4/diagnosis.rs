@@ -10,7 +10,7 @@ use super::payload::UNSIGNED_PAYLOAD;
 use super::proof::Proof;
 use super::query::CanonicalQuery;
 use super::signing_key::signing_key;
-use super::{AccessKey, HeaderSource, RequestHead, SigV4Error, VerifierConfig, signer};
+use super::{HeaderSource, RequestHead, SigV4Error, SignerKey, VerifierConfig, signer};
 use sha2::{Digest, Sha256};
 
 /// Headers that may hold the host that was signed for: most proxies add the first, and `k2v-client` sends the second.
@@ -55,7 +55,7 @@ pub(crate) fn claimed_key_id<H: HeaderSource + ?Sized>(head: &RequestHead<'_, H>
 
 /// Examines a request that was refused with [`SigV4Error::AccessDenied`]. `body` counts only if the head states no
 /// payload hash. An unknown key costs the same work as a wrong secret.
-pub(crate) fn diagnose<H: HeaderSource + ?Sized, K: AccessKey>(
+pub(crate) fn diagnose<H: HeaderSource + ?Sized, K: SignerKey>(
     head: &RequestHead<'_, H>,
     body: &[u8],
     config: &VerifierConfig,

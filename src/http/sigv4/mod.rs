@@ -61,18 +61,18 @@ pub struct VerifierConfig {
 }
 
 /// An access key, as far as verification needs it.
-pub trait AccessKey {
+pub trait SignerKey {
     /// The secret, as the client holds it.
     fn secret(&self) -> &str;
 }
 
-impl<K: AccessKey + ?Sized> AccessKey for std::sync::Arc<K> {
+impl<K: SignerKey + ?Sized> SignerKey for std::sync::Arc<K> {
     fn secret(&self) -> &str {
         (**self).secret()
     }
 }
 
-impl<K: AccessKey + ?Sized> AccessKey for &K {
+impl<K: SignerKey + ?Sized> SignerKey for &K {
     fn secret(&self) -> &str {
         (**self).secret()
     }
@@ -100,7 +100,7 @@ pub struct Authenticated<K> {
 ///
 /// # Errors
 /// Any variant of [`SigV4Error`] but `PayloadMismatch`. Nothing was applied.
-pub fn authenticate<'a, H: HeaderSource + ?Sized, K: AccessKey>(
+pub fn authenticate<'a, H: HeaderSource + ?Sized, K: SignerKey>(
     head: &RequestHead<'_, H>,
     now_unix_s: i64,
     config: &'a VerifierConfig,
@@ -112,7 +112,7 @@ pub fn authenticate<'a, H: HeaderSource + ?Sized, K: AccessKey>(
     outcome
 }
 
-fn verify<'a, H: HeaderSource + ?Sized, K: AccessKey>(
+fn verify<'a, H: HeaderSource + ?Sized, K: SignerKey>(
     head: &RequestHead<'_, H>,
     now_unix_s: i64,
     config: &'a VerifierConfig,
@@ -160,7 +160,7 @@ fn verify<'a, H: HeaderSource + ?Sized, K: AccessKey>(
 }
 
 /// An unknown key costs the same HMACs, under a secret that no client has.
-fn signer<'a, K: AccessKey>(
+fn signer<'a, K: SignerKey>(
     key: Option<&'a K>,
     key_id: &'a str,
     claim: &Claim<'_>,

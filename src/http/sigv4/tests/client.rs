@@ -1,7 +1,7 @@
 //! A signing client that uses plain strings and shares no code with the verification. It can also sign incorrectly.
 
 use super::super::{
-    AccessKey, Authenticated, Authentication, HeaderSource, PayloadCheck, RequestHead, SigV4Error,
+    Authenticated, Authentication, HeaderSource, PayloadCheck, RequestHead, SigV4Error, SignerKey,
     VerifierConfig, authenticate,
 };
 use hmac::{Hmac, KeyInit, Mac};
@@ -147,7 +147,7 @@ impl Request {
 #[derive(Debug)]
 pub(super) struct Key;
 
-impl AccessKey for Key {
+impl SignerKey for Key {
     fn secret(&self) -> &str {
         SECRET
     }

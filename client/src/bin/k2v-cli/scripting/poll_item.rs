@@ -14,7 +14,7 @@ use crate::session::Session;
 /// Wait until an item changes, then print it
 ///
 /// Returns as soon as the item has a value that the token does not cover, or at once if it already has one. On a
-/// timeout it prints a line that says so (with --json: null), and the exit code is 0.
+/// timeout it prints a notice (with --json: null), and the exit code is 0.
 #[derive(Debug, Args)]
 pub(crate) struct PollItem {
     #[command(flatten)]

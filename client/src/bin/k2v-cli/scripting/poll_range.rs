@@ -19,7 +19,7 @@ use crate::session::Session;
 /// Wait until items of a partition change, then print them
 ///
 /// Without a seen marker, it prints the whole range at once, with a marker. With one, it prints the changes since that
-/// marker as soon as there are any. On a timeout it prints a line that says so (with --json: null), and the exit code
+/// marker as soon as there are any. On a timeout it prints a notice (with --json: null), and the exit code
 /// is 0. (`watch` does this in a loop.)
 #[derive(Debug, Args)]
 pub(crate) struct PollRange {
