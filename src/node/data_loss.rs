@@ -13,7 +13,7 @@ use tokio::task::JoinHandle;
 use troupe_actors::control::{self, Control, ControlSnapshot};
 use troupe_actors::ids::{NodeId, ShardIndex};
 use troupe_actors::incarnation::actor::{IncarnationParts, OpenedIncarnation};
-use troupe_actors::incarnation::{self, DataState, Incarnation, LocalShards};
+use troupe_actors::incarnation::{self, DataState, IncarnationHandle, LocalShards};
 use troupe_actors::layout::Layout;
 use troupe_actors::membership::{MembershipService, Message};
 use troupe_actors::shard::{PollError, Shards, Transition};
@@ -36,7 +36,7 @@ pub(super) struct DataLossWatch {
 /// The data loss status, for the admin API.
 #[derive(Clone)]
 pub(super) struct DataLossStatus {
-    pub(super) incarnation: Incarnation,
+    pub(super) incarnation: IncarnationHandle,
     shards: ShardsOfNode,
 }
 
@@ -100,7 +100,7 @@ impl DataLossWatch {
 }
 
 /// Forwards layout changes to the incarnation actor, and its verdict to the control plane.
-async fn forward_changes(shards: ShardsOfNode, incarnation: Incarnation, mut forwarded: Forwarded) {
+async fn forward_changes(shards: ShardsOfNode, incarnation: IncarnationHandle, mut forwarded: Forwarded) {
     let mut interval = tokio::time::interval(CHECK_INTERVAL);
     loop {
         interval.tick().await;
@@ -125,7 +125,7 @@ struct Forwarded {
 }
 
 impl Forwarded {
-    fn of(shards: &ShardsOfNode, incarnation: &Incarnation, before: Option<&Forwarded>) -> Forwarded {
+    fn of(shards: &ShardsOfNode, incarnation: &IncarnationHandle, before: Option<&Forwarded>) -> Forwarded {
         let snapshot = shards.control.snapshot();
         let same = before.filter(|before| Arc::ptr_eq(&before.snapshot, &snapshot));
         let held = match same {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use troupe_actors::antientropy::tombstones::actor::CollectorParts;
 use troupe_actors::antientropy::{CurrentLayout, EntropyParts};
 use troupe_actors::antientropy::{Entropy, EntropyInbox, TombstoneCollector};
-use troupe_actors::incarnation::Incarnation;
+use troupe_actors::incarnation::IncarnationHandle;
 use troupe_actors::transport::Peers;
 
 /// The running actors. They block on store reads, so they have a thread of their own.
@@ -27,7 +27,7 @@ impl AntiEntropy {
         inbox: EntropyInbox,
         of_node: ShardsOfNode,
         peers: Peers,
-        incarnation: Incarnation,
+        incarnation: IncarnationHandle,
         tombstone_delay: Duration,
         beats: &Beats,
     ) -> Result<AntiEntropy, NodeError> {

@@ -2,7 +2,7 @@
 
 use super::core::{Effect, Event, IncarnationCore};
 use super::data_state::DataState;
-use super::handle::{Incarnation, IncarnationInbox, IncarnationStatus, LocalShards};
+use super::handle::{IncarnationHandle, IncarnationInbox, IncarnationStatus, LocalShards};
 use super::record::{IncarnationRecord, RecordError};
 use crate::blocking;
 use crate::transport::{Environment, Peers};
@@ -97,7 +97,7 @@ impl OpenedIncarnation {
     }
 
     /// Starts the actor on the current arbiter.
-    pub fn start(self, inbox: IncarnationInbox, parts: IncarnationParts) -> Incarnation {
+    pub fn start(self, inbox: IncarnationInbox, parts: IncarnationParts) -> IncarnationHandle {
         let IncarnationInbox { mut events, sender } = inbox;
         let status = Arc::new(ArcSwap::from_pointee(status(&self.core)));
         let published = Arc::clone(&status);
@@ -106,7 +106,7 @@ impl OpenedIncarnation {
             context.run_interval(TICK, IncarnationActor::tick);
             IncarnationActor { core: self.core, home: self.home, parts, status: published, recovery: None }
         });
-        Incarnation { status, events: sender }
+        IncarnationHandle { status, events: sender }
     }
 }
 

@@ -23,12 +23,12 @@ pub struct IncarnationStatus {
 
 /// A handle to the incarnation actor. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Incarnation {
+pub struct IncarnationHandle {
     pub(super) status: Arc<ArcSwap<IncarnationStatus>>,
     pub(super) events: mpsc::Sender<Event>,
 }
 
-impl Incarnation {
+impl IncarnationHandle {
     /// The current status.
     pub fn status(&self) -> Arc<IncarnationStatus> {
         self.status.load_full()

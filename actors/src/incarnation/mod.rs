@@ -34,7 +34,9 @@ mod tests;
 
 pub use core::{Effect, Event, IncarnationCore};
 pub use data_state::{DataLoss, DataState};
-pub use handle::{Incarnation, IncarnationInbox, IncarnationPort, IncarnationStatus, LocalShards, inbox};
+pub use handle::{
+    IncarnationHandle, IncarnationInbox, IncarnationPort, IncarnationStatus, LocalShards, inbox,
+};
 pub use message::{Message, QueryReply};
 pub use record::{IncarnationRecord, RecordError, SavedState};
 pub use report::{CommitReport, IncarnationId};

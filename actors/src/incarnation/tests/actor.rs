@@ -1,6 +1,8 @@
 use crate::ids::NodeId;
 use crate::incarnation::actor::{IncarnationParts, OpenedIncarnation};
-use crate::incarnation::{DataLoss, DataState, Incarnation, IncarnationPort, LocalShards, Message, inbox};
+use crate::incarnation::{
+    DataLoss, DataState, IncarnationHandle, IncarnationPort, LocalShards, Message, inbox,
+};
 use crate::transport::memory::MemoryNetwork;
 use crate::transport::{Environment, PeerService, Refusal, Services, Subsystem};
 use bytes::Bytes;
@@ -61,7 +63,7 @@ fn encode(message: &Message) -> Bytes {
 }
 
 struct Node {
-    incarnation: Incarnation,
+    incarnation: IncarnationHandle,
     sequence: Arc<AtomicU64>,
     shards: Arc<Shards>,
 }

@@ -160,7 +160,7 @@ mod tests {
         assert_eq!(subscriptions.answered(1, false), [Effect::Lost(second)]);
         assert_eq!(subscriptions.link_lost(node(2)), []);
         assert_eq!(subscriptions.link_lost(node(1)), [Effect::Lost(first)]);
-        assert_eq!(subscriptions.answered(0, true), [], "an answer that is late is nobody's");
+        assert_eq!(subscriptions.answered(0, true), [], "a late answer has no waiter");
         assert_eq!(subscriptions.leave(first), None);
         let (_, effect) = subscriptions.join(node(1), item("a"));
         assert_eq!(effect, Some(Effect::Subscribe { peer: node(1), poll: 2 }));
