@@ -1,6 +1,6 @@
 //! The rules of this repository that no compiler knows, checked by reading its own sources.
 //!
-//! A rule is a function from one file to complaints. Each has a test that shows it a bad file.
+//! A rule is a function from files to complaints. Each has a test that gives it a bad file.
 
 mod rules;
 mod source;
@@ -13,7 +13,7 @@ type Rule = fn(&Source) -> Vec<String>;
 fn the_sources_are_tidy() {
     let sources = source::all();
     assert!(sources.iter().any(|source| source.path == "actors/src/lib.rs"), "the scan found no sources");
-    let complaints: Vec<String> = sources.iter().flat_map(rules::complaints).collect();
+    let complaints = rules::complaints(&sources);
     assert!(complaints.is_empty(), "\n{}\n", complaints.join("\n"));
 }
 

@@ -1,19 +1,30 @@
 //! One file per rule.
 
 mod deploy;
+mod dialect;
 mod documents;
 mod io;
 mod layers;
 mod names;
 mod places;
+mod type_names;
 mod words;
 
 use crate::Rule;
 use crate::source::Source;
 
-const RULES: &[Rule] =
-    &[deploy::rule, documents::rule, io::rule, layers::rule, names::rule, places::rule, words::rule];
+const RULES: &[Rule] = &[
+    deploy::rule,
+    dialect::rule,
+    documents::rule,
+    io::rule,
+    layers::rule,
+    names::rule,
+    places::rule,
+    words::rule,
+];
 
-pub(crate) fn complaints(source: &Source) -> Vec<String> {
-    RULES.iter().flat_map(|rule| rule(source)).collect()
+pub(crate) fn complaints(sources: &[Source]) -> Vec<String> {
+    let of_each_file = sources.iter().flat_map(|source| RULES.iter().flat_map(|rule| rule(source)));
+    of_each_file.chain(type_names::rule(sources)).collect()
 }
