@@ -8,11 +8,8 @@
 //! | rows, but only tombstones | its names, rows, digest, size | none: a listing does not come across it |
 //! | no row | none | none |
 
-use super::StoreError;
 use super::counters::{CountersDelta, PartitionCounters};
 use super::digest::item_digest;
-use super::keys::{names, partitions};
-use super::rows::{Keyspace, RowView};
 use crate::causality::Item;
 use crate::ids::{Partition, PartitionHash, SortKey};
 use serde::{Deserialize, Serialize};
@@ -134,46 +131,6 @@ pub struct StoredPartition {
     pub partition: Partition,
     /// Its stored state.
     pub state: PartitionState,
-}
-
-/// Reads a partition's state from whichever row holds it; `None` if the partition has no rows.
-///
-/// # Errors
-/// [`StoreError`].
-pub(crate) fn read_state(
-    view: &impl RowView,
-    partition: &Partition,
-) -> Result<Option<PartitionState>, StoreError> {
-    let mut key = Vec::with_capacity(64);
-    partitions::write_key(&mut key, partition);
-    if let Some(row) = view.row(Keyspace::Partitions, &key)? {
-        return partitions::decode(row).map(Some).ok_or_else(|| StoreError::corrupt(partitions::NAME, &key));
-    }
-    let Some(row) = view.row(Keyspace::Names, &partition.hash.0)? else { return Ok(None) };
-    match names::decode(partition.hash, row) {
-        Some(names::NamesRow { unlisted: Some(state), .. }) => Ok(Some(state)),
-        Some(names::NamesRow { unlisted: None, .. }) | None => {
-            Err(StoreError::corrupt(names::NAME, &partition.hash.0))
-        }
-    }
-}
-
-/// Decodes a row of `names`, and reads the partition's state.
-///
-/// # Errors
-/// [`StoreError`].
-pub(crate) fn from_names_row(
-    view: &impl RowView,
-    hash: PartitionHash,
-    row: &[u8],
-) -> Result<StoredPartition, StoreError> {
-    let names = names::decode(hash, row).ok_or_else(|| StoreError::corrupt(names::NAME, &hash.0))?;
-    let state = match names.unlisted {
-        Some(state) => Some(state),
-        None => read_state(view, &names.partition)?,
-    };
-    let state = state.ok_or_else(|| StoreError::corrupt(names::NAME, &hash.0))?;
-    Ok(StoredPartition { partition: names.partition, state })
 }
 
 /// Leaves out the item's context, which differs between replicas that hold the same values.

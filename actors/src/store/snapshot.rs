@@ -3,7 +3,6 @@
 use super::integrity::row_check::{self, VerifiedRows};
 use super::keys::{items, names, partitions, shards};
 use super::out_of_line;
-use super::partition;
 use super::partition::{PartitionState, StoredPartition};
 use super::range::KeyRange;
 use super::rows::{Keyspace, RowBounds, RowView};
@@ -64,7 +63,7 @@ impl<V: RowView> Snapshot for V {
 
     fn partition(&self, hash: PartitionHash) -> Result<Option<StoredPartition>, StoreError> {
         let Some(row) = self.row(Keyspace::Names, &hash.0)? else { return Ok(None) };
-        partition::from_names_row(self, hash, row).map(Some)
+        names::read_partition(self, hash, row).map(Some)
     }
 
     fn scan_segment_partitions(
@@ -158,7 +157,7 @@ fn scan_names(
     for row in view.range(Keyspace::Names, (low, high), false)? {
         let (key, row) = row?;
         let hash = names::hash_of(key).ok_or_else(|| StoreError::corrupt(names::NAME, key))?;
-        if visit(partition::from_names_row(view, hash, row)?).is_break() {
+        if visit(names::read_partition(view, hash, row)?).is_break() {
             break;
         }
     }

@@ -3,7 +3,6 @@
 use super::group::Group;
 use super::keys::{items, names, partitions, shards};
 use super::out_of_line;
-use super::partition;
 use super::partition::PartitionState;
 use super::rows::{Keyspace, RowChange, RowView};
 use super::totals::IndexChange;
@@ -57,7 +56,7 @@ impl<'w> WriteSet<'w> {
         }
         let mut named = Vec::new();
         for (partition, delta) in &group.partitions {
-            let before = partition::read_state(view, partition)?;
+            let before = names::read_state(view, partition)?;
             let after = before.unwrap_or_default().checked_add(*delta).ok_or(FailureCause::Miscounted)?;
             let was_listed = before.is_some_and(|state| state.is_listed());
             rows.listings.push(IndexChange::between(was_listed, after.is_listed()));

@@ -9,7 +9,6 @@ use crate::ids::{BucketId, Partition, PartitionHash, PartitionKey, ShardIndex, S
 use crate::mutation::{Mutation, is_on};
 use crate::store::digest::item_digest;
 use crate::store::keys::{items, names};
-use crate::store::partition;
 use crate::store::partition::{PartitionDelta, PartitionState};
 use crate::store::rows::{Keyspace, RowView};
 use crate::store::segments::Segment;
@@ -50,7 +49,7 @@ pub(in crate::store) fn verify(
     for row in view.range(Keyspace::Names, (after_names.unwrap_or(first), high), false)? {
         let (key, row) = row?;
         let hash = names::hash_of(key).ok_or_else(|| StoreError::corrupt(names::NAME, key))?;
-        let stored = partition::from_names_row(view, hash, row)?;
+        let stored = names::read_partition(view, hash, row)?;
         let mut found = RowTally::default();
         let is_up_to_it = |key: &[u8]| items::hash_of(key).is_none_or(|at| at <= hash);
         while let Some(row) = rows.next_if(|row| row.as_ref().map_or(true, |(key, _)| is_up_to_it(key))) {

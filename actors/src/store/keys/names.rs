@@ -9,9 +9,12 @@
 //! A write to a partition that stays listed changes no row here. A listing never visits partitions with only
 //! tombstones, such as those a queue leaves behind.
 
+use super::partitions;
 use crate::ids::{BucketId, Partition, PartitionHash, PartitionKey};
+use crate::store::StoreError;
 use crate::store::counters::PartitionCounters;
-use crate::store::partition::PartitionState;
+use crate::store::partition::{PartitionState, StoredPartition};
+use crate::store::rows::{Keyspace, RowView};
 
 pub(crate) const NAME: &str = "names";
 
@@ -69,6 +72,44 @@ fn split_state(row: &[u8]) -> Option<(Option<PartitionState>, &[u8])> {
         }
         _ => None,
     }
+}
+
+/// Reads a partition's state from whichever row holds it; `None` if the partition has no rows.
+///
+/// # Errors
+/// [`StoreError`].
+pub(crate) fn read_state(
+    view: &impl RowView,
+    partition: &Partition,
+) -> Result<Option<PartitionState>, StoreError> {
+    let mut key = Vec::with_capacity(64);
+    partitions::write_key(&mut key, partition);
+    if let Some(row) = view.row(Keyspace::Partitions, &key)? {
+        return partitions::decode(row).map(Some).ok_or_else(|| StoreError::corrupt(partitions::NAME, &key));
+    }
+    let Some(row) = view.row(Keyspace::Names, &partition.hash.0)? else { return Ok(None) };
+    match decode(partition.hash, row) {
+        Some(NamesRow { unlisted: Some(state), .. }) => Ok(Some(state)),
+        Some(NamesRow { unlisted: None, .. }) | None => Err(StoreError::corrupt(NAME, &partition.hash.0)),
+    }
+}
+
+/// Decodes a row of `names`, and reads the partition's state.
+///
+/// # Errors
+/// [`StoreError`].
+pub(crate) fn read_partition(
+    view: &impl RowView,
+    hash: PartitionHash,
+    row: &[u8],
+) -> Result<StoredPartition, StoreError> {
+    let names = decode(hash, row).ok_or_else(|| StoreError::corrupt(NAME, &hash.0))?;
+    let state = match names.unlisted {
+        Some(state) => Some(state),
+        None => read_state(view, &names.partition)?,
+    };
+    let state = state.ok_or_else(|| StoreError::corrupt(NAME, &hash.0))?;
+    Ok(StoredPartition { partition: names.partition, state })
 }
 
 #[cfg(test)]
