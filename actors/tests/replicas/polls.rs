@@ -29,7 +29,7 @@ fn a_poller_at_any_node_is_woken_by_a_write_through_any_other() {
 }
 
 #[test]
-fn a_poller_hears_of_a_replica_that_is_lost() {
+fn a_poller_is_woken_when_a_replica_is_lost() {
     with_cluster(async |cluster| {
         let watch = cluster.nodes[3].replicas.subscribe(item("key")).await.expect("nothing fails here");
         cluster.sever(3);

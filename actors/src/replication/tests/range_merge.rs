@@ -37,11 +37,11 @@ fn page(
     (differences.keys.len(), MergedPage { page, repairs, clock: merged.clock })
 }
 
-type Shown = Vec<(String, Vec<(Dot, Value<'static>)>)>;
+type LiveItems = Vec<(String, Vec<(Dot, Value<'static>)>)>;
 
 /// Every page, one after the other.
-fn pages(replicas: &[Replica], is_descending: bool, rows_max: &[usize]) -> Shown {
-    let (mut shown, mut behind): (Shown, Option<String>) = (Vec::new(), None);
+fn pages(replicas: &[Replica], is_descending: bool, rows_max: &[usize]) -> LiveItems {
+    let (mut shown, mut behind): (LiveItems, Option<String>) = (Vec::new(), None);
     // Every page passes at least one key.
     for _ in 0..100 {
         let wanted =
@@ -56,8 +56,9 @@ fn pages(replicas: &[Replica], is_descending: bool, rows_max: &[usize]) -> Shown
     shown
 }
 
-fn expected(replicas: &[Replica], is_descending: bool) -> Shown {
-    let mut expected: Shown = joined(replicas).into_iter().map(|(key, item)| (key, live(&item))).collect();
+fn expected(replicas: &[Replica], is_descending: bool) -> LiveItems {
+    let mut expected: LiveItems =
+        joined(replicas).into_iter().map(|(key, item)| (key, live(&item))).collect();
     if is_descending {
         expected.reverse();
     }
