@@ -20,7 +20,7 @@ struct Member {
     rpc: SocketAddr,
 }
 
-/// Starts so many nodes of a build below `folder`, gives each of them a role, and makes a bucket and a key.
+/// Starts this many nodes of a build below `folder`, gives each of them a role, and makes a bucket and a key.
 pub(crate) fn start(program: &Path, nodes: usize, folder: &Path) -> Node {
     let begun = Instant::now();
     let mut members: Vec<Member> =

@@ -50,7 +50,7 @@ pub(crate) fn probe(folder: &Path) -> io::Result<()> {
     std::fs::remove_file(path)
 }
 
-/// The time of writing so many pages spread over the file, and of the sync after them; the better of two.
+/// The time of writing this many pages spread over the file, and of the sync after them; the better of two.
 fn bulk(file: &File, pages: u64) -> io::Result<Duration> {
     let once = |value: u8| {
         let began = Instant::now();

@@ -46,13 +46,13 @@ struct Options {
     /// Drive another build's `troupe` in the same rounds, with `--cluster` as many nodes of it, and show what this one makes of its speed
     #[arg(long, value_name = "PATH")]
     against: Option<PathBuf>,
-    /// Drive the first of so many nodes on this machine, three replicas of everything, beside a node by itself
+    /// Drive the first of this many nodes on this machine, three replicas of everything, beside a node by itself
     #[arg(long, value_name = "NODES")]
     cluster: Option<NonZeroUsize>,
     /// Drive a node that runs already, named by `K2V_ENDPOINT` and the other variables of `k2v-cli`, beside a node by itself
     #[arg(long = "running", conflicts_with = "cluster")]
     is_running: bool,
-    /// Store so many items before anything is measured, and print what memory and disk they take
+    /// Store this many items before anything is measured, and print what memory and disk they take
     #[arg(long, value_name = "ITEMS", default_value_t = 0)]
     stored: usize,
     /// Be the bare server, and write its port here

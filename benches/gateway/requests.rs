@@ -125,7 +125,7 @@ pub(crate) fn stored(workload: Workload, node: &Node) -> Vec<Vec<u8>> {
         .collect()
 }
 
-/// Batches that store so many items before anything is measured, with keys without order, in the partitions that the
+/// Batches that store this many items before anything is measured, with keys without order, in the partitions that the
 /// inserts write to.
 pub(crate) fn filling(node: &Node, items: usize) -> Vec<Vec<u8>> {
     let signer = signer(node);
@@ -218,7 +218,7 @@ pub(crate) fn read_of_polled(node: &Node) -> Vec<u8> {
     signer(node).request("GET", &polled(node), POLLED_QUERY, "*/*", b"")
 }
 
-/// A poll of that item, which nobody writes.
+/// A poll of that item, which is never written.
 pub(crate) fn poll(node: &Node, token: &str) -> Vec<u8> {
     let query = format!("causality_token={token}&{POLLED_QUERY}&timeout=120");
     signer(node).request("GET", &polled(node), &query, "*/*", b"")

@@ -47,7 +47,7 @@ pub(crate) fn with_cluster(story: impl AsyncFnOnce(Cluster)) {
     });
 }
 
-/// The same with so many nodes, of which the first ones have a capacity. Three replicas, or one of a single node.
+/// The same with this many nodes, of which the first ones have a capacity. Three replicas, or one of a single node.
 pub(crate) fn with_nodes(storage: u8, nodes: u8, story: impl AsyncFnOnce(Cluster)) {
     System::new().block_on(async { story(Cluster::start(storage, nodes)).await });
 }

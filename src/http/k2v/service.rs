@@ -121,7 +121,7 @@ impl Admitted<'_> {
 }
 
 impl Service {
-    /// Where answers to the request find room.
+    /// The memory budget for the response.
     pub(super) fn response_budget(&self, request: &Admitted<'_>) -> ResponseBudget {
         ResponseBudget::new(&self.answers, request.grant.key)
     }

@@ -77,7 +77,7 @@ fn known(applied: RecordStamp, openings: u64) -> ReplayStart {
     ReplayStart { applied, written: applied.sequence, openings }
 }
 
-/// Appends a record whose row holds `content`, over so many sectors.
+/// Appends a record whose row holds `content`, over this many sectors.
 fn append(journal: &mut Journal<Disk>, content: u64, sectors: usize) -> Option<RecordStamp> {
     let mut value = content.to_be_bytes().to_vec();
     value.resize(8 + (sectors - 1) * SECTOR_BYTES, content as u8);
