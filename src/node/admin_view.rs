@@ -125,7 +125,12 @@ impl NodeView for StoreView {
             s.journal.lag
         });
         self.peering.gauges(&mut gauges);
-        entropy::add_gauges(&self.entropy, &self.tombstone_collector, &mut gauges);
+        entropy::add_gauges(
+            &self.entropy,
+            &self.tombstone_collector,
+            self.data_loss.recovering_shards(),
+            &mut gauges,
+        );
         gauges
     }
 

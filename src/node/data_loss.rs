@@ -41,6 +41,11 @@ pub(super) struct DataLossStatus {
 }
 
 impl DataLossStatus {
+    /// How many shards are recovering from data loss.
+    pub(super) fn recovering_shards(&self) -> usize {
+        ShardIndex::all().filter(|shard| self.shards.shards.status(*shard).is_recovering()).count()
+    }
+
     /// Why this node does not vote in some or all reads. `None` if it votes, or shares no shard with another node.
     pub(super) fn warning(&self) -> Option<String> {
         let data = self.incarnation.status().data;
@@ -48,8 +53,7 @@ impl DataLossStatus {
             let shares_shards = self.shards.other_replicas().iter().any(|others| !others.is_empty());
             return shares_shards.then(|| format!("this node {data}; until then it votes in no read"));
         }
-        let recovering =
-            ShardIndex::all().filter(|shard| self.shards.shards.status(*shard).is_recovering()).count();
+        let recovering = self.recovering_shards();
         (recovering > 0).then(|| {
             format!(
                 "this node's disk lost rows of {recovering} of its shards; it votes in no read of them until they were compared with \

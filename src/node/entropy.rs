@@ -61,10 +61,11 @@ impl AntiEntropy {
     }
 }
 
-/// Adds the gauges of both actors.
+/// Adds the gauges of both actors. `recovering_shards` comes from the shards, so that it agrees with the node's health.
 pub(super) fn add_gauges(
     entropy: &Entropy,
     tombstone_collector: &TombstoneCollector,
+    recovering_shards: usize,
     gauges: &mut Vec<Gauge>,
 ) {
     let progress = entropy.progress();
@@ -81,7 +82,7 @@ pub(super) fn add_gauges(
         "Shards that this node gained and is still receiving.",
         progress.receiving as u64,
     );
-    add("shards_amnesiac", "Shards that are recovering from data loss.", progress.recovering as u64);
+    add("shards_amnesiac", "Shards that are recovering from data loss.", recovering_shards as u64);
     add("shards_dropping", "Shards that this node is removing.", progress.dropping as u64);
     let collection = tombstone_collector.progress();
     add("tombstones_kept", "Tombstones that the last pass kept.", collection.kept);
