@@ -113,7 +113,7 @@ impl ConnectionCore {
                 }
             }
             ConnectionPhase::Leftover if self.non_body_bytes > LEFTOVER_BYTES_MAX => {
-                self.cut(CloseReason::Leftover)
+                self.cut(CloseReason::Leftover);
             }
             ConnectionPhase::Idle
             | ConnectionPhase::Head

@@ -316,7 +316,7 @@ impl EntropyCore {
                     Ok(Some(side)) => sides.push((shard, side)),
                     // The shard may be readable at the next attempt.
                     Ok(None) | Err(_) => {
-                        self.schedule.failed(ReplicaPair { shard, peer }, now_ms, &self.limits)
+                        self.schedule.failed(ReplicaPair { shard, peer }, now_ms, &self.limits);
                     }
                 }
             }
