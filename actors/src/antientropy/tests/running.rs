@@ -4,6 +4,7 @@ use super::world::id;
 use crate::antientropy::EntropyParts;
 use crate::antientropy::{CompareNow, Entropy, PeerProgress, Rate, inbox};
 use crate::causality::{Context, Value};
+use crate::clock::{simulate_clocks, wall_now};
 use crate::ids::{BucketId, ItemKey, NodeId, Partition, PartitionKey, ShardIndex, SortKey};
 use crate::layout::{Layout, LayoutParameters, LayoutVersion, NodeRole, StagedRole, ZoneRedundancy};
 use crate::limits::SHARD_COUNT;
@@ -122,6 +123,20 @@ async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
     assert!(tokio::time::timeout(TIMEOUT, looking).await.is_ok(), "{what}");
 }
 
+/// Anti-entropy reads the layout on a timer. It never learns of a version that is replaced before its first tick.
+async fn until_layout_is_seen(nodes: &[RunningNode]) {
+    until("the layout is not seen", || nodes.iter().all(|node| node.entropy.progress().held > 0)).await;
+}
+
+/// Runs a test whose actors share one thread. Time jumps ahead when all of them wait, as for a request that was lost.
+fn with_paused_time(test: impl Future<Output = ()>) {
+    System::new().block_on(async {
+        tokio::time::pause();
+        simulate_clocks(wall_now());
+        test.await;
+    });
+}
+
 fn are_equal(a: &RunningNode, b: &RunningNode) -> bool {
     ShardIndex::all().all(|shard| a.store.digests().shard(shard) == b.store.digests().shard(shard))
 }
@@ -133,13 +148,14 @@ fn holds(node: &RunningNode, write: &ItemWrite) -> bool {
 
 #[test]
 fn a_node_that_was_cut_off_while_others_wrote_catches_up() {
-    System::new().block_on(async {
+    with_paused_time(async {
         let network = MemoryNetwork::new();
         let version = Arc::new(version(&[0, 1, 2], &LayoutVersion::empty()));
         let layout: Shared = Arc::new(RwLock::new(Layout::new(version)));
         let nodes: Vec<RunningNode> = (0..NODES).map(|node| start(&network, node, &layout)).collect();
         network.cut(id(0), id(2));
         network.cut(id(1), id(2));
+        until_layout_is_seen(&nodes).await;
         let plan = WritePlan::majority_of(&[id(0), id(1), id(2)]);
         write_all(&nodes[0], &plan).await;
         assert!(!holds(&nodes[2], &write(0)));
@@ -171,12 +187,13 @@ fn a_node_that_was_cut_off_while_others_wrote_catches_up() {
 
 #[test]
 fn a_shard_that_the_layout_takes_away_is_removed_whole_and_begins_anew() {
-    System::new().block_on(async {
+    with_paused_time(async {
         let network = MemoryNetwork::new();
         let first = version(&[0, 1], &LayoutVersion::empty());
         let second = Arc::new(version(&[1, 2], &first));
         let layout: Shared = Arc::new(RwLock::new(Layout::new(Arc::new(first))));
         let nodes: Vec<RunningNode> = (0..NODES).map(|node| start(&network, node, &layout)).collect();
+        until_layout_is_seen(&nodes[..2]).await;
         write_all(&nodes[0], &WritePlan::majority_of(&[id(0), id(1)])).await;
         let shard = write(0).partition.shard();
         let minting = nodes[0].shards.view(shard).unwrap().actor;
