@@ -36,6 +36,11 @@ fn a_change_typed_at_a_node_whose_file_says_one_copy_keeps_three() {
     let preview = cluster.command(2, &["layout", "show"]);
     assert!(preview.contains("each on 3 of 3 storage node(s)"), "{preview}");
     cluster.command(2, &["layout", "apply", "--version", "2"]);
+    // A majority has acknowledged the command, but it need not include the first node.
+    wait_until("the first node knows the new version", || match cluster.layout_version() {
+        2 => Ok(()),
+        version => Err(version.to_string()),
+    });
     wait_until_settled(&cluster);
     let layout = layout(&cluster, 2);
     assert_eq!(layout["parameters"]["replicationFactor"], 3, "{layout}");
