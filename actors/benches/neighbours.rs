@@ -49,8 +49,9 @@ async fn put(shards: &Shards, partition: &str, key: &str, bytes: usize) -> Resul
         sort_key: SortKey::new(key).unwrap(),
         context: Context::empty(),
         value: Value::Bytes(vec![7; bytes].into()),
+        condition: None,
     };
-    shards.write(write.partition.shard(), Arc::new(vec![write]), PLAN.clone()).await
+    shards.write(write.partition.shard(), Arc::new(vec![write]), PLAN.clone()).await.map(drop)
 }
 
 /// Adds siblings of 1 MiB until the item is full, then continues with the next item.

@@ -95,6 +95,7 @@ fn write(value: &'static [u8]) -> ItemWrite {
         sort_key: SortKey::new("k").unwrap(),
         context: Context::empty(),
         value: Value::Bytes(value.into()),
+        condition: None,
     }
 }
 

@@ -275,6 +275,7 @@ fn write_status(error: &WriteError) -> (StatusCode, &'static str) {
         WriteError::TooManyConcurrentValues { .. } | WriteError::TooManyConcurrentBytes { .. } => {
             (StatusCode::CONFLICT, "TooManyConcurrentValues")
         }
+        WriteError::ConditionFailed(_) => (StatusCode::PRECONDITION_FAILED, "PreconditionFailed"),
         WriteError::QuotaExceeded(_) => (StatusCode::FORBIDDEN, "QuotaExceeded"),
         WriteError::BatchTooLarge { .. } => (StatusCode::PAYLOAD_TOO_LARGE, "EntityTooLarge"),
         WriteError::InsufficientStorage(_) => (StatusCode::INSUFFICIENT_STORAGE, "InsufficientStorage"),

@@ -18,6 +18,11 @@ impl Context {
         Context::default()
     }
 
+    /// Covers `dot` and the earlier dots of its actor.
+    pub fn of(dot: Dot) -> Context {
+        Context { pairs: vec![(dot.actor, dot.time)] }
+    }
+
     /// Takes pairs that already ascend strictly by actor; `None` if they do not.
     pub fn from_ascending(pairs: Vec<(ActorId, u64)>) -> Option<Context> {
         pairs.is_sorted_by(|a, b| a.0 < b.0).then_some(Context { pairs })

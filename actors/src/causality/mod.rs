@@ -13,6 +13,7 @@
 
 mod context;
 mod encoding;
+mod etag;
 mod item;
 mod join;
 mod marker;
@@ -23,6 +24,7 @@ mod tests;
 mod token;
 
 pub use context::{CLOSED, Context};
+pub use etag::{ETag, MalformedETag};
 pub use item::{Branch, Item, Sibling, Value};
 pub use marker::{MarkerError, SeenMarker};
 pub use seal::TokenKey;

@@ -82,8 +82,8 @@ impl Inner {
             return Err(Refusal::Busy);
         }
         match message {
-            Message::Coordinate { version, writes } => {
-                self.write(from, version, writes, WriteMode::Commit).await
+            Message::Coordinate { version, writes, wants_receipts } => {
+                self.write(from, version, writes, WriteMode::Commit { wants_receipts }).await
             }
             Message::Check { version, writes } => self.write(from, version, writes, WriteMode::DryRun).await,
             Message::ItemDigest { partition, sort_key } => {

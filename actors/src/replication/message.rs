@@ -23,7 +23,7 @@ pub use answer::{
     StateAnswer, SubscribeAnswer, WireClock, WireHash, WireItem, WireSince, WireState,
 };
 pub use range::{WireRange, WireSelection};
-pub use write::{WireWrite, WriteAnswer};
+pub use write::{WireWrite, WriteAnswer, Written};
 
 use crate::ids::{ActorId, BucketId, ItemKey, PartitionHash, ShardIndex, SortKey};
 use crate::limits::{MARKER_PAIRS_MAX, PAGE_BYTES_MAX, PAGE_ITEMS_MAX, REPLICATION_BATCH_ITEMS_MAX};
@@ -41,6 +41,8 @@ pub enum Message<'a> {
         /// The writes, in the client's order.
         #[serde(borrow)]
         writes: Vec<WireWrite<'a>>,
+        /// Whether the answer is to carry receipts.
+        wants_receipts: bool,
     },
     /// Checks whether these writes would be refused now. Answered by a [`WriteAnswer`].
     Check {

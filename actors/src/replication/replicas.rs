@@ -15,7 +15,7 @@ use super::{item_read, range_read};
 use crate::causality::{Item, SeenMarker};
 use crate::ids::{BucketId, ItemKey, NodeId, Partition, ShardIndex, SortKey};
 use crate::layout::Layout;
-use crate::shard::{BatchPart, ItemWrite, Shards, Watched, WriteError};
+use crate::shard::{BatchPart, ItemWrite, Receipt, Shards, Watched, WriteError};
 use crate::store::range::KeyRange;
 use crate::transport::Peers;
 use std::sync::Arc;
@@ -43,7 +43,8 @@ impl Replicas {
         self.router.layout()
     }
 
-    /// Writes items of one shard in one transaction, at the nearest replica that can coordinate them.
+    /// Writes items of one shard in one transaction, at the nearest replica that can coordinate them. Returns a
+    /// receipt for each write, in their order. If one write has a condition that does not hold, none takes effect.
     ///
     /// # Errors
     /// [`WriteError`] says whether the write may have been stored.
@@ -52,13 +53,19 @@ impl Replicas {
         layout: &Layout,
         shard: ShardIndex,
         writes: Arc<Vec<ItemWrite>>,
-    ) -> Result<(), WriteError> {
+    ) -> Result<Vec<Receipt>, WriteError> {
         Writer::new(&self.router).write(layout, shard, writes).await
     }
 
-    /// Writes each part of a batch as [`Replicas::write`] does. Returns the outcomes in no particular order.
-    pub async fn write_all(&self, layout: &Layout, parts: Vec<BatchPart>) -> Vec<Result<(), WriteError>> {
-        Writer::new(&self.router).write_all(layout, parts).await
+    /// Writes each part of a batch without conditions as [`Replicas::write`] does. Returns the outcomes in the order of the
+    /// parts, with receipts only if `wants_receipts`.
+    pub async fn write_all(
+        &self,
+        layout: &Layout,
+        parts: Vec<BatchPart>,
+        wants_receipts: bool,
+    ) -> Vec<Result<Vec<Receipt>, WriteError>> {
+        Writer::new(&self.router).write_all(layout, parts, wants_receipts).await
     }
 
     /// Checks, without writing, that no part of a batch would be refused now and that the whole fits the bucket's quota.

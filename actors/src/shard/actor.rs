@@ -8,7 +8,9 @@ use super::mailbox::{
 use super::published::PublishedShard;
 use super::reply::ReplyTo;
 use super::row_check::RowChecker;
-use super::{BatchId, Effect, Event, Fence, PollId, ReadRow, RequestId, ShardCore, Staged, WriteError};
+use super::{
+    BatchId, Effect, Event, Fence, PollId, ReadRow, Receipt, RequestId, ShardCore, Staged, WriteError,
+};
 use crate::clock::wall_now;
 use crate::ids::{NodeId, ShardIndex};
 use crate::limits::PEER_TICK_MS;
@@ -32,7 +34,7 @@ pub(super) struct ShardActor {
     mailbox: Arc<Mailbox>,
     inbox: Rc<InboxControl>,
     published: Arc<PublishedShard>,
-    requests: BTreeMap<RequestId, (ReplyTo, Option<TimedWrite>)>,
+    requests: BTreeMap<RequestId, PendingReply>,
     next_request: RequestId,
     polls: BTreeMap<PollId, Arc<Notify>>,
     /// Lane capacity for the next batch. It is reserved before the batch takes effect, so that the lane never turns one
@@ -40,6 +42,14 @@ pub(super) struct ShardActor {
     permit: Option<LanePermit>,
     /// Whether to start the tick timer once the current event is handled.
     wants_tick: bool,
+}
+
+/// A request that waits for [`Effect::Answer`].
+struct PendingReply {
+    answer: ReplyTo,
+    timing: Option<TimedWrite>,
+    /// What the caller receives on success.
+    receipts: Vec<Receipt>,
 }
 
 /// What the shards of one lane share.
@@ -136,7 +146,7 @@ impl ShardActor {
 
     /// Reserves lane capacity for what was staged and submits it, or answers with the refusal.
     fn submit(&mut self, staged: Result<Staged, WriteError>, answer: ReplyTo, timing: Option<TimedWrite>) {
-        let staged = match staged {
+        let mut staged = match staged {
             Ok(staged) => staged,
             Err(error) => return answer.send(Err(error)),
         };
@@ -147,14 +157,14 @@ impl ShardActor {
             };
             self.permit = Some(permit.for_write(timing.clone()));
         }
-        let request = self.register(answer, timing);
+        let request = self.register(PendingReply { answer, timing, receipts: staged.take_receipts() });
         self.step(Event::Submit { request, staged });
     }
 
-    fn register(&mut self, answer: ReplyTo, timing: Option<TimedWrite>) -> RequestId {
+    fn register(&mut self, reply: PendingReply) -> RequestId {
         let request = self.next_request;
         self.next_request = RequestId(request.0 + 1);
-        self.requests.insert(request, (answer, timing));
+        self.requests.insert(request, reply);
         request
     }
 
@@ -176,11 +186,11 @@ impl ShardActor {
                 self.sender.send(self.shard, states, batch, peers, &self.mailbox);
             }
             Effect::Answer { request, outcome } => {
-                if let Some((answer, timing)) = self.requests.remove(&request) {
+                if let Some(PendingReply { answer, timing, receipts }) = self.requests.remove(&request) {
                     if let Some((timing, peer)) = timing.zip(answered_by) {
                         timing.decided_by(peer);
                     }
-                    answer.send(outcome);
+                    answer.send(outcome.map(|()| receipts));
                 }
             }
             Effect::ScheduleTick => self.wants_tick = true,
@@ -254,10 +264,11 @@ impl ShardActor {
             self.shard
         );
         let (answer, stored) = oneshot::channel();
-        let request = self.register(answer.into(), None);
+        let request =
+            self.register(PendingReply { answer: answer.into(), timing: None, receipts: Vec::new() });
         self.step(Event::RowsMissing { request, recounts });
         ctx.spawn(stored.into_actor(self).map(|stored, shard, ctx| match stored {
-            Ok(Ok(())) => shard.resume(paused, ctx),
+            Ok(Ok(_)) => shard.resume(paused, ctx),
             // Dropping the paused request fails it. The next request starts a new check.
             Ok(Err(_)) | Err(_) => shard.inbox.resume_requests(),
         }));

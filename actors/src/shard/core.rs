@@ -20,8 +20,8 @@ use super::quorum::{Quorum, QuorumStatus};
 use super::tombstones::{CollectionHorizon, may_collect};
 use super::write::quota_charge;
 use super::{
-    BatchId, BucketQuota, Effect, Event, Fence, ItemState, ItemWrite, PollError, RequestId, ShardClock,
-    States, UnknownCause, WriteError, WritePlan,
+    BatchId, BucketQuota, Effect, Event, Fence, ItemState, ItemWrite, PollError, Receipt, RequestId,
+    ShardClock, States, UnknownCause, WriteError, WritePlan,
 };
 use crate::causality::{Context, Dot, Item, SeenMarker};
 use crate::clock::WallMs;
@@ -31,7 +31,7 @@ use crate::layout::Layout;
 use crate::limits::{
     ACTOR_HISTORY_MAX, BATCH_BYTES_MAX, CONCURRENT_VALUES_MAX_DEFAULT, ITEM_BYTES_MAX_DEFAULT,
     RECENT_CHANGES_MAX, SHARD_BYTES_IN_FLIGHT_MAX, SHARD_POLLERS_MAX, SHARD_WRITES_IN_FLIGHT_MAX,
-    TOKEN_ACTORS_MAX, TOMBSTONE_DELAY_MS_DEFAULT,
+    TOMBSTONE_DELAY_MS_DEFAULT,
 };
 use crate::mutation::{Mutation, is_on};
 use crate::store::lane::PersistError;
@@ -98,6 +98,10 @@ pub struct Staged {
     states: Vec<ItemState>,
     /// The newest uncommitted batch that the answer must wait for if `puts` is empty.
     after: Option<BatchId>,
+    /// The answer once `after` is stored, if a condition failed on an uncommitted state.
+    refusal: Option<Box<WriteError>>,
+    /// One for each write in the client's order, if the plan asks for them.
+    receipts: Box<[Receipt]>,
     /// The collection horizon that a merge implies, because another replica has already collected tombstones.
     collected_upto: Position,
     batch: InFlightBatch,
@@ -107,6 +111,11 @@ impl Staged {
     /// The size of its rows, as [`Write::bytes`] counts it.
     pub fn bytes(&self) -> usize {
         self.batch.bytes
+    }
+
+    /// Takes the receipts, which are valid once [`Effect::Answer`] reports success.
+    pub fn take_receipts(&mut self) -> Vec<Receipt> {
+        std::mem::take(&mut self.receipts).into_vec()
     }
 
     /// Whether it goes to the lane. A merge or a removal that changes nothing does not.
@@ -329,6 +338,9 @@ impl ShardCore {
     /// Stages a client's writes on top of the stored items that `read` returns. [`Event::Submit`] must be the next
     /// event.
     ///
+    /// Only the sole holder of a shard decides conditions here. If they fail on a state that is not durable yet, the
+    /// result stores nothing, and [`Effect::Answer`] brings the refusal after that state's commit.
+    ///
     /// # Errors
     /// [`WriteError`]. Nothing was applied.
     pub fn stage(
@@ -338,10 +350,16 @@ impl ShardCore {
         plan: WritePlan,
         read: ReadItem<'_, '_>,
     ) -> Result<Staged, WriteError> {
-        let WritePlan { layout, quota } = plan;
+        let WritePlan { layout, quota, wants_receipts } = plan;
         self.admit_write(&layout)?;
+        if let Some(refusal) = self.check_conditions(writes, &layout, read)? {
+            return Ok(refusal);
+        }
         let mut staged = Staged { is_write: true, ..self.empty_staged(Some(layout)) };
         staged.batch.dots.reserve_exact(writes.len());
+        if wants_receipts {
+            staged.receipts = vec![Receipt::default(); writes.len()].into();
+        }
         let applied = self.apply_writes(now, writes, quota, read, Some(&mut staged));
         self.sync_actor();
         applied?;
@@ -349,7 +367,7 @@ impl ShardCore {
         Ok(staged)
     }
 
-    /// A dry run of [`ShardCore::stage`]. Returns how much of the bucket's quota the writes need.
+    /// A dry run of [`ShardCore::stage`] that takes conditions to hold. Returns how much of the bucket's quota the writes need.
     ///
     /// # Errors
     /// The error that [`ShardCore::stage`] would return.
@@ -466,6 +484,40 @@ impl ShardCore {
         Ok(())
     }
 
+    /// Checks every condition against the state before the request. Returns a refusal that has to wait for an
+    /// uncommitted state: otherwise a later read could miss what the request was refused for.
+    fn check_conditions(
+        &self,
+        writes: &[ItemWrite],
+        layout: &Layout,
+        read: ReadItem<'_, '_>,
+    ) -> Result<Option<Staged>, WriteError> {
+        let (mut failed, mut after) = (Vec::new(), None);
+        for write in writes.iter().filter(|write| write.condition.is_some()) {
+            if !layout.is_sole_holder(self.node, self.shard) {
+                return Err(WriteError::NoCoordinator);
+            }
+            let key = write.key();
+            let uncommitted = self.uncommitted(&key);
+            let item = match &uncommitted {
+                Some(encoded) => decode_uncommitted(encoded),
+                None => read(&key)?.unwrap_or_default(),
+            };
+            failed.extend(write.failed_condition(&item));
+            after = after.max(self.overlay.batch_of(&key));
+        }
+        if failed.is_empty() {
+            return Ok(None);
+        }
+        let refusal = WriteError::ConditionFailed(failed);
+        match after {
+            Some(_) => {
+                Ok(Some(Staged { after, refusal: Some(Box::new(refusal)), ..self.empty_staged(None) }))
+            }
+            None => Err(refusal),
+        }
+    }
+
     /// Applies the writes item by item, adds the new states to `staged` unless this is a dry run, and returns the quota
     /// that they need (zero if there is no quota).
     ///
@@ -479,24 +531,29 @@ impl ShardCore {
         read: ReadItem<'_, '_>,
         mut staged: Option<&mut Staged>,
     ) -> Result<Growth, WriteError> {
-        let mut sorted: Vec<&ItemWrite> = writes.iter().collect();
+        let mut sorted: Vec<(usize, &ItemWrite)> = writes.iter().enumerate().collect();
         // The sort is stable: writes to one item keep the client's order.
-        sorted.sort_by(|a, b| (a.partition.hash, &a.sort_key).cmp(&(b.partition.hash, &b.sort_key)));
-        let items = sorted.chunk_by(|a, b| a.partition.hash == b.partition.hash && a.sort_key == b.sort_key);
+        sorted
+            .sort_by(|(_, a), (_, b)| (a.partition.hash, &a.sort_key).cmp(&(b.partition.hash, &b.sort_key)));
+        let items = sorted
+            .chunk_by(|(_, a), (_, b)| a.partition.hash == b.partition.hash && a.sort_key == b.sort_key);
         let (mut bytes, mut growth) = (0, Growth::default());
         for (index, item_writes) in items.enumerate() {
-            let (first, key) = (item_writes[0], item_writes[0].key());
+            let (first, key) = (item_writes[0].1, item_writes[0].1.key());
             let uncommitted = self.uncommitted(&key);
             let old = match &uncommitted {
                 Some(encoded) => decode_uncommitted(encoded),
                 None => read(&key)?.unwrap_or_default(),
             };
             let (mut new, mut changed) = (old.clone(), Position::default());
-            for write in item_writes {
+            for &(at, write) in item_writes {
                 let dot = self.apply_write(now, &mut new, write)?;
                 changed = Position(dot.time);
                 if let Some(staged) = &mut staged {
                     staged.batch.dots.push((dot, key.clone()));
+                    if let Some(receipt) = staged.receipts.get_mut(at) {
+                        *receipt = write.receipt(dot, &new);
+                    }
                 }
             }
             bytes += row_bytes(&first.partition, &first.sort_key, &new);
@@ -531,15 +588,9 @@ impl ShardCore {
         item: &mut Item<'i>,
         write: &'i ItemWrite,
     ) -> Result<Dot, WriteError> {
-        write.check(item, &self.limits)?;
-        let dot = self.dots.mint(now, &write.context, item);
-        item.write(dot, &write.context, write.value.borrowed());
+        let dot = write.apply(item, &self.limits, |context, item| self.dots.mint(now, context, item))?;
         if item.branches().len() > 1 {
             item.strip(self.clock.strips_by());
-        }
-        // With more actors, the item's causality token would be too long to be accepted again.
-        if item.live_actor_count() > TOKEN_ACTORS_MAX {
-            return Err(WriteError::TooManyConcurrentValues { max: TOKEN_ACTORS_MAX });
         }
         Ok(dot)
     }
@@ -660,6 +711,8 @@ impl ShardCore {
             puts: Vec::new(),
             states: Vec::new(),
             after: None,
+            refusal: None,
+            receipts: Box::default(),
             collected_upto: Position(0),
             batch: InFlightBatch::new(None, self.fence, Quorum::new(self.node, self.shard, layout)),
         }
@@ -670,7 +723,7 @@ impl ShardCore {
 impl ShardCore {
     fn submit(&mut self, request: RequestId, staged: Staged, effects: &mut Vec<Effect>) {
         let needs_lane = staged.needs_lane();
-        let Staged { id, is_write, puts, states, after, collected_upto, mut batch } = staged;
+        let Staged { id, is_write, puts, states, after, refusal, collected_upto, mut batch, .. } = staged;
         debug_assert_eq!((id, batch.fence), (self.next_batch, self.fence), "another event came in between");
         if is_write && is_on(Mutation::NotifyBeforeCommit) {
             self.wake(&batch.dots, effects);
@@ -682,10 +735,11 @@ impl ShardCore {
             effects.push(Effect::Answer { request, outcome: Ok(()) });
         }
         if !needs_lane {
-            // The request changes nothing, so it succeeds as soon as the states that it found are stored.
+            // The request changes nothing, so it is answered as soon as the states that it found are stored.
+            let outcome = refusal.map_or(Ok(()), |refusal| Err(*refusal));
             match after.and_then(|after| self.in_flight.get_mut(after)) {
-                Some(earlier) => earlier.waiting.push(request),
-                None => effects.push(Effect::Answer { request, outcome: Ok(()) }),
+                Some(earlier) => earlier.waiting.push((request, outcome)),
+                None => effects.push(Effect::Answer { request, outcome }),
             }
             return;
         }
@@ -781,7 +835,7 @@ impl ShardCore {
             true => WriteError::Unknown(UnknownCause::Lane(cause.clone())),
             false => WriteError::from(cause.clone()),
         };
-        let requests = batch.request.into_iter().chain(batch.waiting);
+        let requests = batch.request.into_iter().chain(batch.waiting.into_iter().map(|(request, _)| request));
         effects.extend(requests.map(|request| Effect::Answer { request, outcome: Err(error.clone()) }));
     }
 
@@ -817,8 +871,9 @@ impl ShardCore {
             effects.push(Effect::Answer { request, outcome });
         }
         if batch.quorum.is_own_durable() {
-            effects
-                .extend(batch.waiting.drain(..).map(|request| Effect::Answer { request, outcome: Ok(()) }));
+            effects.extend(
+                batch.waiting.drain(..).map(|(request, outcome)| Effect::Answer { request, outcome }),
+            );
             // Once the request is answered, later answers of other replicas no longer matter.
             if batch.request.is_none() {
                 self.in_flight.end(id);

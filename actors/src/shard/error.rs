@@ -4,7 +4,7 @@
 //! gateway maps it to an HTTP status. A new refusal needs a variant at the end of the enum, its [`WriteError::class`],
 //! and a row in the gateway's table.
 
-use super::QuotaExceeded;
+use super::{FailedCondition, QuotaExceeded};
 use crate::limits::WRITE_TIMEOUT_S;
 use crate::store::StoreError;
 use crate::store::lane::PersistError;
@@ -84,6 +84,9 @@ pub enum WriteError {
         #[source]
         UnknownCause,
     ),
+    /// The conditions of these items did not hold. There is at least one.
+    #[error("an item is not what the condition of its write expects, nothing was stored")]
+    ConditionFailed(Vec<FailedCondition>),
 }
 
 /// What the receiver of a [`WriteError`] may conclude and do next.
@@ -104,6 +107,7 @@ impl WriteError {
             WriteError::TooManyConcurrentValues { .. }
             | WriteError::TooManyConcurrentBytes { .. }
             | WriteError::BatchTooLarge { .. }
+            | WriteError::ConditionFailed(_)
             | WriteError::QuotaExceeded(_) => WriteErrorClass::CallerFault,
             WriteError::InsufficientStorage(_)
             | WriteError::Overloaded
@@ -185,10 +189,14 @@ pub enum PollError {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::causality::{Context, ETag};
+    use crate::ids::SortKey;
     use crate::store::CommitError;
 
     #[test]
     fn the_bytes_of_a_write_error_never_change() {
+        let sort_key = SortKey::new("k").unwrap();
+        let failed = FailedCondition { sort_key, etag: ETag(5), context: Context::empty() };
         let errors = [
             (WriteError::TooManyConcurrentValues { max: 9 }, "0009"),
             (WriteError::TooManyConcurrentBytes { bytes_max: 300 }, "01ac02"),
@@ -202,6 +210,7 @@ mod tests {
             (WriteError::NoLayout, "09"),
             (WriteError::NoCoordinator, "0a"),
             (WriteError::Unknown(UnknownCause::Remote), "0b"),
+            (WriteError::ConditionFailed(vec![failed]), "0c01016b050000000000000000"),
         ];
         for (error, bytes) in errors {
             assert_eq!(hex::encode(postcard::to_allocvec(&error).unwrap()), bytes);

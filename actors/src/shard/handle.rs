@@ -4,12 +4,12 @@ use super::actor::{ShardActor, ShardServices};
 use super::batch_sender::BatchSender;
 use super::mailbox::{ChangesRequest, Mailbox, ShardRequest, SubscribeRequest, TrySendError};
 use super::published::PublishedShard;
-use super::reply::{ReplyTo, Tally};
+use super::reply::{ReplyTo, Tally, WriteOutcome};
 use super::row_check::{HasPeers, RowChecker};
 use super::{
-    BatchPart, BucketQuota, Changes, Event, ItemWrite, Moment, PollError, PollId, QuotaLookup, Removal,
-    ReplicaStatus, RoundEnd, ShardCore, ShardLimits, States, Transition, UnknownCause, View, Watched,
-    WriteError, WritePlan,
+    BatchPart, BucketQuota, Changes, Event, ItemWrite, Moment, PollError, PollId, QuotaLookup, Receipt,
+    Removal, ReplicaStatus, RoundEnd, ShardCore, ShardLimits, States, Transition, UnknownCause, View,
+    Watched, WriteError, WritePlan,
 };
 use crate::causality::{Context, SeenMarker};
 use crate::clock::wall_now;
@@ -161,7 +161,7 @@ impl Shards {
         shard: ShardIndex,
         writes: Arc<Vec<ItemWrite>>,
         plan: WritePlan,
-    ) -> Result<(), WriteError> {
+    ) -> Result<Vec<Receipt>, WriteError> {
         self.admit_write(shard).await?;
         let plan = WritePlan { quota: self.quota_of(&writes), ..plan };
         let timing = TimedWrite::begin();
@@ -175,7 +175,11 @@ impl Shards {
 
     /// Like [`Shards::write`] for each part of one client's batch, but wakes the caller only once. Returns the outcomes
     /// in the order of the parts.
-    pub async fn write_all(&self, parts: &[BatchPart], plan: WritePlan) -> Vec<Result<(), WriteError>> {
+    pub async fn write_all(
+        &self,
+        parts: &[BatchPart],
+        plan: WritePlan,
+    ) -> Vec<Result<Vec<Receipt>, WriteError>> {
         let plan = WritePlan { quota: parts.first().and_then(|part| self.quota_of(&part.writes)), ..plan };
         let (tally, answers) = Tally::new(parts.len());
         let timing = TimedWrite::begin();
@@ -245,7 +249,7 @@ impl Shards {
     /// # Errors
     /// [`WriteError`]. The caps on the values and bytes of an item never refuse a merge.
     pub async fn merge(&self, shard: ShardIndex, states: States) -> Result<(), WriteError> {
-        self.commit(shard, |answer| ShardRequest::Merge { states, answer }).await
+        self.commit(shard, |answer| ShardRequest::Merge { states, answer }).await.map(drop)
     }
 
     /// Like [`Shards::merge`] for several shards, but wakes the caller only once. Returns the outcomes in the order of
@@ -255,7 +259,7 @@ impl Shards {
         for ((shard, states), answer) in merges.into_iter().zip(answers) {
             self.send_or_refuse(shard, ShardRequest::Merge { states, answer });
         }
-        tally.outcomes().await
+        tally.outcomes().await.into_iter().map(|outcome| outcome.map(drop)).collect()
     }
 
     /// Replaces damaged rows of one shard in one transaction, and returns once that is durable.
@@ -264,7 +268,7 @@ impl Shards {
     /// # Errors
     /// As [`Shards::merge`].
     pub async fn replace_damaged_rows(&self, shard: ShardIndex, states: States) -> Result<(), WriteError> {
-        self.commit(shard, |answer| ShardRequest::Replace { states, answer }).await
+        self.commit(shard, |answer| ShardRequest::Replace { states, answer }).await.map(drop)
     }
 
     /// Removes those of the rows that [`Removal`] allows, and returns once they are gone from the disk.
@@ -277,7 +281,7 @@ impl Shards {
         why: Removal,
         rows: Vec<(Partition, SortKey)>,
     ) -> Result<(), WriteError> {
-        self.commit(shard, |answer| ShardRequest::Remove { why, rows, answer }).await
+        self.commit(shard, |answer| ShardRequest::Remove { why, rows, answer }).await.map(drop)
     }
 
     /// If this replica is not verified soon, another one coordinates the write.
@@ -286,11 +290,7 @@ impl Shards {
     }
 
     /// Sends a request that changes rows, and waits for its outcome.
-    async fn commit(
-        &self,
-        shard: ShardIndex,
-        request: impl FnOnce(ReplyTo) -> ShardRequest,
-    ) -> Result<(), WriteError> {
+    async fn commit(&self, shard: ShardIndex, request: impl FnOnce(ReplyTo) -> ShardRequest) -> WriteOutcome {
         let (answer, answered) = oneshot::channel();
         self.send_or_refuse(shard, request(answer.into()));
         match timeout(Duration::from_secs(WRITE_TIMEOUT_S), answered).await {

@@ -5,7 +5,7 @@
 //! [`super::ShardClock`] does not close an actor that has values under way.
 
 use super::quorum::Quorum;
-use super::{BatchId, Fence, RequestId};
+use super::{BatchId, Fence, RequestId, WriteError};
 use crate::causality::Dot;
 use crate::ids::{ActorId, ItemKey, NodeId};
 use crate::limits::PEER_TICKS_MAX;
@@ -19,8 +19,9 @@ const CAPACITY_KEPT_MAX: usize = 32;
 pub(super) struct InFlightBatch {
     /// The request to answer; `None` once it is answered.
     pub(super) request: Option<RequestId>,
-    /// Requests that changed nothing themselves, and succeed or fail with this batch's local commit.
-    pub(super) waiting: Vec<RequestId>,
+    /// Requests that changed nothing themselves, with the answers that they get after this batch's local commit. If the
+    /// commit fails, so do they.
+    pub(super) waiting: Vec<(RequestId, Result<(), WriteError>)>,
     pub(super) fence: Fence,
     /// The changes, in the order of minting. The local commit takes them.
     pub(super) dots: Vec<(Dot, ItemKey)>,

@@ -59,7 +59,7 @@ pub use row_check::{HasPeers, verify_rows};
 pub use serve::{Holds, MergeServer};
 pub use states::{ItemState, States};
 pub use tombstones::may_collect;
-pub use write::{BatchPart, ItemWrite, WritePlan};
+pub use write::{BatchPart, Condition, FailedCondition, ItemWrite, Receipt, WritePlan};
 
 use crate::ids::{ItemKey, PartitionHash, ShardIndex};
 use crate::store::lane::{BatchId, Fence};

@@ -1,6 +1,6 @@
 //! The channels for a shard's answers: one for a single request, or a tally for requests to several shards.
 
-use super::{UnknownCause, WriteError};
+use super::{Receipt, UnknownCause, WriteError};
 use crate::limits::WRITE_TIMEOUT_S;
 use futures_util::task::AtomicWaker;
 use std::pin::Pin;
@@ -10,7 +10,8 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-type WriteOutcome = Result<(), WriteError>;
+/// Only a client's write that asked for receipts has any.
+pub(super) type WriteOutcome = Result<Vec<Receipt>, WriteError>;
 
 /// Where a shard sends the outcome of a request.
 #[derive(Debug)]
@@ -137,21 +138,21 @@ mod tests {
         let mut answers: Vec<ReplyTo> = answers.collect();
         let mut outcomes = Box::pin(tally.outcomes());
         answers.remove(1).send(Err(WriteError::Overloaded));
-        answers.remove(0).send(Ok(()));
+        answers.remove(0).send(Ok(vec![]));
         assert!(outcomes.as_mut().now_or_never().is_none(), "one is open");
         drop(answers);
         let stopped = Err(WriteError::Unknown(UnknownCause::Stopping));
-        assert_eq!(outcomes.await, [Ok(()), Err(WriteError::Overloaded), stopped]);
+        assert_eq!(outcomes.await, [Ok(vec![]), Err(WriteError::Overloaded), stopped]);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_part_that_times_out_does_not_affect_the_others() {
         let (tally, answers) = Tally::new(2);
         let mut answers: Vec<ReplyTo> = answers.collect();
-        answers.remove(0).send(Ok(()));
+        answers.remove(0).send(Ok(vec![]));
         let late = Err(WriteError::Unknown(UnknownCause::Timeout));
-        assert_eq!(tally.outcomes().await, [Ok(()), late]);
-        answers.remove(0).send(Ok(()));
+        assert_eq!(tally.outcomes().await, [Ok(vec![]), late]);
+        answers.remove(0).send(Ok(vec![]));
     }
 
     #[tokio::test]

@@ -2,6 +2,7 @@
 
 mod bounds;
 mod clocks;
+mod conditions;
 mod markers;
 mod merges;
 mod messages;
@@ -67,6 +68,7 @@ fn write(
         sort_key: SortKey::new(key).unwrap(),
         context: context.clone(),
         value: Value::Bytes(value.into()),
+        condition: None,
     };
     let plan = sole_plan();
     Request { id: RequestId(request), writes: vec![write], stored: stored.cloned(), plan }
@@ -81,6 +83,7 @@ struct Request {
 }
 
 /// An input of a shard.
+#[allow(clippy::large_enum_variant, reason = "it lives for one call")]
 enum TestInput {
     Request(Request),
     Event(Event),

@@ -321,7 +321,8 @@ impl Cluster {
             }
         }
         let value = if deletes { Value::Tombstone } else { Value::Bytes(vec![number as u8].into()) };
-        let write = ItemWrite { partition: partition(), sort_key: sort_key(), context, value };
+        let write =
+            ItemWrite { partition: partition(), sort_key: sort_key(), context, value, condition: None };
         let plan = PLANS[self.copies() - 1].clone();
         let replica = &mut *self.replicas[at];
         let row = replica.disk.row.clone();

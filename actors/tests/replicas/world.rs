@@ -146,8 +146,9 @@ impl Cluster {
             sort_key: SortKey::new(sort_key).expect("nothing fails here"),
             context,
             value,
+            condition: None,
         };
-        self.nodes[at].replicas.write(&self.layout, shard, Arc::new(vec![write])).await
+        self.nodes[at].replicas.write(&self.layout, shard, Arc::new(vec![write])).await.map(drop)
     }
 
     /// Writes at one replica only.
@@ -160,6 +161,7 @@ impl Cluster {
             sort_key: SortKey::new(sort_key).expect("nothing fails here"),
             context,
             value,
+            condition: None,
         };
         node.shards
             .write(shard, Arc::new(vec![write]), WritePlan::sole_replica(node.id))

@@ -87,7 +87,7 @@ fn batch(value: &str) -> Vec<BatchPart> {
         let sort_key = SortKey::new("key").expect("nothing fails here");
         let value = Value::Bytes(value.as_bytes().to_vec().into());
         let shard = partition.shard();
-        let write = ItemWrite { partition, sort_key, context: Context::empty(), value };
+        let write = ItemWrite { partition, sort_key, context: Context::empty(), value, condition: None };
         BatchPart { shard, writes: Arc::new(vec![write]) }
     };
     (0..PARTITIONS).map(part).collect()
@@ -98,8 +98,8 @@ const PARTITIONS: usize = 60;
 async fn write_all(cluster: &Cluster, at: usize, value: &str) {
     let replicas = &cluster.nodes[at].replicas;
     replicas.check_all(&cluster.layout, &batch(value)).await.expect("nothing speaks against it");
-    let outcomes = replicas.write_all(&cluster.layout, batch(value)).await;
-    assert_eq!(outcomes, vec![Ok(()); PARTITIONS], "through {at}");
+    let outcomes = replicas.write_all(&cluster.layout, batch(value), false).await;
+    assert_eq!(outcomes, vec![Ok(vec![]); PARTITIONS], "through {at}");
 }
 
 /// Five nodes: each holds some shards of a batch, and others are written elsewhere.

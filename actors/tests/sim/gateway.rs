@@ -97,6 +97,7 @@ impl World {
             sort_key: tried.item.key().sort_key.clone(),
             context,
             value,
+            condition: None,
         }
     }
 

@@ -31,7 +31,9 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
             replicas.check_all(&layout, &parts).await?;
         }
         grant.check(&control)?;
-        outcome_of_parts(replicas.write_all(&layout, parts).await)?;
+        outcome_of_parts(
+            replicas.write_all(&layout, parts, false).await.into_iter().map(|part| part.map(drop)).collect(),
+        )?;
         Ok(HttpResponse::NoContent().finish())
     })
 }
@@ -83,6 +85,7 @@ pub(super) fn parse_insert_batch(
             context,
             value: value(item.v.as_ref(), value_bytes_max).map_err(in_element)?,
             partition: partition.clone(),
+            condition: None,
         };
         writes.entry(partition.shard()).or_default().push(write);
         last = Some(partition);

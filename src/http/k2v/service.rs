@@ -141,7 +141,7 @@ impl Service {
         };
         let shard = partition.shard();
         let (replicas, layout) = (self.replicas.clone(), request.control.layout.clone());
-        let write = ItemWrite { partition, sort_key, context, value };
+        let write = ItemWrite { partition, sort_key, context, value, condition: None };
         Outcome::later(async move {
             replicas.write(&layout, shard, Arc::new(vec![write])).await?;
             Ok(HttpResponse::NoContent().finish())

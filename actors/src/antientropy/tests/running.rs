@@ -102,6 +102,7 @@ fn write(number: usize) -> ItemWrite {
         sort_key: SortKey::new(&format!("item {number}")).unwrap(),
         context: Context::empty(),
         value: Value::Bytes(b"value".to_vec().into()),
+        condition: None,
     }
 }
 

@@ -1,8 +1,8 @@
 use super::*;
-use crate::causality::{Context, Dot, Item, Value};
+use crate::causality::{Context, Dot, ETag, Item, Value};
 use crate::ids::{Partition, PartitionKey, SortKey};
 use crate::replication::range_read::cursor::Selection;
-use crate::shard::ItemWrite;
+use crate::shard::{Condition, ItemWrite, Receipt};
 use crate::store::counters::PartitionCounters;
 use crate::store::range::KeyRange;
 use proptest::prelude::*;
@@ -13,6 +13,7 @@ fn write(context: Vec<(ActorId, u64)>, value: Value<'static>) -> ItemWrite {
         sort_key: SortKey::new("sk").unwrap(),
         context: Context::from_ascending(context).unwrap(),
         value,
+        condition: None,
     }
 }
 
@@ -28,15 +29,20 @@ fn the_bytes_of_entropy_requests_never_change() {
     let partition = [1; 16];
     let place = "01".repeat(16);
     let one = write(vec![(ActorId(300), 5)], Value::Bytes(b"v"[..].into()));
-    let other = write(vec![], Value::Tombstone);
+    let other = ItemWrite { condition: Some(Condition::Matches(ETag(5))), ..write(vec![], Value::Tombstone) };
+    let matches = "01020500000000000000";
     let bucket = "07".repeat(32);
     check(
-        &Message::Coordinate { version: 3, writes: vec![WireWrite::of(&one), WireWrite::of(&other)] },
-        &format!("000302{bucket}02706b02736b01ac0205010176{bucket}02706b02736b0000"),
+        &Message::Coordinate {
+            version: 3,
+            writes: vec![WireWrite::of(&one), WireWrite::of(&other)],
+            wants_receipts: true,
+        },
+        &format!("000302{bucket}02706b02736b01ac020501017600{bucket}02706b02736b0000{matches}01"),
     );
     check(
         &Message::Check { version: 3, writes: vec![WireWrite::of(&other)] },
-        &format!("010301{bucket}02706b02736b0000"),
+        &format!("010301{bucket}02706b02736b0000{matches}"),
     );
     check(&Message::ItemDigest { partition, sort_key: "sk" }, &format!("02{place}02736b"));
     check(&Message::ItemState { partition, sort_key: "sk", bytes_max: 300 }, &format!("03{place}02736bac02"));
@@ -93,7 +99,9 @@ fn the_bytes_of_answers_never_change() {
     let length = format!("{:02x}", bytes.len() / 2);
     let hash = WireHash(5);
     let growth = crate::store::totals::Growth { items: 1, bytes: -2 };
-    assert_eq!(hex::encode(WriteAnswer(Ok(growth)).encode()), "000203");
+    let receipts = vec![Receipt { context: Context::of(Dot { actor: ActorId(1), time: 2 }), etag: ETag(5) }];
+    let written = WriteAnswer(Ok(Written { growth, receipts }));
+    assert_eq!(hex::encode(written.encode()), "000203010101020500000000000000");
     let refusal = crate::shard::WriteError::TooManyConcurrentValues { max: 9 };
     assert_eq!(hex::encode(WriteAnswer(Err(refusal)).encode()), "010009");
     let digest = DigestAnswer { may_vote: true, hash: Some(hash) };
@@ -135,7 +143,7 @@ fn a_message_beyond_its_bounds_is_refused() {
     assert!(Message::decode(&page(1, 0)).is_ok());
     assert_eq!(Message::decode(&page(0, 0)), Err(MessageError::Bound("items")));
     assert_eq!(Message::decode(&page(1, u32::MAX)), Err(MessageError::Bound("bytes")));
-    let nothing = Message::Coordinate { version: 1, writes: vec![] }.encode();
+    let nothing = Message::Coordinate { version: 1, writes: vec![], wants_receipts: false }.encode();
     assert_eq!(Message::decode(&nothing), Err(MessageError::Bound("writes")));
     assert_eq!(Message::decode(b"\xff"), Err(MessageError::Malformed));
     assert_eq!(Message::decode(&[&page(1, 0)[..], b"x"].concat()), Err(MessageError::Malformed));
@@ -179,7 +187,7 @@ proptest! {
     fn a_write_arrives_as_it_was_sent(actors in proptest::collection::btree_map(any::<u64>(), any::<u64>(), 0..9), value: Option<Vec<u8>>) {
         let context = actors.into_iter().map(|(actor, time)| (ActorId(actor), time)).collect();
         let write = write(context, value.map_or(Value::Tombstone, |bytes| Value::Bytes(bytes.into())));
-        let bytes = Message::Coordinate { version: 1, writes: vec![WireWrite::of(&write)] }.encode();
+        let bytes = Message::Coordinate { version: 1, writes: vec![WireWrite::of(&write)], wants_receipts: false }.encode();
         let Ok(Message::Coordinate { writes, .. }) = Message::decode(&bytes) else { panic!() };
         prop_assert_eq!(WireWrite::open_all(writes), Ok((write.partition.shard(), vec![write])));
     }

@@ -1,15 +1,16 @@
 //! A client's write on its way to the replica that coordinates it.
 //!
 //! ```text
-//! write   bucket[32] ‖ partition key ‖ sort key ‖ context [(actor, time)] ‖ 0 | 1 len bytes
-//! answer  0 ‖ items ‖ bytes | 1 ‖ WriteError
+//! write   bucket[32] ‖ partition key ‖ sort key ‖ context [(actor, time)] ‖ 0 | 1 len bytes ‖ condition
+//! condition  0 | 1 ‖ (0 absent | 1 exists | 2 ‖ etag[8])
+//! answer  0 ‖ items ‖ bytes ‖ receipts [(context, etag[8])] | 1 ‖ WriteError
 //! ```
 
 use super::{MessageError, decode, encode};
 use crate::causality::{Context, Value};
 use crate::ids::{ActorId, BucketId, Partition, PartitionKey, ShardIndex, SortKey};
 use crate::limits::TOKEN_ACTORS_MAX;
-use crate::shard::{ItemWrite, WriteError};
+use crate::shard::{Condition, ItemWrite, Receipt, WriteError};
 use crate::store::totals::Growth;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
@@ -23,6 +24,7 @@ pub struct WireWrite<'a> {
     context: Vec<(ActorId, u64)>,
     #[serde(borrow)]
     value: Value<'a>,
+    condition: Option<Condition>,
 }
 
 impl<'a> WireWrite<'a> {
@@ -34,6 +36,7 @@ impl<'a> WireWrite<'a> {
             sort_key: Cow::Borrowed(write.sort_key.as_str()),
             context: write.context.pairs().to_vec(),
             value: write.value.borrowed(),
+            condition: write.condition,
         }
     }
 
@@ -47,6 +50,7 @@ impl<'a> WireWrite<'a> {
             sort_key: SortKey::new(&self.sort_key).map_err(|_| MessageError::Malformed)?,
             context: Context::from_ascending(self.context).ok_or(MessageError::Malformed)?,
             value: self.value.into_owned(),
+            condition: self.condition,
         })
     }
 
@@ -63,9 +67,18 @@ impl<'a> WireWrite<'a> {
 }
 
 /// The coordinator's answer. Success means that the writes are durable at a write quorum. For a dry run it means that
-/// they would be accepted, and need this much of the bucket's quota.
+/// they would be accepted.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct WriteAnswer(pub Result<Growth, WriteError>);
+pub struct WriteAnswer(pub Result<Written, WriteError>);
+
+/// What a coordinator reports about writes that it has not refused.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Written {
+    /// How much of the bucket's quota they need. Zero unless it was a dry run.
+    pub growth: Growth,
+    /// One for each write, in their order, if they were asked for.
+    pub receipts: Vec<Receipt>,
+}
 
 impl WriteAnswer {
     /// Encodes the answer.

@@ -4,9 +4,9 @@ use super::core::{Coordination, Effect, WriteAttempt, candidates, reaches_write_
 use crate::ids::{NodeId, ShardIndex};
 use crate::layout::Layout;
 use crate::limits::COORDINATE_TIMEOUT_S;
-use crate::replication::message::{Message, WireWrite, WriteAnswer};
+use crate::replication::message::{Message, WireWrite, WriteAnswer, Written};
 use crate::replication::router::Router;
-use crate::shard::{BatchPart, ItemWrite, UnknownCause, WriteError, WritePlan};
+use crate::shard::{BatchPart, ItemWrite, Receipt, UnknownCause, WriteError, WritePlan};
 use crate::store::totals::Growth;
 use crate::transport::{Link, RequestError, Subsystem};
 use bytes::Bytes;
@@ -17,7 +17,9 @@ use std::time::Duration;
 /// What a coordinator does with a write.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum WriteMode {
-    Commit,
+    Commit {
+        wants_receipts: bool,
+    },
     /// Store nothing, and report whether the write would be refused and how much of the quota it needs.
     DryRun,
 }
@@ -41,11 +43,12 @@ impl<'r> Writer<'r> {
         layout: &Layout,
         shard: ShardIndex,
         writes: Arc<Vec<ItemWrite>>,
-    ) -> Result<(), WriteError> {
-        self.coordinate(layout, BatchPart { shard, writes }, WriteMode::Commit, None).await.map(drop)
+    ) -> Result<Vec<Receipt>, WriteError> {
+        let mode = WriteMode::Commit { wants_receipts: true };
+        Ok(self.coordinate(layout, BatchPart { shard, writes }, mode, None).await?.receipts)
     }
 
-    /// Writes each part of one client's batch as [`Writer::write`] does. Returns the outcomes in no particular order.
+    /// Writes each part of one client's batch as [`Writer::write`] does. Returns the outcomes in the same order.
     ///
     /// The parts that this node coordinates go to their shards together and are answered together, which keeps the cost
     /// per part low.
@@ -53,25 +56,33 @@ impl<'r> Writer<'r> {
         &self,
         layout: &Layout,
         parts: Vec<BatchPart>,
-    ) -> Vec<Result<(), WriteError>> {
-        let commit =
-            async |part, refusal| self.coordinate(layout, part, WriteMode::Commit, refusal).await.map(drop);
-        let (here, elsewhere): (Vec<_>, Vec<_>) =
-            parts.into_iter().partition(|part| self.is_first_coordinator(layout, part.shard));
+        wants_receipts: bool,
+    ) -> Vec<Result<Vec<Receipt>, WriteError>> {
+        let commit = async |at: usize, part, refusal| {
+            let written = self.coordinate(layout, part, WriteMode::Commit { wants_receipts }, refusal).await;
+            (at, written.map(|written| written.receipts))
+        };
+        let (here, elsewhere): (Vec<_>, Vec<_>) = parts
+            .into_iter()
+            .enumerate()
+            .partition(|(_, part)| self.is_first_coordinator(layout, part.shard));
+        let (places, here): (Vec<usize>, Vec<BatchPart>) = here.into_iter().unzip();
+        let plan = WritePlan { wants_receipts, ..WritePlan::new(layout.clone()) };
         let (written, mut outcomes) = join(
-            self.router.shards().write_all(&here, WritePlan::new(layout.clone())),
-            join_all(elsewhere.into_iter().map(|part| commit(part, None))),
+            self.router.shards().write_all(&here, plan),
+            join_all(elsewhere.into_iter().map(|(at, part)| commit(at, part, None))),
         )
         .await;
         let mut retries = Vec::new();
-        for (outcome, part) in written.into_iter().zip(here) {
+        for ((outcome, part), at) in written.into_iter().zip(here).zip(places) {
             match outcome {
-                Ok(()) => outcomes.push(Ok(())),
-                Err(error) => retries.push(commit(part, Some(error))),
+                Ok(receipts) => outcomes.push((at, Ok(receipts))),
+                Err(error) => retries.push(commit(at, part, Some(error))),
             }
         }
         outcomes.extend(join_all(retries).await);
-        outcomes
+        outcomes.sort_unstable_by_key(|(at, _)| *at);
+        outcomes.into_iter().map(|(_, outcome)| outcome).collect()
     }
 
     /// A dry run of a batch: fails if any part would be refused, or if all parts together exceed the bucket's quota. A
@@ -91,9 +102,9 @@ impl<'r> Writer<'r> {
         let checks =
             checked.into_iter().map(|part| self.coordinate(layout, part.clone(), WriteMode::DryRun, None));
         let mut total = Growth::default();
-        for growth in join_all(checks).await {
+        for checked in join_all(checks).await {
             // Parts commit in any order, or fail. So a part that shrinks frees no quota for the others.
-            let growth = growth?;
+            let growth = checked?.growth;
             total = total.and(Growth { bytes: growth.bytes.max(0), ..growth });
         }
         match parts.first().and_then(|part| shards.quota_of(&part.writes)) {
@@ -119,7 +130,7 @@ impl<'r> Writer<'r> {
         part: BatchPart,
         mode: WriteMode,
         local_refusal: Option<WriteError>,
-    ) -> Result<Growth, WriteError> {
+    ) -> Result<Written, WriteError> {
         if !layout.is_assigned() {
             return Err(WriteError::NoLayout);
         }
@@ -129,53 +140,57 @@ impl<'r> Writer<'r> {
         if let Some(error) = local_refusal {
             effect = coordination.step(WriteAttempt::Local(Err(error)));
         }
-        let (mut body, mut growth) = (None, Growth::default());
+        let (mut body, mut written) = (None, Written::default());
         loop {
             let attempt = match effect {
                 Effect::Ask(node) if node == self.router.node() => {
                     let outcome = self.write_here(layout, part.clone(), mode).await;
-                    WriteAttempt::Local(outcome.map(|needed| growth = needed))
+                    WriteAttempt::Local(outcome.map(|reported| written = reported))
                 }
                 Effect::Ask(node) => {
                     let body = body.get_or_insert_with(|| encode_request(layout, &part.writes, mode));
                     match self.write_at(node, body.clone()).await {
-                        Ok(outcome) => WriteAttempt::Remote(outcome.map(|needed| growth = needed)),
+                        Ok(outcome) => WriteAttempt::Remote(outcome.map(|reported| written = reported)),
                         Err(error) => WriteAttempt::NoAnswer(error),
                     }
                 }
                 Effect::Answer(outcome) => {
                     self.router.counts().written(&outcome);
-                    return outcome.map(|()| growth);
+                    return outcome.map(|()| written);
                 }
             };
             effect = coordination.step(attempt);
         }
     }
 
-    async fn write_at(&self, node: NodeId, body: Bytes) -> Result<Result<Growth, WriteError>, RequestError> {
+    async fn write_at(&self, node: NodeId, body: Bytes) -> Result<Result<Written, WriteError>, RequestError> {
         let deadline = Duration::from_secs(COORDINATE_TIMEOUT_S);
         let answer = self.router.peers().request(node, Link::Request, Subsystem::Replication, body, deadline);
         let answer = WriteAnswer::decode(&answer.await?);
         Ok(answer.map_or(Err(WriteError::Unknown(UnknownCause::Remote)), |answer| answer.0))
     }
 
-    /// Coordinates a write at this node's replica, for this node's gateway or for another node's. Only a dry run
-    /// returns a growth other than zero.
+    /// Coordinates a write at this node's replica, for this node's gateway or for another node's.
     pub(crate) async fn write_here(
         &self,
         layout: &Layout,
         part: BatchPart,
         mode: WriteMode,
-    ) -> Result<Growth, WriteError> {
+    ) -> Result<Written, WriteError> {
         let BatchPart { shard, writes } = part;
         let plan =
             write_plan(layout, self.router.node(), shard).ok().filter(|_| self.has_quorum(layout, shard));
         let plan = plan.ok_or(WriteError::NoCoordinator)?;
         match mode {
-            WriteMode::Commit => {
-                self.router.shards().write(shard, writes, plan).await.map(|()| Growth::default())
+            WriteMode::Commit { wants_receipts } => {
+                let receipts =
+                    self.router.shards().write(shard, writes, WritePlan { wants_receipts, ..plan });
+                Ok(Written { receipts: receipts.await?, ..Written::default() })
             }
-            WriteMode::DryRun => self.router.shards().check(shard, writes, plan).await,
+            WriteMode::DryRun => {
+                let growth = self.router.shards().check(shard, writes, plan).await?;
+                Ok(Written { growth, ..Written::default() })
+            }
         }
     }
 
@@ -191,7 +206,7 @@ fn encode_request(layout: &Layout, writes: &[ItemWrite], mode: WriteMode) -> Byt
     let version = layout.version().number;
     let writes = writes.iter().map(WireWrite::of).collect();
     let message = match mode {
-        WriteMode::Commit => Message::Coordinate { version, writes },
+        WriteMode::Commit { wants_receipts } => Message::Coordinate { version, writes, wants_receipts },
         WriteMode::DryRun => Message::Check { version, writes },
     };
     message.encode().into()

@@ -60,11 +60,12 @@ fn write_to(partition: &str, key: &str, value: &[u8]) -> ItemWrite {
         sort_key: SortKey::new(key).unwrap(),
         context: Context::empty(),
         value: Value::Bytes(value.to_vec().into()),
+        condition: None,
     }
 }
 
 /// Queues a write at its shard without waiting.
-fn enqueue(shards: &Shards, write: ItemWrite) -> oneshot::Receiver<Result<(), WriteError>> {
+fn enqueue(shards: &Shards, write: ItemWrite) -> oneshot::Receiver<Result<Vec<Receipt>, WriteError>> {
     let (answer, answered) = oneshot::channel();
     let (shard, plan) = (write.partition.shard(), sole_plan());
     let request =
@@ -115,7 +116,7 @@ fn a_write_that_the_disk_never_answers_ends_with_an_unknown_outcome() {
         // When idle, a paused clock jumps to the next timer.
         tokio::time::pause();
         let shard = write.partition.shard();
-        let outcome = shards.write(shard, Arc::new(vec![write]), sole_plan()).await;
+        let outcome = shards.write(shard, Arc::new(vec![write]), sole_plan()).await.map(drop);
         assert!(matches!(&outcome, Err(WriteError::Unknown(UnknownCause::Timeout))), "{outcome:?}");
     });
 }
@@ -160,8 +161,8 @@ fn flood(count: usize, value: &[u8]) -> (usize, usize) {
         while at_other.is_none() || at_first.is_none() {
             tokio::select! {
                 biased;
-                outcome = &mut other, if at_other.is_none() => at_other = Some(outcome.unwrap().map(|()| seen)),
-                outcome = &mut first, if at_first.is_none() => at_first = Some(outcome.unwrap().map(|()| seen)),
+                outcome = &mut other, if at_other.is_none() => at_other = Some(outcome.unwrap().map(|_| seen)),
+                outcome = &mut first, if at_first.is_none() => at_first = Some(outcome.unwrap().map(|_| seen)),
                 Some(Persist { owner, batch, permit, done, .. }) = batches.recv() => {
                     seen += usize::from(owner == crate::store::lane::Owner::Shard(flooded));
                     done.persisted(Persisted { batch, outcome: Ok(()), permit });
@@ -243,7 +244,7 @@ fn a_shard_with_missing_rows_is_used_only_after_the_loss_is_recorded() {
         assert_eq!(shards.view(shard).unwrap().clock, Context::empty(), "nothing is dead by the clock");
         assert!(answered.try_recv().is_err());
         done.persisted(Persisted { batch, outcome: Ok(()), permit });
-        assert_eq!(answered.await, Ok(Ok(())));
+        assert_eq!(answered.await, Ok(Ok(vec![])));
     });
 }
 

@@ -135,7 +135,7 @@ impl Cluster {
         let tried = self.oracle.tried(id);
         let value = tried.value.clone().map_or(Value::Tombstone, |bytes| Value::Bytes(bytes.into()));
         let partition = PARTITIONS[tried.item.partition()].clone();
-        ItemWrite { partition, sort_key: tried.item.key().sort_key.clone(), context, value }
+        ItemWrite { partition, sort_key: tried.item.key().sort_key.clone(), context, value, condition: None }
     }
 
     pub(super) fn shard_persisted(
