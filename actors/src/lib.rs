@@ -13,13 +13,14 @@
 //! membership  which nodes are up
 //! incarnation   detects that this node lost data
 //!   transport   requests between nodes
-//!       ids, limits, clock, mutation, coverage, request_timing, whole_file, blocking
+//!       ids, limits, clock, cluster_time, mutation, coverage, request_timing, whole_file, blocking
 //! ```
 
 pub mod antientropy;
 pub mod blocking;
 pub mod causality;
 pub mod clock;
+pub mod cluster_time;
 pub mod control;
 pub mod coverage;
 pub mod ids;

@@ -614,3 +614,23 @@ pub const PEER_ADDRS_MAX: usize = 8192;
 
 /// Stores that a peer may report: one per lane. A peer that reports more is refused.
 pub const PEER_ENVIRONMENTS_MAX: usize = 1024;
+
+// Expiry.
+
+/// The latest time of expiry, in Unix seconds: the end of the year 9999. A later one gets 400. It is most likely in
+/// milliseconds by mistake.
+pub const EXPIRY_UNIX_S_MAX: u64 = 253_402_300_799;
+
+/// A wall clock that moves by more than this against the monotonic clock has jumped. Time servers correct a running
+/// clock by less.
+pub const CLOCK_JUMP_MS_MIN: u64 = 1000;
+
+/// How long a node distrusts its wall clock after a jump, unless an operator confirms it. Values expire late meanwhile.
+pub const CLOCK_DISTRUST_MS: u64 = 60 * 60 * 1000;
+
+/// A peer's clock that seems to have fallen back by more than this is taken for a delayed message at first.
+pub const PEER_CLOCK_DELAY_MS_MAX: u64 = 100;
+
+/// How long a peer's clock must seem to have fallen back before that is believed. A queue of delayed messages drains
+/// sooner.
+pub const PEER_CLOCK_SETBACK_MS: u64 = 3000;

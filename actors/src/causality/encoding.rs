@@ -3,7 +3,11 @@
 //! ```text
 //! item    = branches varint ‖ branch*
 //! branch  = actor u64 LE ‖ seen varint ‖ siblings varint ‖ sibling*
-//! sibling = time varint ‖ (0 | 1 ‖ length varint ‖ bytes)
+//! sibling = time varint ‖ value
+//! value   = 0                                          a tombstone
+//!         | 1 ‖ length varint ‖ bytes
+//!         | 2 ‖ length varint ‖ bytes ‖ expiry varint   bytes that expire, in Unix seconds
+//!         | 3 ‖ expiry varint                           the tombstone that they become
 //! ```
 //!
 //! `seen` is encoded as 0 if it equals the newest sibling's time, as in nearly every item. Otherwise it is larger than
@@ -72,7 +76,8 @@ impl<'a> Item<'a> {
     /// An upper bound on the encoding of `values` siblings with `bytes` bytes in total, and as many actors as a token
     /// can name.
     pub const fn encoded_bytes_max(values: u64, bytes: u64) -> u64 {
-        // Numbers of 64 bits and lengths take up to 10 bytes each; actors take 8, a value's kind takes 1.
+        // Numbers of 64 bits take up to 10 bytes each, and so do a length and an expiry together. Actors take 8, and a
+        // value's kind takes 1.
         const ACTOR: u64 = 8 + 10 + 10;
         const SIBLING: u64 = 10 + 1 + 10;
         let siblings = values.saturating_mul(SIBLING).saturating_add(bytes);

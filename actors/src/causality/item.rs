@@ -1,23 +1,38 @@
-use super::{Context, Dot};
+use super::{Context, Dot, Expiry};
 use crate::ids::ActorId;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 
-/// The value of one write.
+/// The value of one write. [`Value::bytes`] tells a value from a deletion.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Value<'a> {
     /// The item was deleted.
     Tombstone,
     /// Opaque bytes, perhaps none.
     Bytes(#[serde(borrow, with = "serde_bytes")] Cow<'a, [u8]>),
+    /// Opaque bytes until a time.
+    Expiring(#[serde(borrow, with = "serde_bytes")] Cow<'a, [u8]>, Expiry),
+    /// The tombstone that [`Value::Expiring`] becomes at its time, under the same dot.
+    Expired(Expiry),
 }
 
 impl<'a> Value<'a> {
+    /// Bytes that last until `expiry`, or for ever.
+    pub fn until(bytes: Cow<'a, [u8]>, expiry: Option<Expiry>) -> Value<'a> {
+        match expiry {
+            Some(expiry) => Value::Expiring(bytes, expiry),
+            None => Value::Bytes(bytes),
+        }
+    }
+
     /// A copy that owns its bytes.
     pub fn into_owned(self) -> Value<'static> {
         match self {
             Value::Tombstone => Value::Tombstone,
             Value::Bytes(bytes) => Value::Bytes(Cow::Owned(bytes.into_owned())),
+            Value::Expiring(bytes, expiry) => Value::Expiring(Cow::Owned(bytes.into_owned()), expiry),
+            Value::Expired(expiry) => Value::Expired(expiry),
         }
     }
 
@@ -26,14 +41,32 @@ impl<'a> Value<'a> {
         match self {
             Value::Tombstone => Value::Tombstone,
             Value::Bytes(bytes) => Value::Bytes(Cow::Borrowed(bytes)),
+            Value::Expiring(bytes, expiry) => Value::Expiring(Cow::Borrowed(bytes), *expiry),
+            Value::Expired(expiry) => Value::Expired(*expiry),
         }
     }
 
     /// The bytes; `None` for a tombstone.
     pub fn bytes(&self) -> Option<&[u8]> {
         match self {
-            Value::Tombstone => None,
-            Value::Bytes(bytes) => Some(bytes),
+            Value::Tombstone | Value::Expired(_) => None,
+            Value::Bytes(bytes) | Value::Expiring(bytes, _) => Some(bytes),
+        }
+    }
+
+    /// Like [`Value::bytes`], for replacing them.
+    pub fn bytes_mut(&mut self) -> Option<&mut Cow<'a, [u8]>> {
+        match self {
+            Value::Tombstone | Value::Expired(_) => None,
+            Value::Bytes(bytes) | Value::Expiring(bytes, _) => Some(bytes),
+        }
+    }
+
+    /// When the bytes expire; `None` if they never do, and for a tombstone.
+    pub fn expiry(&self) -> Option<Expiry> {
+        match self {
+            Value::Expiring(_, expiry) => Some(*expiry),
+            Value::Tombstone | Value::Bytes(_) | Value::Expired(_) => None,
         }
     }
 }
@@ -154,15 +187,25 @@ impl<'a> Item<'a> {
         self.siblings().filter(|(dot, _)| !context.covers(*dot))
     }
 
-    /// The live values as a reader sees them, without duplicates.
+    /// The live values as a reader sees them, without duplicates. Of equal values, the one that lasts longest stands for
+    /// all.
     pub fn values(&self) -> Vec<&Value<'a>> {
-        let mut seen = std::collections::BTreeSet::new();
-        self.siblings().map(|(_, value)| value).filter(|value| seen.insert(value.bytes())).collect()
+        let mut values: Vec<&Value<'a>> = Vec::new();
+        let mut places = BTreeMap::new();
+        for (_, value) in self.siblings() {
+            let at = *places.entry(value.bytes()).or_insert(values.len());
+            match values.get_mut(at) {
+                None => values.push(value),
+                Some(equal) if value.outlasts(equal) => *equal = value,
+                Some(_) => {}
+            }
+        }
+        values
     }
 
     /// Whether every live value is a tombstone.
     pub fn is_tombstone(&self) -> bool {
-        self.siblings().all(|(_, value)| *value == Value::Tombstone)
+        self.siblings().all(|(_, value)| value.bytes().is_none())
     }
 
     /// How many values are alive, duplicates included.

@@ -6,7 +6,7 @@
 //! stores", DAIS 2015). An item without a row is the empty item: once filled, it declares every dot up to the clock
 //! dead.
 
-use super::item::{Branch, Item, Sibling};
+use super::item::{Branch, Item, Sibling, Value};
 use super::{Context, Dot};
 use crate::ids::ActorId;
 use std::cmp::Ordering;
@@ -106,8 +106,9 @@ fn join<'a>(ours: Branch<'a>, theirs: &Branch<'a>) -> Branch<'a> {
                 siblings.extend(theirs_left.next().filter(|their| their.time > ours.seen).cloned());
             }
             Ordering::Equal => {
-                siblings.extend(ours_left.next());
-                theirs_left.next();
+                // A dot names one value. The two sides differ only if it has expired on one of them.
+                let expired = theirs_left.next().filter(|their| matches!(their.value, Value::Expired(_)));
+                siblings.extend(ours_left.next().map(|our| expired.cloned().unwrap_or(our)));
             }
         }
     }

@@ -14,6 +14,7 @@
 mod context;
 mod encoding;
 mod etag;
+mod expiry;
 mod item;
 mod join;
 mod marker;
@@ -25,6 +26,7 @@ mod token;
 
 pub use context::{CLOSED, Context};
 pub use etag::{ETag, MalformedETag};
+pub use expiry::Expiry;
 pub use item::{Branch, Item, Sibling, Value};
 pub use marker::{MarkerError, SeenMarker};
 pub use seal::TokenKey;

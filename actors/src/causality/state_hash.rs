@@ -9,7 +9,24 @@ impl Item<'_> {
     /// Contexts are omitted: equal contexts do not imply equal states, and equal states may have different contexts
     /// because clocks differ. Values are omitted because a dot identifies its value. Nodes exchange this hash, so it
     /// must never change. It is unkeyed because clients do not choose dots.
+    ///
+    /// Reads compare this hash. It tells an expired value from one that is still stored, as it tells any deletion from
+    /// the value before it.
     pub fn state_hash(&self) -> u64 {
+        self.hash_with(|value| u64::from(value.bytes().is_none()))
+    }
+
+    /// Like [`Item::state_hash`], but of each value as it was written, with its time of expiry. It does not change when
+    /// a value expires, so anti-entropy finds no difference between replicas that delete it at different moments.
+    pub fn written_hash(&self) -> u64 {
+        self.hash_with(|value| match value {
+            Value::Bytes(_) => 0,
+            Value::Tombstone => 1,
+            Value::Expiring(_, expiry) | Value::Expired(expiry) => 2 + expiry.unix_seconds(),
+        })
+    }
+
+    fn hash_with(&self, kind: impl Fn(&Value<'_>) -> u64) -> u64 {
         let mut hash = 0;
         if is_on(Mutation::ContextTakenForState) {
             return self
@@ -20,7 +37,7 @@ impl Item<'_> {
         for (dot, value) in self.siblings() {
             hash = mixed(hash, dot.actor.0);
             hash = mixed(hash, dot.time);
-            hash = mixed(hash, u64::from(*value == Value::Tombstone));
+            hash = mixed(hash, kind(value));
         }
         hash
     }

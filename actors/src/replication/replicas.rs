@@ -13,6 +13,7 @@ use super::stats::ReplicaCounts;
 use super::write::shell::Writer;
 use super::{item_read, range_read};
 use crate::causality::{Item, SeenMarker};
+use crate::cluster_time::ClusterClock;
 use crate::ids::{BucketId, ItemKey, NodeId, Partition, ShardIndex, SortKey};
 use crate::layout::Layout;
 use crate::shard::{BatchPart, ItemWrite, Receipt, Shards, Watched, WriteError};
@@ -41,6 +42,11 @@ impl Replicas {
     /// response.
     pub fn layout(&self) -> Layout {
         self.router.layout()
+    }
+
+    /// The cluster's time, by which values expire.
+    pub fn time(&self) -> &ClusterClock {
+        self.router.shards().time()
     }
 
     /// Writes items of one shard in one transaction, at the nearest replica that can coordinate them. Returns a

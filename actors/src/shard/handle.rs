@@ -13,6 +13,7 @@ use super::{
 };
 use crate::causality::{Context, SeenMarker};
 use crate::clock::wall_now;
+use crate::cluster_time::ClusterClock;
 use crate::ids::{ActorId, NodeId, Partition, PartitionHash, ShardIndex, SortKey};
 use crate::limits::{ROW_CHECK_WAIT_MS, SHARD_REQUESTS_MAX, WATERMARK_STEP_MS, WRITE_TIMEOUT_S};
 use crate::request_timing::TimedWrite;
@@ -51,6 +52,7 @@ struct ShardsInner {
     votes: OnceLock<Votes>,
     quotas: OnceLock<QuotaLookup>,
     row_checker: Arc<RowChecker>,
+    time: ClusterClock,
 }
 
 /// Whether the node allows its replica of a shard to count towards read quorums.
@@ -81,6 +83,7 @@ impl Shards {
             votes: OnceLock::new(),
             quotas: OnceLock::new(),
             row_checker: Arc::default(),
+            time: ClusterClock::start(),
         };
         let mut by_arbiter: Vec<Vec<_>> = arbiters.iter().map(|_| Vec::new()).collect();
         for shard in ShardIndex::all() {
@@ -325,6 +328,11 @@ impl Shards {
     /// The store that holds a shard.
     pub fn store(&self, shard: ShardIndex) -> &Arc<dyn Store> {
         &self.inner.stores[lane_of(shard, self.inner.stores.len())]
+    }
+
+    /// The cluster's time, by which values expire.
+    pub fn time(&self) -> &ClusterClock {
+        &self.inner.time
     }
 
     /// Every store of the node.

@@ -20,7 +20,7 @@ const DOMAIN: &[u8] = b"troupe item/1";
 
 /// An item's contribution to its partition's digest. It is 0 without live dots, as for an item without a row.
 pub fn item_digest(partition: PartitionHash, sort_key: &str, item: &Item<'_>) -> u64 {
-    let state_hash = item.state_hash();
+    let state_hash = item.written_hash();
     if state_hash == 0 {
         return 0;
     }

@@ -48,10 +48,11 @@ pub(crate) fn split<'w>(
     if let Some((changed, mut item)) = long.and_then(items::decode_inline) {
         let mut references = Vec::new();
         for (sibling, (dot, value)) in (0..).zip(item.siblings_mut()) {
-            let Value::Bytes(Cow::Borrowed(bytes)) = *value else { continue };
             if !is_out_of_line(value) {
                 continue;
             }
+            let Some(Cow::Borrowed(inline)) = value.bytes_mut() else { continue };
+            let bytes = std::mem::take(inline);
             let checksum = match stored.iter().find(|(other, _)| *other == dot) {
                 Some((_, checksum)) => *checksum,
                 None => {
@@ -61,7 +62,6 @@ pub(crate) fn split<'w>(
             };
             kept.push(dot);
             references.push(OutOfLineValue { sibling, checksum });
-            *value = Value::Bytes(Cow::Borrowed(&[]));
         }
         if !references.is_empty() {
             split.row = Some(items::encode_out_of_line(key, changed, &references, &item));
@@ -101,7 +101,8 @@ pub(crate) fn load_values<'v>(
         };
         let row = view.row(Keyspace::Values, &values::key(key, dot))?;
         let intact = row.filter(|bytes| crc32c::crc32c(bytes) == *checksum);
-        *value = Value::Bytes(Cow::Borrowed(intact.ok_or_else(|| items::corrupt(key))?));
+        let (place, bytes) = value.bytes_mut().zip(intact).ok_or_else(|| items::corrupt(key))?;
+        *place = Cow::Borrowed(bytes);
     }
     if references.next().is_some() { Err(items::corrupt(key)) } else { Ok(()) }
 }

@@ -39,9 +39,9 @@ pub(crate) fn push_item(
 }
 
 fn push_value(out: &mut Vec<u8>, value: &Value<'_>) {
-    match value {
-        Value::Tombstone => out.extend_from_slice(b"null"),
-        Value::Bytes(bytes) => push_base64(out, bytes),
+    match value.bytes() {
+        None => out.extend_from_slice(b"null"),
+        Some(bytes) => push_base64(out, bytes),
     }
 }
 

@@ -83,12 +83,12 @@ fn answer(key: &ItemKey, item: &Item<'_>, accept: Accept, tokens: &TokenKey) -> 
         response.insert_header((TOKEN_HEADER, token));
         response
     };
-    match (accept, is_single, first) {
-        (Accept::Octets | Accept::Either, true, Some(Value::Bytes(bytes))) => {
+    match (accept, is_single, first.and_then(Value::bytes)) {
+        (Accept::Octets | Accept::Either, true, Some(bytes)) => {
             with_token(StatusCode::OK).insert_header((CONTENT_TYPE, OCTETS)).body(bytes.to_vec())
         }
         // Garage's clients look at the type before they look at the status.
-        (Accept::Octets | Accept::Either, true, Some(Value::Tombstone) | None) => {
+        (Accept::Octets | Accept::Either, true, None) => {
             with_token(StatusCode::NO_CONTENT).insert_header((CONTENT_TYPE, OCTETS)).finish()
         }
         (Accept::Octets, false, _) => with_token(StatusCode::CONFLICT).finish(),

@@ -6,7 +6,7 @@
 //! outline   length u64 LE ‖ first 16 bytes of SHA-256 of the value
 //! ```
 
-use crate::causality::{Item, Value};
+use crate::causality::Item;
 use crate::store::counters::PartitionCounters;
 use sha2::{Digest, Sha256};
 use std::borrow::Cow;
@@ -16,14 +16,14 @@ const HASH_BYTES: usize = 16;
 
 /// The item with the outline of each value in its place.
 pub fn outline(item: &Item<'_>) -> Item<'static> {
-    item.borrowed().map_values(|value| match value {
-        Value::Tombstone => Value::Tombstone,
-        Value::Bytes(bytes) => {
+    item.borrowed().map_values(|mut value| {
+        if let Some(bytes) = value.bytes_mut() {
             let mut outline = Vec::with_capacity(LENGTH_BYTES + HASH_BYTES);
             outline.extend_from_slice(&(bytes.len() as u64).to_le_bytes());
-            outline.extend_from_slice(&Sha256::digest(&bytes)[..HASH_BYTES]);
-            Value::Bytes(Cow::Owned(outline))
+            outline.extend_from_slice(&Sha256::digest(&**bytes)[..HASH_BYTES]);
+            *bytes = Cow::Owned(outline);
         }
+        value.into_owned()
     })
 }
 

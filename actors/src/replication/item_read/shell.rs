@@ -27,12 +27,21 @@ pub(crate) async fn read<T>(
     let (layout, shard) = (router.layout(), partition.shard());
     if router.is_sole(&layout, shard) {
         let snapshot = router.shards().store(shard).snapshot()?;
-        let item = local_replica::item_within(&snapshot, key, bytes_max)?.map_err(ReadError::TooLarge)?;
+        let mut item = local_replica::item_within(&snapshot, key, bytes_max)?.map_err(ReadError::TooLarge)?;
+        hide_expired(router, &mut item);
         return Ok(render(&item));
     }
     // Boxed, so that a waiting poll does not carry the memory for it.
-    let item = Box::pin(read_quorum(router, &layout, partition, key, bytes_max)).await?;
+    let mut item = Box::pin(read_quorum(router, &layout, partition, key, bytes_max)).await?;
+    hide_expired(router, &mut item);
     Ok(render(&item))
+}
+
+/// Reads no clock for an item without an expiring value.
+fn hide_expired(router: &Router, item: &mut Item<'_>) {
+    if item.next_expiry().is_some() {
+        item.expire(router.shards().time().now());
+    }
 }
 
 async fn read_quorum(

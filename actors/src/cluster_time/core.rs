@@ -1,0 +1,151 @@
+//! Estimates the cluster's time from this node's clocks and the wall clocks that its peers report.
+//!
+//! Every wall clock is kept as its *offset* from this node's monotonic clock. So what is known of a peer stays true when
+//! this node's wall clock jumps, and when the peer falls silent.
+
+use crate::clock::WallMs;
+use crate::ids::NodeId;
+use crate::limits::{
+    CLOCK_DISTRUST_MS, CLOCK_JUMP_MS_MIN, PEER_CLOCK_DELAY_MS_MAX, PEER_CLOCK_SETBACK_MS, WALL_MS_MAX,
+};
+use std::collections::BTreeMap;
+
+/// Both clocks of this node at one moment.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ClockReading {
+    /// The wall clock.
+    pub wall: WallMs,
+    /// The monotonic clock, in milliseconds since any fixed moment.
+    pub monotonic_ms: u64,
+}
+
+/// The cluster's time. Where clocks disagree, each field errs to the side on which a value lasts longer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ClusterTime {
+    /// Values are hidden by this time: the median of the known clocks, or the earlier of the two in the middle.
+    pub now: WallMs,
+    /// A time to live counts from this time: the median, or the later of the two in the middle.
+    pub ttl_start: WallMs,
+    /// Values are deleted by this time, which this node's clock and those of a majority of all nodes have reached. It
+    /// is zero while no majority is known, and never later than `now`.
+    pub deletes_upto: WallMs,
+    /// How far this node's wall clock has jumped ahead (or back, if negative), as long as the jump is distrusted.
+    pub jump_ms: Option<i64>,
+}
+
+/// What a node knows of the clocks of its cluster.
+#[derive(Clone, Debug)]
+pub struct ClockCore {
+    /// The offset of this node's wall clock when it was last trusted.
+    trusted: i64,
+    /// The offset that it has jumped to, and the monotonic time since which it has been there.
+    jump: Option<(i64, u64)>,
+    /// The other nodes whose clocks count; `None` until one has reported its clock.
+    peers: BTreeMap<NodeId, Option<PeerClock>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct PeerClock {
+    offset: i64,
+    /// The monotonic time since which all reports have been too early.
+    behind_since_ms: Option<u64>,
+}
+
+/// The state of a [`ClockCore`] in the form that tells the time in a few steps.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ClockEstimate {
+    trusted: i64,
+    /// The offsets of the peers that have reported, ascending.
+    peers: Vec<i64>,
+    /// How many clocks are a majority of all nodes, this one included.
+    majority: usize,
+}
+
+impl ClockCore {
+    /// A node by itself. It has nothing to compare its wall clock with, and so trusts it.
+    pub fn new(now: ClockReading) -> ClockCore {
+        ClockCore { trusted: offset(now.wall, now), jump: None, peers: BTreeMap::new() }
+    }
+
+    /// Names the other nodes whose clocks count.
+    pub fn set_peers(&mut self, peers: impl IntoIterator<Item = NodeId>) {
+        self.peers = peers.into_iter().map(|peer| (peer, self.peers.get(&peer).copied().flatten())).collect();
+    }
+
+    /// Follows this node's wall clock, unless it has jumped. A jump is trusted once it has lasted for
+    /// [`CLOCK_DISTRUST_MS`].
+    pub fn tick(&mut self, now: ClockReading) {
+        let own = offset(now.wall, now);
+        let since_ms = self.jump.filter(|(to, _)| !is_jump(*to, own)).map_or(now.monotonic_ms, |jump| jump.1);
+        if is_jump(self.trusted, own) && now.monotonic_ms.saturating_sub(since_ms) < CLOCK_DISTRUST_MS {
+            self.jump = Some((own, since_ms));
+        } else {
+            self.trust(now);
+        }
+    }
+
+    /// Takes this node's wall clock as right, whether or not it has jumped.
+    pub fn trust(&mut self, now: ClockReading) {
+        (self.trusted, self.jump) = (offset(now.wall, now), None);
+    }
+
+    /// A peer's message, sent at `wall` by the peer's clock, has arrived.
+    ///
+    /// A delay on the way or a pause of this node makes that clock seem behind. So a report that is earlier than expected
+    /// counts only if the following ones are too.
+    pub fn report(&mut self, now: ClockReading, peer: NodeId, wall: WallMs) {
+        let Some(known) = self.peers.get_mut(&peer) else { return };
+        let reported = offset(wall, now);
+        if let Some(known) = known
+            && reported.saturating_add_unsigned(PEER_CLOCK_DELAY_MS_MAX) < known.offset
+        {
+            let since_ms = *known.behind_since_ms.get_or_insert(now.monotonic_ms);
+            if now.monotonic_ms.saturating_sub(since_ms) < PEER_CLOCK_SETBACK_MS {
+                return;
+            }
+        }
+        *known = Some(PeerClock { offset: reported, behind_since_ms: None });
+    }
+
+    /// The estimate that holds until the next change.
+    pub fn estimate(&self) -> ClockEstimate {
+        let mut peers: Vec<i64> = self.peers.values().flatten().map(|peer| peer.offset).collect();
+        peers.sort_unstable();
+        let nodes = self.peers.len() + 1;
+        ClockEstimate { trusted: self.trusted, peers, majority: nodes / 2 + 1 }
+    }
+}
+
+impl ClockEstimate {
+    /// The cluster's time at `now`.
+    pub fn at(&self, now: ClockReading) -> ClusterTime {
+        let own = offset(now.wall, now);
+        let jump_ms = is_jump(self.trusted, own).then(|| own - self.trusted);
+        // After a jump, this node's time may be either of the two.
+        let other = if jump_ms.is_some() { self.trusted } else { own };
+        let (early, late) = (own.min(other), own.max(other));
+        let time = |offset: i64| WallMs(now.monotonic_ms.saturating_add_signed(offset));
+        let known = self.peers.len() + 1;
+        let agreed = known.checked_sub(self.majority).map(|rank| self.ranked(rank, early).min(early));
+        ClusterTime {
+            now: time(self.ranked((known - 1) / 2, early)),
+            ttl_start: time(self.ranked(known / 2, late)),
+            deletes_upto: agreed.map_or(WallMs(0), time),
+            jump_ms,
+        }
+    }
+
+    /// The offset at `rank`, counted from the earliest, among those of the peers and `own`.
+    fn ranked(&self, rank: usize, own: i64) -> i64 {
+        let below = rank.checked_sub(1).map_or(i64::MIN, |below| self.peers[below]);
+        own.clamp(below, self.peers.get(rank).copied().unwrap_or(i64::MAX))
+    }
+}
+
+fn offset(wall: WallMs, now: ClockReading) -> i64 {
+    wall.0.min(WALL_MS_MAX).cast_signed().saturating_sub_unsigned(now.monotonic_ms)
+}
+
+fn is_jump(from: i64, to: i64) -> bool {
+    from.abs_diff(to) > CLOCK_JUMP_MS_MIN
+}

@@ -1,0 +1,72 @@
+//! The shell of a [`ClockCore`]: it reads this machine's clocks, and publishes the estimate to all threads.
+
+use super::core::{ClockCore, ClockEstimate, ClockReading, ClusterTime};
+use crate::clock::{WallMs, monotonic_now, wall_now};
+use crate::ids::NodeId;
+use arc_swap::ArcSwap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Instant;
+
+/// Tells the cluster's time without a lock. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct ClusterClock {
+    shared: Arc<Shared>,
+}
+
+#[derive(Debug)]
+struct Shared {
+    started: Instant,
+    core: Mutex<ClockCore>,
+    estimate: ArcSwap<ClockEstimate>,
+}
+
+impl ClusterClock {
+    /// The clock of a node that has no peers yet.
+    pub fn start() -> ClusterClock {
+        let started = monotonic_now();
+        let core = ClockCore::new(read(started));
+        let estimate = ArcSwap::from_pointee(core.estimate());
+        ClusterClock { shared: Arc::new(Shared { started, core: Mutex::new(core), estimate }) }
+    }
+
+    /// The time by which values are hidden: [`ClusterTime::now`].
+    pub fn now(&self) -> WallMs {
+        self.read().now
+    }
+
+    /// The cluster's time for each purpose.
+    pub fn read(&self) -> ClusterTime {
+        self.shared.estimate.load().at(read(self.shared.started))
+    }
+
+    /// See [`ClockCore::set_peers`].
+    pub fn set_peers(&self, peers: impl IntoIterator<Item = NodeId>) {
+        self.change(|core, _| core.set_peers(peers));
+    }
+
+    /// See [`ClockCore::tick`]. The hour after a jump begins with the first call after it.
+    pub fn tick(&self) {
+        self.change(ClockCore::tick);
+    }
+
+    /// See [`ClockCore::trust`].
+    pub fn trust(&self) {
+        self.change(ClockCore::trust);
+    }
+
+    /// See [`ClockCore::report`].
+    pub fn report(&self, peer: NodeId, wall: WallMs) {
+        self.change(|core, now| core.report(now, peer, wall));
+    }
+
+    fn change(&self, change: impl FnOnce(&mut ClockCore, ClockReading)) {
+        let mut core = self.shared.core.lock().unwrap_or_else(PoisonError::into_inner);
+        change(&mut core, read(self.shared.started));
+        self.shared.estimate.store(Arc::new(core.estimate()));
+    }
+}
+
+fn read(started: Instant) -> ClockReading {
+    let elapsed = monotonic_now().saturating_duration_since(started);
+    ClockReading { wall: wall_now(), monotonic_ms: u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX) }
+}

@@ -1,0 +1,132 @@
+use super::*;
+use crate::clock::WallMs;
+use crate::ids::NodeId;
+use crate::limits::{CLOCK_DISTRUST_MS, PEER_CLOCK_SETBACK_MS};
+use proptest::prelude::*;
+
+/// The true time when the monotonic clock shows zero.
+const START: u64 = 1_800_000_000_000;
+const DAY: i64 = 24 * 60 * 60 * 1000;
+
+/// The reading of a node whose wall clock is `wrong_ms` ahead of the true time.
+fn reading(monotonic_ms: u64, wrong_ms: i64) -> ClockReading {
+    ClockReading { wall: WallMs((START + monotonic_ms).saturating_add_signed(wrong_ms)), monotonic_ms }
+}
+
+fn peer(number: u8) -> NodeId {
+    NodeId([number; 32])
+}
+
+/// A node whose clock is wrong by `own`, with peers whose clocks are wrong by so much, or unknown.
+fn node(own: i64, peers: &[Option<i64>]) -> ClockCore {
+    let mut core = ClockCore::new(reading(0, own));
+    core.set_peers((0..).zip(peers).map(|(number, _)| peer(number)));
+    for (number, wrong) in (0..).zip(peers) {
+        wrong.inspect(|wrong| core.report(reading(0, own), peer(number), reading(0, *wrong).wall));
+    }
+    core
+}
+
+/// How wrong the times are by which values are hidden, times to live begin, and values are deleted.
+fn errors(core: &ClockCore, now: ClockReading) -> [i64; 3] {
+    let time = core.estimate().at(now);
+    [time.now, time.ttl_start, time.deletes_upto]
+        .map(|time| time.0.cast_signed() - (START + now.monotonic_ms).cast_signed())
+}
+
+#[test]
+fn two_right_clocks_outvote_a_wrong_one() {
+    let check = |own, peers: [i64; 2]| errors(&node(own, &peers.map(Some)), reading(500, own));
+    assert_eq!(check(DAY, [0, 0]), [0, 0, 0]);
+    assert_eq!(check(-DAY, [0, 0]), [0, 0, -DAY], "a node does not delete before its own clock agrees");
+    assert_eq!(check(0, [DAY, 0]), [0, 0, 0]);
+    assert_eq!(check(0, [0, -DAY]), [0, 0, 0]);
+}
+
+#[test]
+fn where_two_clocks_disagree_values_last_longer() {
+    assert_eq!(errors(&node(0, &[Some(DAY), None]), reading(0, 0)), [0, DAY, 0]);
+    assert_eq!(errors(&node(-DAY, &[Some(0)]), reading(0, -DAY)), [-DAY, 0, -DAY]);
+}
+
+#[test]
+fn a_node_that_has_heard_no_majority_deletes_nothing() {
+    let mut core = node(DAY, &[None, None]);
+    core.report(reading(0, DAY), peer(9), reading(0, DAY).wall);
+    assert_eq!(core.estimate().at(reading(0, DAY)).deletes_upto, WallMs(0));
+}
+
+#[test]
+fn a_node_that_is_cut_off_keeps_the_time_of_its_peers_however_its_clock_jumps() {
+    let mut core = node(0, &[Some(0), Some(0)]);
+    core.tick(reading(1, DAY));
+    core.tick(reading(2 * CLOCK_DISTRUST_MS, DAY));
+    assert_eq!(errors(&core, reading(2 * CLOCK_DISTRUST_MS, DAY)), [0, 0, 0]);
+}
+
+#[test]
+fn a_single_node_distrusts_a_jump_for_an_hour() {
+    let mut core = node(0, &[]);
+    assert_eq!(errors(&core, reading(5, DAY)), [0, DAY, 0], "also before it has ticked");
+    core.tick(reading(10, DAY));
+    core.tick(reading(9 + CLOCK_DISTRUST_MS, DAY));
+    assert_eq!(core.estimate().at(reading(9 + CLOCK_DISTRUST_MS, DAY)).jump_ms, Some(DAY));
+    core.tick(reading(10 + CLOCK_DISTRUST_MS, DAY));
+    assert_eq!(errors(&core, reading(10 + CLOCK_DISTRUST_MS, DAY)), [DAY; 3]);
+}
+
+#[test]
+fn another_jump_starts_the_hour_again_and_a_jump_back_ends_it() {
+    let mut core = node(0, &[]);
+    core.tick(reading(0, DAY));
+    core.tick(reading(CLOCK_DISTRUST_MS, 2 * DAY));
+    assert_eq!(errors(&core, reading(CLOCK_DISTRUST_MS, 2 * DAY)), [0, 2 * DAY, 0]);
+    assert_eq!(core.estimate().at(reading(CLOCK_DISTRUST_MS, 0)).jump_ms, None);
+}
+
+#[test]
+fn a_clock_that_is_set_back_shortens_no_time_to_live() {
+    assert_eq!(errors(&node(0, &[]), reading(5, -DAY)), [-DAY, 0, -DAY]);
+}
+
+#[test]
+fn an_operator_ends_the_distrust() {
+    let mut core = node(0, &[]);
+    core.trust(reading(5, DAY));
+    assert_eq!(errors(&core, reading(6, DAY)), [DAY; 3]);
+}
+
+#[test]
+fn clocks_that_all_jump_together_hide_values_but_delete_none() {
+    let mut core = node(0, &[Some(0), Some(0)]);
+    for number in 0..2 {
+        core.report(reading(5, DAY), peer(number), reading(5, DAY).wall);
+    }
+    assert_eq!(errors(&core, reading(5, DAY)), [DAY, DAY, 0]);
+}
+
+#[test]
+fn messages_that_waited_during_a_pause_do_not_set_the_time_back() {
+    let mut core = node(0, &[Some(0)]);
+    for sent_ms in [1000, 30_000, 59_000] {
+        core.report(reading(60_000, 0), peer(0), reading(sent_ms, 0).wall);
+        assert_eq!(errors(&core, reading(60_000, 0)), [0, 0, 0]);
+    }
+    let later_ms = 60_000 + PEER_CLOCK_SETBACK_MS;
+    core.report(reading(later_ms, 0), peer(0), reading(later_ms, -DAY).wall);
+    assert_eq!(errors(&core, reading(later_ms, 0)), [-DAY, 0, -DAY], "a lasting setback is believed");
+}
+
+proptest! {
+    #[test]
+    fn one_wrong_clock_makes_nothing_early(
+        (peers, wrong_at) in (1..7_usize).prop_flat_map(|peers| (Just(peers), 0..=peers)),
+        wrong in -DAY..DAY,
+    ) {
+        let error = |at| if at == wrong_at { wrong } else { 0 };
+        let others: Vec<_> = (1..=peers).map(|at| Some(error(at))).collect();
+        let [now, ttl_start, deletes_upto] = errors(&node(error(0), &others), reading(9, error(0)));
+        prop_assert!(deletes_upto <= now && now <= 0 && ttl_start >= 0);
+        prop_assert!(peers == 1 || (now, ttl_start) == (0, 0));
+    }
+}
