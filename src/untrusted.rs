@@ -4,11 +4,14 @@
 //! If a parser takes several parts, each line of the input is one part.
 
 use crate::config::Config;
+use crate::http::delegation::Policy;
 use crate::http::k2v::fuzz as k2v;
 use crate::http::sigv4::{
-    Authentication, HeaderSource, RequestHead, SignerKey, VerifierConfig, authenticate, claimed_key_id,
-    diagnose,
+    Authentication, HeaderSource, RequestHead, SESSION_TOKEN_BYTES_MAX, SignerKey, VerifierConfig,
+    authenticate, claimed_key_id, diagnose,
 };
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use std::collections::BTreeMap;
 use std::path::Path;
 use troupe_actors::causality::{Item, TokenKey};
@@ -101,6 +104,21 @@ pub fn sealed(input: &[u8]) {
     let text = String::from_utf8_lossy(input);
     assert!(token_key().open_token(PARTITION, "sk", &text).is_err(), "a forged token was opened");
     assert!(token_key().open_marker(PARTITION, &text).is_err(), "a forged marker was opened");
+}
+
+/// The session token of temporary credentials: as it is, and as the JSON within a token.
+///
+/// # Panics
+/// If a policy does not survive a round trip.
+pub fn session_token(input: &[u8]) {
+    for token in [String::from_utf8_lossy(input).into_owned(), URL_SAFE_NO_PAD.encode(input)] {
+        let Ok(policy) = Policy::parse(&token).map_err(|error| error.to_string()) else { continue };
+        // Written in full, a policy may outgrow the limit that its shortest form kept.
+        let again = policy.session_token();
+        let is_kept =
+            again.len() > SESSION_TOKEN_BYTES_MAX || Policy::parse(&again).is_ok_and(|again| again == policy);
+        assert!(is_kept, "the value survives a round trip");
+    }
 }
 
 /// The bodies of the batch calls and of PollRange.

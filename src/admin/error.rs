@@ -159,6 +159,7 @@ fn control_kind(error: &ControlError) -> (StatusCode, &'static str) {
         ControlError::NoSuchAlias(_)
         | ControlError::LastAlias(_)
         | ControlError::Cors(_)
+        | ControlError::OwnerWithPrefix
         | ControlError::Scope
         | ControlError::Role { .. }
         | ControlError::ReplicationFactor

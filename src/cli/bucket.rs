@@ -2,7 +2,7 @@ use super::client::Client;
 use super::confirm::confirm;
 use super::error::CliError;
 use super::key::find as find_key;
-use super::permission::permission_letters;
+use super::permission::permission_text;
 use super::report::Report;
 use super::table::{fields, table};
 use crate::admin::model::{
@@ -11,6 +11,7 @@ use crate::admin::model::{
     ListBucketsResponseItem, SetBucketCorsRequest, UpdateBucketRequestBody,
 };
 use crate::config::Bytes;
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use serde_json::json;
 use std::path::{Path, PathBuf};
@@ -43,7 +44,7 @@ pub(super) enum BucketCommand {
     /// Remove an alias from a bucket
     Unalias(UnaliasArgs),
     /// Allow a key to use a bucket
-    Allow(PermissionArgs),
+    Allow(AllowArgs),
     /// Revoke permissions of a key on a bucket
     Deny(PermissionArgs),
     /// Show or change the CORS rules of a bucket
@@ -111,6 +112,24 @@ pub(super) struct PermissionArgs {
 }
 
 #[derive(Debug, Args)]
+pub(super) struct AllowArgs {
+    #[command(flatten)]
+    permissions: PermissionArgs,
+    #[command(flatten)]
+    extent: Extent,
+}
+
+#[derive(Debug, Default, Args)]
+struct Extent {
+    /// Restrict the named permissions to partition keys with this prefix, which replaces their former one
+    #[arg(long, conflicts_with_all = ["owner", "whole_bucket"], value_parser = NonEmptyStringValueParser::new())]
+    prefix: Option<String>,
+    /// Lift the restriction of the named permissions. Without this option, a restricted key stays restricted
+    #[arg(long)]
+    whole_bucket: bool,
+}
+
+#[derive(Debug, Args)]
 pub(super) struct CorsArgs {
     /// The bucket: a name, an id, or the beginning of an id
     bucket: String,
@@ -150,15 +169,19 @@ pub(super) async fn run(client: &Client, command: BucketCommand) -> Result<Repor
         }
         BucketCommand::Alias(args) => alias(client, args).await,
         BucketCommand::Unalias(args) => unalias(client, args).await,
-        BucketCommand::Allow(args) => change_permissions(client, args, "AllowBucketKey", "allow").await,
+        BucketCommand::Allow(args) => {
+            change_permissions(client, args.permissions, args.extent, "AllowBucketKey", "allow").await
+        }
         BucketCommand::SetQuotas(args) => set_quotas(client, args).await,
-        BucketCommand::Deny(args) => change_permissions(client, args, "DenyBucketKey", "deny").await,
+        BucketCommand::Deny(args) => {
+            change_permissions(client, args, Extent::default(), "DenyBucketKey", "deny").await
+        }
         BucketCommand::Cors(args) => cors(client, args).await,
     }
 }
 
 /// Finds a bucket by name, id or id prefix.
-async fn find(client: &Client, search: &str) -> Result<GetBucketInfoResponse, CliError> {
+pub(super) async fn find(client: &Client, search: &str) -> Result<GetBucketInfoResponse, CliError> {
     Ok(client.get("GetBucketInfo", &[("search", search)]).await?)
 }
 
@@ -192,13 +215,17 @@ fn show(bucket: &GetBucketInfoResponse) -> Report {
     let mut text = format!("==== BUCKET INFORMATION ====\n{head}\n\n==== KEYS FOR THIS BUCKET ====\n");
     let rows = bucket.keys.iter().map(|key| {
         let local = key.bucket_local_aliases.join(",");
-        vec![permission_letters(key.permissions), key.access_key_id.clone(), key.name.clone(), local]
+        vec![permissions_of(key), key.access_key_id.clone(), key.name.clone(), local]
     });
     text += &match bucket.keys.is_empty() {
         true => "No key may use it.".to_owned(),
         false => table(&["Permissions", "Access key", "Name", "Local aliases"], rows),
     };
     Report::new(bucket, text).short(&bucket.id)
+}
+
+fn permissions_of(key: &GetBucketInfoKey) -> String {
+    permission_text(key.permissions, key.read_prefix.as_deref(), key.write_prefix.as_deref())
 }
 
 async fn alias(client: &Client, args: AliasArgs) -> Result<Report, CliError> {
@@ -250,6 +277,7 @@ fn local_alias(bucket_id: String, key: GetKeyInfoResponse, alias: String) -> Buc
 async fn change_permissions(
     client: &Client,
     args: PermissionArgs,
+    extent: Extent,
     call: &str,
     verb: &'static str,
 ) -> Result<Report, CliError> {
@@ -264,12 +292,13 @@ async fn change_permissions(
         bucket_id: bucket.id,
         access_key_id: access_key_id.clone(),
         permissions,
+        prefix: extent.prefix,
+        whole_bucket: extent.whole_bucket,
     };
     let bucket: GetBucketInfoResponse = client.post(call, &[], &request).await?;
     let is_key = |key: &&GetBucketInfoKey| key.access_key_id == access_key_id;
-    let now = bucket.keys.iter().find(is_key).map(|key| key.permissions).unwrap_or_default();
-    let letters = permission_letters(now);
-    Ok(Report::new(&bucket, format!("Key {access_key_id} now has {letters} on bucket {}.", args.bucket)))
+    let now = bucket.keys.iter().find(is_key).map_or_else(|| "---".to_owned(), permissions_of);
+    Ok(Report::new(&bucket, format!("Key {access_key_id} now has {now} on bucket {}.", args.bucket)))
 }
 
 fn or_none(quota: Option<String>) -> String {

@@ -60,6 +60,10 @@ pub(super) enum CliError {
     NodeRefused { node: String, reason: String },
     #[error("say what to {0}: --read, --write or --owner")]
     NoPermission(&'static str),
+    #[error("key {key} has permissions on {count} buckets: name one with --bucket")]
+    WhichBucket { key: String, count: usize },
+    #[error("key {key} cannot delegate this: {reason}. See `troupe key info {key}`")]
+    CannotDelegate { key: String, reason: &'static str },
     #[error("no node's id begins with `{0}`; `troupe status` lists them")]
     NoSuchNode(String),
     #[error("{count} nodes' ids begin with `{prefix}`: give more digits")]
@@ -110,6 +114,8 @@ impl CliError {
             | CliError::KeyPair
             | CliError::KeyFile { .. }
             | CliError::NoPermission(_)
+            | CliError::WhichBucket { .. }
+            | CliError::CannotDelegate { .. }
             | CliError::NoRoleYet(_)
             | CliError::Redundancy(_)
             | CliError::ReadFile { .. }

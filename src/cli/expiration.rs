@@ -56,6 +56,11 @@ pub(super) fn expiration_text(date: Option<&str>, is_expired: bool) -> String {
 }
 
 fn from_now(time: &str) -> Result<String, String> {
+    time_from_now(time).map(|end| end.to_string())
+}
+
+/// Parses a duration such as `12h`, and returns the time at which it ends.
+pub(super) fn time_from_now(time: &str) -> Result<Timestamp, String> {
     let expected = || "a time such as 30d, 12h or 1y is expected".to_owned();
     let span: Span = time.parse().map_err(|_| expected())?;
     let now = i64::try_from(wall_now().0).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
@@ -64,7 +69,7 @@ fn from_now(time: &str) -> Result<String, String> {
         return Err(expected());
     }
     let end = now.to_zoned(TimeZone::UTC).checked_add(span).map_err(|_| "that is too far away".to_owned())?;
-    Ok(end.timestamp().to_string())
+    Ok(end.timestamp())
 }
 
 #[cfg(test)]

@@ -1,9 +1,10 @@
 use super::client::Client;
 use super::confirm::confirm;
+use super::delegate::{DelegateArgs, delegate};
 use super::error::CliError;
 use super::expiration::{Expiration, NewExpiration, expiration_text};
 use super::expired::delete_all;
-use super::permission::permission_letters;
+use super::permission::permission_text;
 use super::report::Report;
 use super::table::{fields, table};
 use crate::admin::model::{
@@ -41,6 +42,8 @@ pub(super) enum KeyCommand {
     Allow(AllowArgs),
     /// Revoke permissions of an access key that are not tied to a bucket
     Deny(AllowArgs),
+    /// Derive temporary credentials for a bucket, or a part of it, from an access key
+    Delegate(DelegateArgs),
     /// Delete an access key permanently; `key set KEY --expires-in 1s` disables one reversibly
     Delete {
         /// An id, a name, or the beginning of an id
@@ -132,6 +135,7 @@ pub(super) async fn run(client: &Client, command: KeyCommand) -> Result<Report, 
             let deny = Some(KeyPerm { create_bucket: args.create_bucket });
             update(client, &args.key, UpdateKeyRequestBody { deny, ..Default::default() }).await
         }
+        KeyCommand::Delegate(args) => delegate(client, args).await,
         KeyCommand::Delete { key, yes } => delete(client, &key, yes).await,
         KeyCommand::DeleteExpired { yes } => delete_expired(client, yes).await,
         KeyCommand::Import(args) => import(client, args).await,
@@ -169,7 +173,8 @@ fn show(key: &GetKeyInfoResponse) -> Report {
     let mut text = format!("==== ACCESS KEY INFORMATION ====\n{head}\n\n==== BUCKETS FOR THIS KEY ====\n");
     let rows = key.buckets.iter().map(|bucket| {
         let (global, local) = (bucket.global_aliases.join(","), bucket.local_aliases.join(","));
-        vec![permission_letters(bucket.permissions), bucket.id.clone(), global, local]
+        let (read, write) = (bucket.read_prefix.as_deref(), bucket.write_prefix.as_deref());
+        vec![permission_text(bucket.permissions, read, write), bucket.id.clone(), global, local]
     });
     text += &match key.buckets.is_empty() {
         true => "It may use no bucket.".to_owned(),

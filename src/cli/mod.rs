@@ -9,6 +9,7 @@ mod alarms;
 mod bucket;
 mod client;
 mod confirm;
+mod delegate;
 mod dev;
 #[cfg(test)]
 mod documentation;

@@ -1,5 +1,6 @@
 //! Everything that a request can fail with, and the one place that says how it is answered.
 
+use super::delegation::PolicyError;
 use super::json::push_string;
 use super::k2v::accept::NotAcceptable;
 use super::k2v::listing::ListingError;
@@ -26,6 +27,15 @@ pub(crate) enum ApiError {
     /// The access key may not do this.
     #[error("the access key may not {} this bucket, or there is no bucket of this name", access_verb(*.needed))]
     Forbidden { needed: Access },
+    /// The permission covers only a part of the bucket.
+    #[error("these credentials may {} only the partitions whose keys begin with '{prefix}'", access_verb(*.needed))]
+    OutsidePrefix { needed: Access, prefix: String },
+    /// The session token is proved, but holds no policy.
+    #[error(transparent)]
+    Policy(#[from] PolicyError),
+    /// The policy of the session token has expired.
+    #[error("the temporary credentials have expired: get new ones")]
+    ExpiredToken,
     /// Nothing has this name for this access key.
     #[error("there is no bucket of this name")]
     NoSuchBucket,
@@ -149,9 +159,11 @@ impl ApiError {
         match self {
             E::Signature(error) => signature_status(error),
             E::Mismatch(Mismatch::Host { .. }) => (StatusCode::FORBIDDEN, "HostRewritten"),
-            E::Mismatch(_) | E::Forbidden { .. } | E::CorsForbidden => {
+            E::Mismatch(_) | E::Forbidden { .. } | E::OutsidePrefix { .. } | E::CorsForbidden => {
                 (StatusCode::FORBIDDEN, "AccessDenied")
             }
+            E::Policy(_) => (StatusCode::BAD_REQUEST, "InvalidToken"),
+            E::ExpiredToken => (StatusCode::FORBIDDEN, "ExpiredToken"),
             E::NoSuchBucket => (StatusCode::NOT_FOUND, "NoSuchBucket"),
             E::NoSuchKey => (StatusCode::NOT_FOUND, "NoSuchKey"),
             E::Route(error) => match error {
@@ -306,6 +318,7 @@ fn signature_status(error: &SigV4Error) -> (StatusCode, &'static str) {
         | SigV4Error::WrongRegion { .. }
         | SigV4Error::WrongService
         | SigV4Error::WrongScopeDate => (StatusCode::BAD_REQUEST, "AuthorizationHeaderMalformed"),
+        SigV4Error::InvalidSessionToken => (StatusCode::BAD_REQUEST, "InvalidToken"),
         SigV4Error::PayloadMismatch => (StatusCode::BAD_REQUEST, "InvalidDigest"),
         SigV4Error::CredentialsTwice
         | SigV4Error::RepeatedHeader { .. }

@@ -15,7 +15,7 @@ use super::body::{Body, UnreadBody, announced_length};
 use super::cors;
 use super::denial;
 use super::error::ApiError;
-use super::grant::{Grant, check_serving, live_key};
+use super::grant::{Grant, Requester, check_serving, live_key};
 use super::k2v::{self, Admitted, Outcome, Service};
 use super::limits::{BATCH_ITEMS_MAX, BATCH_QUERIES_MAX, ELEMENT_BYTES, UNUSED_BODY_BYTES_MAX};
 use super::preconditions;
@@ -115,7 +115,7 @@ impl Gateway {
                     trail.share = None;
                 }
                 let answer = later.await;
-                match trail.grant {
+                match trail.grant.clone() {
                     Some(grant) => grant.release(&self.service.control, answer),
                     None => answer,
                 }
@@ -138,7 +138,7 @@ impl Gateway {
             None if request.method() == Method::OPTIONS => CallKind::Options,
             None => CallKind::Unknown,
         };
-        let asked = RequestInfo { call, bucket: trail.grant.map(|grant| grant.bucket), key: trail.key };
+        let asked = RequestInfo { call, bucket: trail.grant.as_ref().map(Grant::bucket), key: trail.key };
         ServedRequest {
             response,
             asked,
@@ -163,35 +163,33 @@ impl Gateway {
         // Parsed at once, reported later: an unsigned request learns nothing of what is wrong with it.
         let routed = Routed::parse(&head);
         trail.call = routed.as_ref().ok().map(|routed| routed.call);
-        let (routed, key, mut body) = match self.authenticate(&head)? {
+        let (routed, requester, mut body) = match self.authenticate(&head)? {
             Authentication::Proven(signed) => {
                 trail.key = Some(signed.key);
                 let routed = routed?;
-                routed.grant(&self.service.control.snapshot(), signed.key)?;
-                routed.claim_place(request, signed.key)?;
+                let requester = self.admit(request, &routed, &signed)?;
                 let body = self.read_body(body, Some(routed.call), Owner::Key(signed.key)).await?;
                 signed.payload.check(&body.bytes)?;
-                (routed, signed.key, body)
+                (routed, requester, body)
             }
             Authentication::Unproven(unproven) => {
                 let call = routed.as_ref().ok().map(|routed| routed.call);
                 let mut body = self.read_body(body, call, Owner::Anonymous).await?;
-                let key = unproven.prove(&body.bytes).map_err(|error| {
+                let signed = unproven.prove(&body.bytes).map_err(|error| {
                     self.explain(error, &head, &body.bytes, &self.service.control.snapshot())
                 })?;
-                body.share.transfer_to(Owner::Key(key));
-                trail.key = Some(key);
+                body.share.transfer_to(Owner::Key(signed.key));
+                trail.key = Some(signed.key);
                 let routed = routed?;
-                routed.grant(&self.service.control.snapshot(), key)?;
-                routed.claim_place(request, key)?;
-                (routed, key, body)
+                let requester = self.admit(request, &routed, &signed)?;
+                (routed, requester, body)
             }
         };
         check_serving(&self.service.control)?;
         let control = self.service.control.snapshot();
-        let grant = routed.grant(&control, key)?;
+        let grant = routed.grant(&control, &requester)?;
         let Routed { target, query, call } = routed;
-        (trail.is_poll, trail.grant) = (call.is_poll(), Some(grant));
+        (trail.is_poll, trail.grant) = (call.is_poll(), Some(grant.clone()));
         let bytes = body.bytes.len() + bytes_when_parsed(call, &body.bytes);
         if bytes > UNCOUNTED_BYTES_MAX {
             body.share.grow_to(bytes).map_err(|BudgetExhausted| ApiError::BodiesBusy)?;
@@ -210,6 +208,19 @@ impl Gateway {
         let begun = k2v::serve(&self.service, &admitted);
         trail.share = Some(body.share);
         begun
+    }
+
+    /// Checks the permission of a verified request, and moves the request into its key's share of the connections.
+    fn admit(
+        &self,
+        request: &HttpRequest,
+        routed: &Routed<'_>,
+        signed: &Authenticated<KeyId>,
+    ) -> Result<Requester, ApiError> {
+        let requester = Requester::new(signed.key, signed.session_token.as_deref())?;
+        routed.grant(&self.service.control.snapshot(), &requester)?;
+        routed.claim_place(request, signed.key)?;
+        Ok(requester)
     }
 
     /// Decides an `Expect: 100-continue`: whether the client should send its body.
@@ -238,7 +249,8 @@ impl Gateway {
         let call = match self.authenticate(&head)? {
             Authentication::Proven(signed) => {
                 let routed = routed?;
-                routed.grant(&self.service.control.snapshot(), signed.key)?;
+                let requester = Requester::new(signed.key, signed.session_token.as_deref())?;
+                routed.grant(&self.service.control.snapshot(), &requester)?;
                 Some(routed.call)
             }
             Authentication::Unproven(_) => routed.ok().map(|routed| routed.call),
@@ -256,8 +268,8 @@ impl Gateway {
         let now_s = i64::try_from(now.0 / 1000).unwrap_or(i64::MAX);
         let find_key = |id: &str| live_key(control, id.parse().ok()?, now);
         match authenticate(head, now_s, &self.verifier, find_key) {
-            Ok(Authentication::Proven(Authenticated { key, payload })) => {
-                Ok(Authentication::Proven(Authenticated { key: key.id, payload }))
+            Ok(Authentication::Proven(Authenticated { key, session_token, payload })) => {
+                Ok(Authentication::Proven(Authenticated { key: key.id, session_token, payload }))
             }
             Ok(Authentication::Unproven(unproven)) => {
                 Ok(Authentication::Unproven(unproven.map(|key| key.id)))
@@ -377,8 +389,12 @@ impl<'a> Routed<'a> {
         Ok(Routed { target, query, call })
     }
 
-    fn grant(&self, control: &ControlSnapshot, key: KeyId) -> Result<Grant, ApiError> {
-        let key = live_key(control, key, wall_now()).ok_or(SigV4Error::AccessDenied)?;
-        Grant::new(control, key, &self.target.bucket, self.call.access())
+    /// A partition in the path is checked here already, so that the body of a forbidden request is not read.
+    fn grant(&self, control: &ControlSnapshot, requester: &Requester) -> Result<Grant, ApiError> {
+        let grant = Grant::new(control, requester, &self.target.bucket, self.call.access())?;
+        if let Some(key) = self.target.partition_key.as_deref().filter(|key| !key.is_empty()) {
+            grant.admit(key)?;
+        }
+        Ok(grant)
     }
 }

@@ -1,45 +1,214 @@
-//! A key's permission for a bucket. It is checked when a request arrives, and again after every wait.
+//! A request's permission for a bucket, or for a prefix of its partition keys. It is checked when the request arrives,
+//! and again after every wait.
+//!
+//! Calls get partitions and ranges of partition keys only from a [`Grant`], so none can omit the check of the prefix.
+//! The grant remembers what it handed out, and a later check fails if the permission no longer covers all of that.
 
+use super::delegation::Policy;
 use super::error::ApiError;
+use super::k2v::listing::Listing;
 use super::route::Access;
 use super::sigv4::SigV4Error;
 use actix_web::HttpResponse;
 use actix_web::body::{BodySize, BoxBody, MessageBody};
 use actix_web::http::StatusCode;
 use bytes::Bytes;
+use std::cell::{Cell, RefCell};
 use std::pin::Pin;
+use std::rc::Rc;
 use std::task::{Context, Poll};
 use troupe_actors::clock::{WallMs, wall_now};
 use troupe_actors::control::{AccessKey, Bucket, Control, ControlSnapshot, KeyId};
-use troupe_actors::ids::BucketId;
+use troupe_actors::ids::{BucketId, Partition, PartitionKey};
+use troupe_actors::store::range::KeyRange;
 
-/// The permission that admitted a request.
-#[derive(Debug, Clone, Copy)]
+/// Who signed a request.
+#[derive(Debug, Clone)]
+pub(crate) struct Requester {
+    pub(crate) key: KeyId,
+    /// The policy of temporary credentials.
+    pub(crate) policy: Option<Rc<Policy>>,
+}
+
+impl Requester {
+    /// `session_token` must have been proved by the request's signature.
+    pub(crate) fn new(key: KeyId, session_token: Option<&str>) -> Result<Requester, ApiError> {
+        Ok(Requester { key, policy: session_token.map(Policy::parse).transpose()?.map(Rc::new) })
+    }
+
+    /// The access key, unless it or the temporary credentials have expired.
+    fn live_key<'c>(&self, control: &'c ControlSnapshot) -> Result<&'c AccessKey, ApiError> {
+        let now = wall_now();
+        let key = live_key(control, self.key, now).ok_or(SigV4Error::AccessDenied)?;
+        match &self.policy {
+            Some(policy) if policy.is_expired(now) => Err(ApiError::ExpiredToken),
+            Some(_) | None => Ok(key),
+        }
+    }
+
+    /// Checks the permission on the bucket, and returns the prefix within which both key and policy give it.
+    fn authorise(
+        &self,
+        key: &AccessKey,
+        bucket: Option<&Bucket>,
+        needed: Access,
+    ) -> Result<String, ApiError> {
+        let Some(bucket) = bucket else {
+            // The right to create buckets includes knowing which names are free. It is not delegated.
+            let may_know = key.may_create_buckets && self.policy.is_none();
+            return Err(if may_know { ApiError::NoSuchBucket } else { ApiError::Forbidden { needed } });
+        };
+        let prefix = self.prefix(key, bucket.id, needed).ok_or(ApiError::Forbidden { needed })?;
+        if needed == Access::Write && bucket.closed.is_some() {
+            return Err(ApiError::BucketClosing);
+        }
+        Ok(prefix)
+    }
+
+    /// Empty for the whole bucket; `None` without the permission.
+    fn prefix(&self, key: &AccessKey, bucket: BucketId, access: Access) -> Option<String> {
+        let (permissions, prefixes, policy) =
+            (key.permissions(bucket), key.prefixes(bucket), self.policy.as_deref());
+        let (is_allowed, prefix) = match access {
+            Access::Read => (permissions.read && policy.is_none_or(|policy| policy.read), &prefixes.read),
+            Access::Write => (permissions.write && policy.is_none_or(|policy| policy.write), &prefixes.write),
+        };
+        let prefix = prefix.as_ref().map_or("", PartitionKey::as_str);
+        narrower(prefix, policy.map_or("", Policy::prefix)).filter(|_| is_allowed).map(str::to_owned)
+    }
+}
+
+/// The permission that admitted a request. Clones share what was handed out.
+#[derive(Debug, Clone)]
 pub(crate) struct Grant {
-    /// The bucket that the request's name resolved to.
-    pub(crate) bucket: BucketId,
     /// The admitted access key. Memory is charged to it.
     pub(crate) key: KeyId,
+    terms: Rc<GrantTerms>,
+}
+
+#[derive(Debug)]
+struct GrantTerms {
+    requester: Requester,
+    bucket: BucketId,
     access: Access,
+    /// The prefix for `access` at admission; empty for the whole bucket.
+    prefix: String,
+    /// For a write: the prefix for reading at admission, or `None` without that permission.
+    read_prefix: Option<String>,
+    /// Whether the request is a write that also reads.
+    also_reads: Cell<bool>,
+    /// The longest common prefix of the keys and prefixes that were handed out. A prefix covers all of them exactly if
+    /// it covers this. `None` before the first.
+    used: RefCell<Option<Vec<u8>>>,
 }
 
 impl Grant {
-    /// The permission of `key` for the bucket that it calls `name`.
+    /// The permission of `requester` for the bucket that it calls `name`.
     pub(crate) fn new(
         control: &ControlSnapshot,
-        key: &AccessKey,
+        requester: &Requester,
         name: &str,
         access: Access,
     ) -> Result<Grant, ApiError> {
-        let bucket = authorise(key, control.resolve_bucket(name, key), access)?;
-        Ok(Grant { bucket, key: key.id, access })
+        let key = requester.live_key(control)?;
+        let is_delegated = |bucket: &&Bucket| {
+            let named = |policy: &Policy| control.resolve_bucket(&policy.bucket, key).map(|named| named.id);
+            requester.policy.as_deref().is_none_or(|policy| named(policy) == Some(bucket.id))
+        };
+        let bucket = control.resolve_bucket(name, key).filter(is_delegated);
+        let prefix = requester.authorise(key, bucket, access)?;
+        let bucket = bucket.ok_or(ApiError::Forbidden { needed: access })?.id;
+        let read_prefix = requester.prefix(key, bucket, Access::Read);
+        Ok(Grant::of(requester.clone(), bucket, access, prefix, read_prefix))
     }
 
-    /// Checks the permission against the newest snapshot. The error is the one that the same request would get now.
+    /// A grant for running parsers without a control plane. It belongs to no key, so [`Grant::check`] refuses it.
+    pub(crate) fn unrestricted(bucket: BucketId) -> Grant {
+        let requester = Requester { key: KeyId([0; 12]), policy: None };
+        Grant::of(requester, bucket, Access::Write, String::new(), Some(String::new()))
+    }
+
+    fn of(
+        requester: Requester,
+        bucket: BucketId,
+        access: Access,
+        prefix: String,
+        read_prefix: Option<String>,
+    ) -> Grant {
+        let (key, also_reads, used) = (requester.key, Cell::new(false), RefCell::new(None));
+        Grant {
+            key,
+            terms: Rc::new(GrantTerms { requester, bucket, access, prefix, read_prefix, also_reads, used }),
+        }
+    }
+
+    /// The bucket that the request's name resolved to.
+    pub(crate) fn bucket(&self) -> BucketId {
+        self.terms.bucket
+    }
+
+    /// The partition that a client's key names.
+    ///
+    /// # Errors
+    /// 400 for an invalid key, 403 for one outside the prefix.
+    pub(crate) fn partition(&self, key: &str) -> Result<Partition, ApiError> {
+        let key = PartitionKey::new(key)?;
+        self.admit(key.as_str())?;
+        Ok(Partition::new(self.terms.bucket, key))
+    }
+
+    /// The prefix of the partition keys that begin with `asked` and are permitted.
+    ///
+    /// # Errors
+    /// 403 if there can be no such key.
+    pub(crate) fn partition_prefix(&self, asked: &str) -> Result<String, ApiError> {
+        let prefix = narrower(asked, &self.terms.prefix).unwrap_or(asked);
+        self.admit(prefix)?;
+        Ok(prefix.to_owned())
+    }
+
+    /// The partition keys that `listing` selects and that are permitted.
+    ///
+    /// # Errors
+    /// 403 if its prefix lies outside the permitted one.
+    pub(crate) fn partition_range(&self, listing: &Listing) -> Result<KeyRange, ApiError> {
+        self.partition_prefix(listing.prefix.as_deref().unwrap_or_default())?;
+        Ok(listing.range_within(&self.terms.prefix)?)
+    }
+
+    /// Makes a write need the permission to read as well, for the partitions that it names before and after this call.
+    #[expect(dead_code, reason = "for writes with conditions")]
+    pub(crate) fn require_read(&self) -> Result<(), ApiError> {
+        let prefix = self.terms.read_prefix.as_deref().ok_or(ApiError::Forbidden { needed: Access::Read })?;
+        self.terms.also_reads.set(true);
+        self.check_used(prefix, Access::Read)
+    }
+
+    /// Checks that the permission covers `key` and every key that begins with it, and remembers that it has to.
+    pub(super) fn admit(&self, key: &str) -> Result<(), ApiError> {
+        let GrantTerms { access, prefix, read_prefix, also_reads, used, .. } = &*self.terms;
+        check_covered(key.as_bytes(), prefix, *access)?;
+        if let Some(prefix) = read_prefix.as_deref().filter(|_| also_reads.get()) {
+            check_covered(key.as_bytes(), prefix, Access::Read)?;
+        }
+        let mut used = used.borrow_mut();
+        let used = used.get_or_insert_with(|| key.as_bytes().to_vec());
+        used.truncate(used.iter().zip(key.as_bytes()).take_while(|(left, right)| left == right).count());
+        Ok(())
+    }
+
+    /// Checks the permission against the newest snapshot and the clock, for all that was handed out.
     pub(crate) fn check(&self, control: &Control) -> Result<(), ApiError> {
+        let GrantTerms { requester, bucket, access, also_reads, .. } = &*self.terms;
         let control = control.snapshot();
-        let key = live_key(&control, self.key, wall_now()).ok_or(SigV4Error::AccessDenied)?;
-        authorise(key, control.bucket(self.bucket), self.access).map(drop)
+        let (key, bucket) = (requester.live_key(&control)?, control.bucket(*bucket));
+        let check = |access| self.check_used(&requester.authorise(key, bucket, access)?, access);
+        check(*access)?;
+        if also_reads.get() { check(Access::Read) } else { Ok(()) }
+    }
+
+    fn check_used(&self, prefix: &str, needed: Access) -> Result<(), ApiError> {
+        self.terms.used.borrow().as_deref().map_or(Ok(()), |used| check_covered(used, prefix, needed))
     }
 
     /// Checks the permission once more before a response is returned.
@@ -48,11 +217,11 @@ impl Grant {
         control: &Control,
         answer: Result<HttpResponse, ApiError>,
     ) -> Result<HttpResponse, ApiError> {
-        if matches!(self.access, Access::Write) {
+        if matches!(self.terms.access, Access::Write) {
             // DeleteBucket closes the bucket and then searches for items. It finds this write only if the bucket is
             // still open.
             let is_open =
-                control.snapshot().bucket(self.bucket).is_some_and(|bucket| bucket.closed.is_none());
+                control.snapshot().bucket(self.bucket()).is_some_and(|bucket| bucket.closed.is_none());
             return if is_open { answer } else { answer.and(Err(ApiError::BucketClosedMeanwhile)) };
         }
         self.check(control)?;
@@ -78,22 +247,17 @@ pub(crate) fn check_serving(control: &Control) -> Result<(), ApiError> {
     if control.serves() { Ok(()) } else { Err(ApiError::CutOff) }
 }
 
-fn authorise(key: &AccessKey, bucket: Option<&Bucket>, needed: Access) -> Result<BucketId, ApiError> {
-    let Some(bucket) = bucket else {
-        // The right to create buckets includes knowing which names are free.
-        return Err(if key.may_create_buckets {
-            ApiError::NoSuchBucket
-        } else {
-            ApiError::Forbidden { needed }
-        });
-    };
-    let permissions = key.permissions(bucket.id);
-    match needed {
-        Access::Read if permissions.read => Ok(bucket.id),
-        Access::Write if permissions.write && bucket.closed.is_none() => Ok(bucket.id),
-        Access::Write if permissions.write => Err(ApiError::BucketClosing),
-        Access::Read | Access::Write => Err(ApiError::Forbidden { needed }),
+/// The prefix of the keys that begin with both; `None` if no key does.
+fn narrower<'p>(left: &'p str, right: &'p str) -> Option<&'p str> {
+    let (short, long) = if left.len() < right.len() { (left, right) } else { (right, left) };
+    long.starts_with(short).then_some(long)
+}
+
+fn check_covered(key: &[u8], prefix: &str, needed: Access) -> Result<(), ApiError> {
+    if key.starts_with(prefix.as_bytes()) {
+        return Ok(());
     }
+    Err(ApiError::OutsidePrefix { needed, prefix: prefix.to_owned() })
 }
 
 /// A streamed response that is aborted when its grant is revoked.

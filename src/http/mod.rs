@@ -3,6 +3,7 @@
 mod base64;
 mod body;
 mod cors;
+pub(crate) mod delegation;
 mod denial;
 mod error;
 mod gateway;

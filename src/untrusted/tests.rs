@@ -39,7 +39,7 @@ fn near(seeds: &'static [&'static [u8]]) -> impl Strategy<Value = Vec<u8>> {
 
 proptest! {
     #[test]
-    fn no_signature_is_accepted_without_the_secret(input in near(&[seed!("signature/header"), seed!("signature/presigned")])) {
+    fn no_signature_is_accepted_without_the_secret(input in near(&[seed!("signature/header"), seed!("signature/presigned"), seed!("signature/session")])) {
         signature(&input);
     }
 
@@ -70,6 +70,11 @@ proptest! {
         input in prop_oneof![near(&[seed!("sealed/token")]), "[A-Za-z0-9_-]{0,120}".prop_map(String::into_bytes)],
     ) {
         sealed(&input);
+    }
+
+    #[test]
+    fn a_session_token_is_read_or_refused(input in near(&[seed!("session_token/policy")])) {
+        session_token(&input);
     }
 
     #[test]

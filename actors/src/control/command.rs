@@ -5,7 +5,7 @@ use super::entities::Quotas;
 use super::merge::Stamp;
 use super::names::{AdminTokenId, Alias, FreeText, KeyId, SecretKey};
 use super::snapshot::Permissions;
-use crate::ids::{BucketId, NodeId};
+use crate::ids::{BucketId, NodeId, PartitionKey};
 use crate::layout::{AssignmentError, ParameterChanges, RoleError, StagedRole};
 use crate::limits::{ADMIN_SCOPE_MAX, CONTROL_CONFIRM_S, CONTROL_QUEUE_MAX, REPLICATION_FACTOR_MAX};
 use crate::store::CommitError;
@@ -98,7 +98,8 @@ pub enum Command {
         /// The name.
         alias: Alias,
     },
-    /// Grants a key the permissions that are set in `permissions`.
+    /// Grants a key the permissions that are set in `permissions`, and lifts no restriction. A permission that the key
+    /// holds stays as it is. Another gets the prefix that it had last, or else the prefix of the other permission.
     Allow {
         /// The access key.
         key: KeyId,
@@ -224,6 +225,17 @@ pub enum Command {
         /// The change.
         command: Box<Command>,
     },
+    /// Grants a key the permissions that are set in `permissions`, and replaces their prefix.
+    AllowWithin {
+        /// The access key.
+        key: KeyId,
+        /// The bucket.
+        id: BucketId,
+        /// The permissions to grant. The others are unchanged. `owner` takes no prefix.
+        permissions: Permissions,
+        /// The prefix of the partition keys; `None` for the whole bucket.
+        prefix: Option<PartitionKey>,
+    },
 }
 
 impl Command {
@@ -274,6 +286,9 @@ pub enum ControlError {
     /// The CORS rules are invalid.
     #[error(transparent)]
     Cors(#[from] CorsError),
+    /// The owner permission was requested for a prefix.
+    #[error("the owner permission concerns the whole bucket and takes no prefix: grant it separately")]
+    OwnerWithPrefix,
     /// The scope is out of bounds.
     #[error("the scope of an admin token is a list of 1 to {ADMIN_SCOPE_MAX} endpoint names, or `*`")]
     Scope,

@@ -5,6 +5,7 @@
 use super::cors::CorsRule;
 use super::merge::{Latest, Merge, Stamp};
 use super::names::{FreeText, SecretKey};
+use crate::ids::PartitionKey;
 use crate::limits::TOKEN_KEYS_MAX;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -111,14 +112,50 @@ impl Merge for KeyState {
     }
 }
 
+/// The permission to read or to write, together with its prefix of partition keys. Both are one value, so no merge pairs
+/// a permission with a prefix that was given for another.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub enum ItemPermission {
+    /// Not allowed.
+    Denied,
+    /// Allowed in the whole bucket.
+    Allowed,
+    /// Allowed in the partitions whose keys begin with this prefix.
+    AllowedWithin(PartitionKey),
+    /// Not allowed. The prefix applies again if the permission is granted without one.
+    DeniedWithin(PartitionKey),
+}
+
+impl ItemPermission {
+    pub(super) fn new(is_allowed: bool, prefix: Option<PartitionKey>) -> ItemPermission {
+        match (is_allowed, prefix) {
+            (false, None) => ItemPermission::Denied,
+            (true, None) => ItemPermission::Allowed,
+            (true, Some(prefix)) => ItemPermission::AllowedWithin(prefix),
+            (false, Some(prefix)) => ItemPermission::DeniedWithin(prefix),
+        }
+    }
+
+    pub(super) fn is_allowed(&self) -> bool {
+        matches!(self, ItemPermission::Allowed | ItemPermission::AllowedWithin(_))
+    }
+
+    pub(super) fn prefix(&self) -> Option<&PartitionKey> {
+        match self {
+            ItemPermission::Denied | ItemPermission::Allowed => None,
+            ItemPermission::AllowedWithin(prefix) | ItemPermission::DeniedWithin(prefix) => Some(prefix),
+        }
+    }
+}
+
 /// The permissions of one key on one bucket. Each is a register, so concurrent grants of different permissions all
 /// survive.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PermissionState {
     /// Read items, list partitions, poll.
-    pub read: Latest<bool>,
+    pub read: Latest<ItemPermission>,
     /// Insert and delete items.
-    pub write: Latest<bool>,
+    pub write: Latest<ItemPermission>,
     /// Change the bucket itself.
     pub owner: Latest<bool>,
 }

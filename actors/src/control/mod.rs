@@ -46,7 +46,9 @@ pub use actor::{Control, OnCluster};
 pub use command::{Command, ControlError};
 pub use core::ControlCore;
 pub use cors::{CorsError, CorsRule, check_cors_rules};
-pub use entities::{AdminTokenState, BucketState, ClusterSecret, KeyState, PermissionState, Quotas, Secrets};
+pub use entities::{
+    AdminTokenState, BucketState, ClusterSecret, ItemPermission, KeyState, PermissionState, Quotas, Secrets,
+};
 pub use event::{Effect, Event, RequestId};
 pub use lineage::LayoutSignature;
 pub use merge::{Latest, Lifetime, Merge, Stamp};
@@ -56,7 +58,7 @@ pub use new_cluster::{NewCluster, NewClusterError};
 pub use options::{ControlOptions, StartError};
 pub use published_layouts::PublishedLayouts;
 pub use rows::{Row, RowError};
-pub use snapshot::{AccessKey, AdminToken, Bucket, ControlSnapshot, Permissions};
+pub use snapshot::{AccessKey, AdminToken, Bucket, ControlSnapshot, Permissions, Prefixes};
 pub use state::ControlState;
 pub use status::{ControlStatus, Readiness};
 pub use trusted::Trusted;

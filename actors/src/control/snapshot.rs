@@ -7,7 +7,7 @@ use super::names::{AdminTokenId, Alias, FreeText, KeyId, SecretKey};
 use super::state::ControlState;
 use super::trusted::Trusted;
 use crate::causality::TokenKey;
-use crate::ids::{BucketId, ClusterId, NodeId};
+use crate::ids::{BucketId, ClusterId, NodeId, PartitionKey};
 use crate::layout::{AssignmentError, Layout, LayoutParameters, LayoutVersion, ParameterChanges, StagedRole};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -32,6 +32,16 @@ impl Permissions {
     pub fn any(self) -> bool {
         self.read || self.write || self.owner
     }
+}
+
+/// The prefixes of partition keys to which a key's permissions on a bucket are restricted. `None` if the permission
+/// covers the whole bucket, or is not granted.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Prefixes {
+    /// The prefix for reading.
+    pub read: Option<PartitionKey>,
+    /// The prefix for writing.
+    pub write: Option<PartitionKey>,
 }
 
 /// A bucket that exists.
@@ -77,7 +87,7 @@ pub struct AccessKey {
     pub expires_ms: Option<u64>,
     /// Whether it may create buckets.
     pub may_create_buckets: bool,
-    permissions: HashMap<BucketId, Permissions>,
+    permissions: HashMap<BucketId, (Permissions, Prefixes)>,
     local_aliases: HashMap<String, BucketId>,
 }
 
@@ -87,9 +97,15 @@ impl AccessKey {
         self.expires_ms.is_some_and(|expires| expires <= now_ms)
     }
 
-    /// Its permissions on `bucket`.
+    /// Its permissions on `bucket`, or on a part of it: see [`AccessKey::prefixes`].
     pub fn permissions(&self, bucket: BucketId) -> Permissions {
-        self.permissions.get(&bucket).copied().unwrap_or_default()
+        self.permissions.get(&bucket).map(|(permissions, _)| *permissions).unwrap_or_default()
+    }
+
+    /// The prefixes to which its permissions on `bucket` are restricted.
+    pub fn prefixes(&self, bucket: BucketId) -> &Prefixes {
+        const NONE: &Prefixes = &Prefixes { read: None, write: None };
+        self.permissions.get(&bucket).map_or(NONE, |(_, prefixes)| prefixes)
     }
 
     /// The buckets on which it has a permission, in no particular order.
@@ -281,7 +297,7 @@ impl ControlSnapshot {
             let permissions = permission.get();
             let (bucket, key) = (self.buckets.get_mut(bucket), self.keys.get_mut(key));
             if let (Some(bucket), Some(key), true) = (bucket, key, permissions.any()) {
-                key.permissions.insert(bucket.id, permissions);
+                key.permissions.insert(bucket.id, (permissions, permission.prefixes()));
                 bucket.keys.push(key.id);
             }
         }

@@ -150,6 +150,8 @@ fn keys_of(snapshot: &ControlSnapshot, bucket: &Bucket) -> Vec<GetBucketInfoKey>
         access_key_id: key.id.to_string(),
         name: key.name.to_string(),
         permissions: key.permissions(bucket.id).into(),
+        read_prefix: key.prefixes(bucket.id).read.as_ref().map(|prefix| prefix.as_str().to_owned()),
+        write_prefix: key.prefixes(bucket.id).write.as_ref().map(|prefix| prefix.as_str().to_owned()),
         bucket_local_aliases: bucket
             .local_aliases
             .iter()

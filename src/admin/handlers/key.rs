@@ -124,6 +124,8 @@ fn info(snapshot: &ControlSnapshot, key: &AccessKey, secret: SecretVisibility, n
             .map(|(_, alias)| alias.to_string())
             .collect(),
         permissions: key.permissions(bucket.id).into(),
+        read_prefix: key.prefixes(bucket.id).read.as_ref().map(|prefix| prefix.as_str().to_owned()),
+        write_prefix: key.prefixes(bucket.id).write.as_ref().map(|prefix| prefix.as_str().to_owned()),
     };
     json(&GetKeyInfoResponse {
         access_key_id: key.id.to_string(),

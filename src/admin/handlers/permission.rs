@@ -4,24 +4,46 @@ use crate::admin::error::{AdminError, AdminResult};
 use crate::admin::model::BucketKeyPermChangeRequest;
 use crate::admin::{Admin, search};
 use troupe_actors::control::{Command, KeyId, Permissions};
-use troupe_actors::ids::BucketId;
+use troupe_actors::ids::{BucketId, PartitionKey};
 
 pub(super) async fn allow(admin: &Admin, call: &AdminCall) -> AdminResult {
-    let (key, id, permissions) = read(admin, call)?;
-    call.change(admin, Command::Allow { key, id, permissions }).await?;
-    log::info!("bucket {id}: key {key} is allowed {}", words(permissions));
+    let asked: BucketKeyPermChangeRequest = call.body()?;
+    let (key, id, permissions) = read(admin, &asked)?;
+    let within = |prefix| Command::AllowWithin { key, id, permissions, prefix };
+    let (command, place) = match (&asked.prefix, asked.whole_bucket) {
+        (None, false) => (Command::Allow { key, id, permissions }, String::new()),
+        (None, true) => (within(None), " in the whole bucket".to_owned()),
+        // An empty prefix is more often an unset variable than a wish for the whole bucket.
+        (Some(text), false) => {
+            let expected =
+                "the beginning of a partition key, and not empty: `wholeBucket` lifts a restriction";
+            let prefix =
+                PartitionKey::new(text).map_err(|_| AdminError::Field { field: "prefix", expected })?;
+            (within(Some(prefix)), format!(" under the prefix {text:?}"))
+        }
+        (Some(_), true) => return Err(AdminError::OneOf("`prefix` and `wholeBucket`")),
+    };
+    call.change(admin, command).await?;
+    log::info!("bucket {id}: key {key} is allowed {}{place}", words(permissions));
     info(admin, id).await
 }
 
 pub(super) async fn deny(admin: &Admin, call: &AdminCall) -> AdminResult {
-    let (key, id, permissions) = read(admin, call)?;
+    let asked: BucketKeyPermChangeRequest = call.body()?;
+    let (key, id, permissions) = read(admin, &asked)?;
+    if asked.prefix.is_some() {
+        let expected = "omitted: a permission is denied in the whole bucket, and AllowBucketKey narrows one";
+        return Err(AdminError::Field { field: "prefix", expected });
+    }
     call.change(admin, Command::Deny { key, id, permissions }).await?;
     log::info!("bucket {id}: key {key} is denied {}", words(permissions));
     info(admin, id).await
 }
 
-fn read(admin: &Admin, call: &AdminCall) -> Result<(KeyId, BucketId, Permissions), AdminError> {
-    let asked: BucketKeyPermChangeRequest = call.body()?;
+fn read(
+    admin: &Admin,
+    asked: &BucketKeyPermChangeRequest,
+) -> Result<(KeyId, BucketId, Permissions), AdminError> {
     let id = existing(&admin.control.snapshot(), &asked.bucket_id)?.id;
     Ok((search::key_id(&asked.access_key_id)?, id, asked.permissions.into()))
 }

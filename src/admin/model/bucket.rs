@@ -98,6 +98,12 @@ pub struct GetBucketInfoKey {
     pub name: String,
     /// Its permissions on the bucket.
     pub permissions: ApiBucketKeyPerm,
+    /// Troupe extension: the prefix of the partition keys that the key may read. Absent unless reading is restricted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub read_prefix: Option<String>,
+    /// Troupe extension: the prefix of the partition keys that the key may write. Absent unless writing is restricted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub write_prefix: Option<String>,
     /// Its local aliases for the bucket.
     pub bucket_local_aliases: Vec<String>,
 }
@@ -212,6 +218,13 @@ pub struct BucketKeyPermChangeRequest {
     pub access_key_id: String,
     /// The permissions to change.
     pub permissions: ApiBucketKeyPerm,
+    /// Troupe extension of `AllowBucketKey`: restricts the named permissions to the partition keys with this prefix, of 1
+    /// to 1,024 bytes. It replaces their former prefix. Without it or `wholeBucket`, no restriction is lifted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub prefix: Option<String>,
+    /// Troupe extension of `AllowBucketKey`: lifts the restriction of the named permissions to a prefix.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub whole_bucket: bool,
 }
 
 /// A CORS rule. The field names of S3 tools are accepted as well.

@@ -66,6 +66,12 @@ pub struct KeyInfoBucketResponse {
     pub local_aliases: Vec<String>,
     /// The key's permissions on the bucket.
     pub permissions: ApiBucketKeyPerm,
+    /// Troupe extension: the prefix of the partition keys that the key may read. Absent unless reading is restricted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub read_prefix: Option<String>,
+    /// Troupe extension: the prefix of the partition keys that the key may write. Absent unless writing is restricted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub write_prefix: Option<String>,
 }
 
 /// Changes an access key. Omitted fields stay unchanged. Also the body of `CreateKey`.

@@ -14,7 +14,7 @@ use actix_web::http::header::CONTENT_TYPE;
 use serde::Deserialize;
 use std::sync::Arc;
 use troupe_actors::causality::Item;
-use troupe_actors::ids::{BucketId, Partition, PartitionKey};
+use troupe_actors::ids::Partition;
 use troupe_actors::limits::PAGE_BYTES_MAX;
 use troupe_actors::replication::Replicas;
 use troupe_actors::replication::range_read::core::{ItemsReader, ReadProgress};
@@ -24,13 +24,13 @@ use troupe_actors::shard::ItemWrite;
 use troupe_actors::store::range::KeyRange;
 
 pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
-    let queries = parse_delete_batch(request.body, request.grant.bucket)?;
+    let queries = parse_delete_batch(request.body, &request.grant)?;
     for query in &queries {
         request.count(Some(&query.partition));
     }
-    let (service, memory, grant) = (service.clone(), service.response_budget(request), request.grant);
+    let (service, memory, grant) = (service.clone(), service.response_budget(request), request.grant.clone());
     Outcome::later(async move {
-        let answer = delete_batch(&service, grant, &memory, &queries).await?;
+        let answer = delete_batch(&service, &grant, &memory, &queries).await?;
         Ok(HttpResponse::Ok().insert_header((CONTENT_TYPE, JSON)).body(answer))
     })
 }
@@ -54,19 +54,19 @@ pub(super) struct DeleteQuery {
 }
 
 impl DeleteQuery {
-    fn new(mut query: RawQuery, bucket: BucketId) -> Result<DeleteQuery, ApiError> {
+    fn new(mut query: RawQuery, grant: &Grant) -> Result<DeleteQuery, ApiError> {
         let listing = query.take_bounds();
         let range = if query.single_item { single_item(&listing)? } else { listing.range()? };
-        let partition = Partition::new(bucket, PartitionKey::new(&query.partition_key)?);
+        let partition = grant.partition(&query.partition_key)?;
         Ok(DeleteQuery { partition, listing, range, is_single_item: query.single_item })
     }
 }
 
 /// Reads and validates the whole body.
-pub(super) fn parse_delete_batch(body: &[u8], bucket: BucketId) -> Result<Vec<DeleteQuery>, ApiError> {
+pub(super) fn parse_delete_batch(body: &[u8], grant: &Grant) -> Result<Vec<DeleteQuery>, ApiError> {
     let queries: Vec<RawQuery> = parse_list(body, BATCH_QUERIES_MAX)?;
     let validated = queries.into_iter().enumerate().map(|(at, query)| {
-        DeleteQuery::new(query, bucket).map_err(|cause| ApiError::Element { at, cause: Box::new(cause) })
+        DeleteQuery::new(query, grant).map_err(|cause| ApiError::Element { at, cause: Box::new(cause) })
     });
     validated.collect()
 }
@@ -74,7 +74,7 @@ pub(super) fn parse_delete_batch(body: &[u8], bucket: BucketId) -> Result<Vec<De
 /// Answers the queries one after the other, and each page by page: memory does not grow with what is deleted.
 async fn delete_batch(
     service: &Service,
-    grant: Grant,
+    grant: &Grant,
     memory: &ResponseBudget,
     queries: &[DeleteQuery],
 ) -> Result<Vec<u8>, ApiError> {
@@ -95,7 +95,7 @@ async fn delete_batch(
 /// How many items it deleted. `is_begun`: something was deleted before, so that no error may claim that nothing was.
 async fn delete_range(
     service: &Service,
-    grant: Grant,
+    grant: &Grant,
     memory: &ResponseBudget,
     query: &DeleteQuery,
     is_begun: bool,

@@ -6,19 +6,21 @@ use super::insert_batch::parse_insert_batch;
 use super::poll_range::parse_poll_range;
 use super::read_batch::parse_read_batch;
 use super::read_index::parse_read_index;
+use crate::http::grant::Grant;
 use crate::http::query::Query;
 use crate::http::route::{Target, route};
 use troupe_actors::causality::TokenKey;
-use troupe_actors::ids::{BucketId, Partition, PartitionKey};
+use troupe_actors::ids::BucketId;
 use troupe_actors::limits::VALUE_BYTES_MAX_DEFAULT;
 
 /// Reads one body as each call would. Refusals are made into the text that a client would see.
 pub(crate) fn parse_bodies(body: &[u8], bucket: BucketId, tokens: &TokenKey) {
-    let _ = parse_insert_batch(body, bucket, tokens, VALUE_BYTES_MAX_DEFAULT).map_err(|e| e.to_string());
-    let _ = parse_read_batch(body, bucket).map_err(|e| e.to_string());
-    let _ = parse_delete_batch(body, bucket).map_err(|e| e.to_string());
-    if let Ok(key) = PartitionKey::new("pk") {
-        let _ = parse_poll_range(body, &Partition::new(bucket, key), tokens).map_err(|e| e.to_string());
+    let grant = &Grant::unrestricted(bucket);
+    let _ = parse_insert_batch(body, grant, tokens, VALUE_BYTES_MAX_DEFAULT).map_err(|e| e.to_string());
+    let _ = parse_read_batch(body, grant).map_err(|e| e.to_string());
+    let _ = parse_delete_batch(body, grant).map_err(|e| e.to_string());
+    if let Ok(partition) = grant.partition("pk") {
+        let _ = parse_poll_range(body, &partition, tokens).map_err(|e| e.to_string());
     }
 }
 

@@ -4,6 +4,7 @@ use super::request::{Text, parse_list};
 use super::service::{Admitted, Outcome, Service};
 use crate::http::base64::BASE64;
 use crate::http::error::ApiError;
+use crate::http::grant::Grant;
 use crate::http::limits::BATCH_ITEMS_MAX;
 use actix_web::HttpResponse;
 use base64::Engine;
@@ -12,18 +13,19 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use troupe_actors::causality::{Context, TokenKey, Value};
-use troupe_actors::ids::{BucketId, Partition, PartitionKey, ShardIndex, SortKey};
+use troupe_actors::ids::{Partition, ShardIndex, SortKey};
 use troupe_actors::shard::{BatchPart, ItemWrite, WriteError};
 
 pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     let tokens = &request.control.token_key;
-    let writes = parse_insert_batch(request.body, request.grant.bucket, tokens, service.value_bytes_max)?;
+    let writes = parse_insert_batch(request.body, &request.grant, tokens, service.value_bytes_max)?;
     let mut parts = Vec::with_capacity(writes.len());
     for (shard, writes) in writes {
         writes.iter().for_each(|write| request.count(Some(&write.partition)));
         parts.push(BatchPart { shard, writes: Arc::new(writes) });
     }
-    let (replicas, control, grant) = (service.replicas.clone(), service.control.clone(), request.grant);
+    let (replicas, control, grant) =
+        (service.replicas.clone(), service.control.clone(), request.grant.clone());
     let layout = request.control.layout.clone();
     Outcome::later(async move {
         // All shards are asked before the first one writes, so that a refusal that can be foreseen stores nothing.
@@ -56,7 +58,7 @@ struct InsertItem<'b> {
 /// Reads and validates the whole body.
 pub(super) fn parse_insert_batch(
     body: &[u8],
-    bucket: BucketId,
+    grant: &Grant,
     tokens: &TokenKey,
     value_bytes_max: usize,
 ) -> Result<WritesByShard, ApiError> {
@@ -68,10 +70,7 @@ pub(super) fn parse_insert_batch(
         // A batch is mostly about one partition after the other.
         let partition = match last.take() {
             Some(last) if last.key.as_str() == item.pk.0 => last,
-            Some(_) | None => Partition::new(
-                bucket,
-                PartitionKey::new(&item.pk.0).map_err(|error| in_element(error.into()))?,
-            ),
+            Some(_) | None => grant.partition(&item.pk.0).map_err(in_element)?,
         };
         let sort_key = SortKey::new(&item.sk.0).map_err(|error| in_element(error.into()))?;
         let context = match &item.ct {
@@ -120,12 +119,17 @@ fn value(base64: Option<&Text<'_>>, bytes_max: usize) -> Result<Value<'static>, 
 mod tests {
     use super::*;
     use troupe_actors::causality::TokenError;
-    use troupe_actors::ids::KeyError;
+    use troupe_actors::ids::{BucketId, KeyError};
     use troupe_actors::shard::UnknownCause;
     use troupe_actors::store::lane::PersistError;
 
     fn parse(body: &str) -> Result<WritesByShard, ApiError> {
-        parse_insert_batch(body.as_bytes(), BucketId([0; 32]), &TokenKey::new(&[1; 32]), 4)
+        parse_insert_batch(
+            body.as_bytes(),
+            &Grant::unrestricted(BucketId([0; 32])),
+            &TokenKey::new(&[1; 32]),
+            4,
+        )
     }
 
     fn check_refused(body: &str, is_expected: fn(&ApiError) -> bool) {

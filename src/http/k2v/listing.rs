@@ -65,6 +65,22 @@ impl Listing {
         }
         Ok(shorten(range, KEY_BYTES_MAX))
     }
+
+    /// The keys that the parameters select among those that begin with `prefix`.
+    pub(crate) fn range_within(&self, prefix: &str) -> Result<KeyRange, ListingError> {
+        let (mut range, within) = (self.range()?, KeyRange::prefix(prefix));
+        if let Bound::Excluded(end) = &within.high {
+            range.high = match range.high {
+                Bound::Included(high) if high < *end => Bound::Included(high),
+                high => lower_high(high, end),
+            };
+        }
+        if !matches!(&range.low, Bound::Included(low) | Bound::Excluded(low) if low.as_slice() >= prefix.as_bytes())
+        {
+            range.low = within.low;
+        }
+        Ok(range)
+    }
 }
 
 /// The longest key that a listing can meet.

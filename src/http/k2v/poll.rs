@@ -43,7 +43,7 @@ impl PollTerms {
         PollTerms {
             watched,
             timeout,
-            grant: request.grant,
+            grant: request.grant.clone(),
             replicas: service.replicas.clone(),
             control,
             stopping,

@@ -6,18 +6,19 @@ use super::pages::{PageEnd, Pages, json_response};
 use super::request::{null_is_false, parse_list, range_query};
 use super::service::{Admitted, Outcome, Service};
 use crate::http::error::ApiError;
+use crate::http::grant::Grant;
 use crate::http::json::{push_bool, push_optional_number, push_string};
 use crate::http::limits::BATCH_QUERIES_MAX;
 use serde::Deserialize;
 use troupe_actors::causality::{Item, TokenKey};
-use troupe_actors::ids::{BucketId, Partition, PartitionKey};
+use troupe_actors::ids::Partition;
 use troupe_actors::replication::range_read::core::{ItemFilter, ItemsReader, ReadProgress};
 use troupe_actors::replication::range_read::cursor::{PageBudget, PageLimits, Selection};
 use troupe_actors::replication::{ReadError, Replicas};
 use troupe_actors::store::range::KeyRange;
 
 pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
-    let queries = parse_read_batch(request.body, request.grant.bucket)?;
+    let queries = parse_read_batch(request.body, &request.grant)?;
     for query in &queries {
         request.count(Some(&query.partition));
     }
@@ -55,20 +56,20 @@ pub(super) struct ReadQuery {
 }
 
 /// Reads and validates the whole body.
-pub(super) fn parse_read_batch(body: &[u8], bucket: BucketId) -> Result<Vec<ReadQuery>, ApiError> {
+pub(super) fn parse_read_batch(body: &[u8], grant: &Grant) -> Result<Vec<ReadQuery>, ApiError> {
     let queries: Vec<RawQuery> = parse_list(body, BATCH_QUERIES_MAX)?;
     let validated = queries.into_iter().enumerate().map(|(at, query)| {
-        ReadQuery::new(query, bucket).map_err(|cause| ApiError::Element { at, cause: Box::new(cause) })
+        ReadQuery::new(query, grant).map_err(|cause| ApiError::Element { at, cause: Box::new(cause) })
     });
     validated.collect()
 }
 
 impl ReadQuery {
-    fn new(mut query: RawQuery, bucket: BucketId) -> Result<ReadQuery, ApiError> {
+    fn new(mut query: RawQuery, grant: &Grant) -> Result<ReadQuery, ApiError> {
         let listing = Listing { limit: query.limit, reverse: query.reverse, ..query.take_bounds() };
         let range = if query.single_item { single_item(&listing)? } else { listing.range()? };
         Ok(ReadQuery {
-            partition: Partition::new(bucket, PartitionKey::new(&query.partition_key)?),
+            partition: grant.partition(&query.partition_key)?,
             listing,
             range,
             is_single_item: query.single_item,

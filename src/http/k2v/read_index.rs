@@ -14,7 +14,11 @@ use troupe_actors::store::counters::PartitionCounters;
 pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     request.count(None);
     let listing = parse_read_index(&request.query)?;
-    let index = service.replicas.index(request.grant.bucket, listing.range()?, listing.limit);
+    let index = service.replicas.index(
+        request.grant.bucket(),
+        request.grant.partition_range(&listing)?,
+        listing.limit,
+    );
     let pages = ReadIndexPages { head: Some(listing), index, has_rows: false };
     Outcome::later(json_response(pages, service.response_budget(request)))
 }

@@ -15,7 +15,7 @@ use std::cell::OnceCell;
 use std::sync::Arc;
 use troupe_actors::causality::{Context, Value};
 use troupe_actors::control::{Control, ControlSnapshot};
-use troupe_actors::ids::{Partition, PartitionKey, SortKey};
+use troupe_actors::ids::{Partition, SortKey};
 use troupe_actors::replication::Replicas;
 use troupe_actors::shard::ItemWrite;
 
@@ -82,7 +82,7 @@ impl Outcome {
 impl Admitted<'_> {
     /// Counts one operation on a partition, or on the bucket's index.
     pub(super) fn count(&self, partition: Option<&Partition>) {
-        self.top.count(self.grant.key, self.grant.bucket, partition, self.call.access());
+        self.top.count(self.grant.key, self.grant.bucket(), partition, self.call.access());
         if let Some(partition) = partition {
             self.first_partition.get_or_init(|| partition.clone());
         }
@@ -90,8 +90,7 @@ impl Admitted<'_> {
 
     /// The partition that the path names. Counts one operation on it.
     pub(super) fn partition(&self) -> Result<Partition, ApiError> {
-        let key = PartitionKey::new(self.target.partition_key.as_deref().unwrap_or_default())?;
-        let partition = Partition::new(self.grant.bucket, key);
+        let partition = self.grant.partition(self.target.partition_key.as_deref().unwrap_or_default())?;
         self.count(Some(&partition));
         Ok(partition)
     }

@@ -9,7 +9,8 @@ use super::head::Headers;
 use super::payload::UNSIGNED_PAYLOAD;
 use super::proof::Proof;
 use super::query::CanonicalQuery;
-use super::signing_key::signing_key;
+use super::session::session_token;
+use super::signing_key::{SigningKey, signing_key};
 use super::{HeaderSource, RequestHead, SigV4Error, SignerKey, VerifierConfig, signer};
 use sha2::{Digest, Sha256};
 
@@ -37,6 +38,12 @@ pub(crate) enum Mismatch {
          for a URL that takes any body"
     )]
     EmptyBody,
+    /// The signer found a session token that belongs to other credentials.
+    #[error(
+        "the request has a session token, but was signed with the access key's own secret: unset AWS_SESSION_TOKEN, or \
+         sign with the secret that came with the token"
+    )]
+    StraySessionToken,
     /// An unknown key, a wrong secret, or any other change of the request.
     #[error(
         "the access key is unknown or the signature does not match: check the key id, the secret key, and that no proxy \
@@ -66,12 +73,16 @@ pub(crate) fn diagnose<H: HeaderSource + ?Sized, K: SignerKey>(
     let (claim, region) = (Claim::read(&headers, &query)?, &config.region);
     let key_id = claim.key_id_in_scope(region)?;
     let key = lookup(key_id);
-    let signing_key = signing_key(&signer(key.as_ref(), key_id, &claim, region));
-    let holds = |canonical: &[u8], payload_hashes: &[&[u8]]| {
+    let session_token = session_token(&headers, &query)?;
+    let key_for = |session_token| signing_key(&signer(key.as_ref(), key_id, &claim, region, session_token));
+    let holds_with = |signing_key: &SigningKey, canonical: &[u8], payload_hashes: &[&[u8]]| {
         let (canonical, Claim { date, signature, .. }) = (Sha256::new_with_prefix(canonical), &claim);
         let proof = Proof { canonical, date: *date, region, key: signing_key.clone(), signature: *signature };
         payload_hashes.iter().any(|hash| proof.holds_for(hash, &mut Vec::new())) && key.is_some()
     };
+    let signing_key = key_for(session_token.as_deref());
+    let holds =
+        |canonical: &[u8], payload_hashes: &[&[u8]]| holds_with(&signing_key, canonical, payload_hashes);
     let (signed_headers, mut canonical) = (&claim.signed_headers, Vec::new());
     let parts =
         CanonicalParts { method: head.method, raw_path: head.raw_path, query: &query, signed_headers };
@@ -83,6 +94,9 @@ pub(crate) fn diagnose<H: HeaderSource + ?Sized, K: SignerKey>(
         None if claim.expires_s.is_some() => vec![body_hash.as_bytes(), UNSIGNED_PAYLOAD],
         None => vec![body_hash.as_bytes()],
     };
+    if session_token.is_some() && holds_with(&key_for(None), &canonical, &payload_hashes) {
+        return Ok(Mismatch::StraySessionToken);
+    }
     if !body.is_empty() && holds(&canonical, &[empty_hash.as_bytes()]) {
         return Ok(Mismatch::EmptyBody);
     }

@@ -125,6 +125,10 @@ pub enum SigV4Error {
     #[error("x-amz-content-sha256 must be the SHA-256 of the body in hex, or UNSIGNED-PAYLOAD")]
     InvalidPayloadHash,
 
+    /// 400 `InvalidToken`: the session token is too long, or not text.
+    #[error("X-Amz-Security-Token must be a session token of at most {max} bytes", max = super::limits::SESSION_TOKEN_BYTES_MAX)]
+    InvalidSessionToken,
+
     /// 400 `InvalidDigest`: the body is not the one that was signed.
     #[error("the body does not have the SHA-256 that x-amz-content-sha256 states: nothing was stored")]
     PayloadMismatch,

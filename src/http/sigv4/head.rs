@@ -59,14 +59,20 @@ pub(super) struct Headers<'a> {
     pub(super) authorization: Option<&'a [u8]>,
     pub(super) date: Option<&'a [u8]>,
     pub(super) payload_hash: Option<&'a [u8]>,
+    pub(super) session_token: Option<&'a [u8]>,
 }
 
 impl<'a> Headers<'a> {
     /// Reads the headers once. An authentication header may occur at most once, and `host` exactly once, so that a
     /// proxy and this server cannot pick different values.
     pub(super) fn collect<H: HeaderSource + ?Sized>(source: &'a H) -> Result<Self, SigV4Error> {
-        let mut all =
-            Headers { fields: SmallVec::new(), authorization: None, date: None, payload_hash: None };
+        let mut all = Headers {
+            fields: SmallVec::new(),
+            authorization: None,
+            date: None,
+            payload_hash: None,
+            session_token: None,
+        };
         let mut host = None;
         let mut repeated = None;
         source.visit(|name, value| {
@@ -75,6 +81,7 @@ impl<'a> Headers<'a> {
                 "host" => (&mut host, "host"),
                 "x-amz-content-sha256" => (&mut all.payload_hash, "x-amz-content-sha256"),
                 "x-amz-date" => (&mut all.date, "x-amz-date"),
+                "x-amz-security-token" => (&mut all.session_token, "x-amz-security-token"),
                 _ => return all.fields.push(Field { name, value, is_signed: false }),
             };
             if slot.replace(value).is_some() {

@@ -10,3 +10,7 @@ pub(super) const SIGNING_KEY_SLOTS: usize = 256;
 /// A scratch buffer that grew beyond this is freed instead of reused, so that one large request head does not hold
 /// memory indefinitely.
 pub(super) const SCRATCH_BYTES_KEPT_MAX: usize = 16 * 1024;
+
+/// The longest session token. It has room for a prefix of 1,024 bytes in which JSON escapes every character that is not
+/// ASCII, and fits into the head of an HTTP/2 request. A longer one is answered with 400 `InvalidToken`.
+pub(crate) const SESSION_TOKEN_BYTES_MAX: usize = 8192;

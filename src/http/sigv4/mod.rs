@@ -13,6 +13,7 @@
 //! Guarantees:
 //! - The path is signed as received, encoded once more. It is never normalised or decoded.
 //! - The signature covers every authentication header (`host`, `x-amz-*`).
+//! - With a session token, only the secret that is derived from that token is accepted.
 //! - An unknown key and a wrong signature get the same response for the same work, so keys cannot be enumerated. A
 //!   client that already knows a key id can see that it exists, because only then does the server wait for a long body
 //!   whose hash is not stated.
@@ -29,6 +30,7 @@ mod limits;
 mod payload;
 mod proof;
 mod query;
+mod session;
 mod signing_key;
 #[cfg(test)]
 mod tests;
@@ -36,8 +38,10 @@ mod tests;
 pub(crate) use diagnosis::{Mismatch, claimed_key_id, diagnose};
 pub use error::{MalformedPart, SigV4Error};
 pub use head::{HeaderSource, RequestHead};
+pub(crate) use limits::SESSION_TOKEN_BYTES_MAX;
 pub use payload::PayloadCheck;
 pub use proof::Unproven;
+pub(crate) use session::session_secret;
 
 use canonical::{CanonicalParts, check_all_signed};
 use credentials::Claim;
@@ -46,6 +50,7 @@ use head::Headers;
 use payload::UNSIGNED_PAYLOAD;
 use proof::Proof;
 use query::CanonicalQuery;
+use session::session_token;
 use sha2::{Digest, Sha256};
 use signing_key::{Signer, signing_key};
 use std::cell::Cell;
@@ -91,6 +96,8 @@ pub enum Authentication<'a, K> {
 pub struct Authenticated<K> {
     /// The key that signed, as the lookup gave it.
     pub key: K,
+    /// The session token whose secret signed. It restricts what `key` may do.
+    pub session_token: Option<String>,
     /// The check that the body must pass.
     pub payload: PayloadCheck,
 }
@@ -124,6 +131,7 @@ fn verify<'a, H: HeaderSource + ?Sized, K: SignerKey>(
     let claim = Claim::read(&headers, &scratch.query)?;
     let key_id = claim.key_id_in_scope(&config.region)?;
     claim.check_clock(now_unix_s, config.clock_window)?;
+    let session_token = session_token(&headers, &scratch.query)?;
     let stated = headers.payload_hash.map(PayloadCheck::parse).transpose()?;
 
     let parts = CanonicalParts {
@@ -140,7 +148,7 @@ fn verify<'a, H: HeaderSource + ?Sized, K: SignerKey>(
         canonical: Sha256::new_with_prefix(&scratch.canonical),
         date: claim.date,
         region: &config.region,
-        key: signing_key(&signer(key.as_ref(), key_id, &claim, &config.region)),
+        key: signing_key(&signer(key.as_ref(), key_id, &claim, &config.region, session_token.as_deref())),
         signature: claim.signature,
     };
     // If no payload hash is stated, try an unsigned payload first, because that needs no body.
@@ -150,10 +158,10 @@ fn verify<'a, H: HeaderSource + ?Sized, K: SignerKey>(
     let is_right = proof.holds_for(payload_hash, &mut scratch.canonical);
     match key {
         Some(key) if is_right && may_be_unsigned => {
-            Ok(Authentication::Proven(Authenticated { key, payload }))
+            Ok(Authentication::Proven(Authenticated { key, session_token, payload }))
         }
         Some(key) if stated.is_none() => {
-            Ok(Authentication::Unproven(Unproven { key, proof: Box::new(proof) }))
+            Ok(Authentication::Unproven(Unproven { key, session_token, proof: Box::new(proof) }))
         }
         Some(_) | None => Err(SigV4Error::AccessDenied),
     }
@@ -165,12 +173,13 @@ fn signer<'a, K: SignerKey>(
     key_id: &'a str,
     claim: &Claim<'_>,
     region: &'a str,
+    session_token: Option<&'a str>,
 ) -> Signer<'a> {
     let (key_id, secret) = match key {
         Some(key) => (key_id, key.secret()),
         None => ("", DUMMY_SECRET),
     };
-    Signer { key_id, secret, day: claim.date.day(), region }
+    Signer { key_id, secret, day: claim.date.day(), region, session_token }
 }
 
 /// As long as a real secret. Signing with it grants nothing: without a key there is no identity to authenticate as.

@@ -5,6 +5,7 @@ use super::date::AmzDate;
 use super::encode::push_hex;
 use super::error::SigV4Error;
 use super::signing_key::SigningKey;
+use super::{Authenticated, PayloadCheck};
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 
@@ -33,24 +34,30 @@ impl Proof<'_> {
 #[must_use = "nothing is proven before the body is there"]
 pub struct Unproven<'a, K> {
     pub(super) key: K,
+    pub(super) session_token: Option<String>,
     pub(super) proof: Box<Proof<'a>>,
 }
 
 impl<'a, K> Unproven<'a, K> {
     /// Replaces the key, so that it need not stay borrowed while the body arrives.
     pub fn map<L>(self, map: impl FnOnce(K) -> L) -> Unproven<'a, L> {
-        Unproven { key: map(self.key), proof: self.proof }
+        Unproven { key: map(self.key), session_token: self.session_token, proof: self.proof }
     }
 
-    /// The key that signed the request, if this is the body that was signed.
+    /// The signer of the request, if this is the body that was signed.
     ///
     /// # Errors
     /// [`SigV4Error::AccessDenied`]: a wrong secret and another body cannot be told apart.
-    pub fn prove(self, body: &[u8]) -> Result<K, SigV4Error> {
+    pub fn prove(self, body: &[u8]) -> Result<Authenticated<K>, SigV4Error> {
         let (mut payload_hash, mut buffer) = (Vec::with_capacity(64), Vec::with_capacity(256));
         push_hex(&mut payload_hash, &Sha256::digest(body).into());
         let is_right = self.proof.holds_for(&payload_hash, &mut buffer);
-        if is_right { Ok(self.key) } else { Err(SigV4Error::AccessDenied) }
+        let Unproven { key, session_token, .. } = self;
+        if is_right {
+            Ok(Authenticated { key, session_token, payload: PayloadCheck::Unsigned })
+        } else {
+            Err(SigV4Error::AccessDenied)
+        }
     }
 }
 

@@ -10,6 +10,7 @@ pub(super) mod parameter {
     pub(in super::super) const CREDENTIAL: &str = "X-Amz-Credential";
     pub(in super::super) const DATE: &str = "X-Amz-Date";
     pub(in super::super) const EXPIRES: &str = "X-Amz-Expires";
+    pub(in super::super) const SESSION_TOKEN: &str = "X-Amz-Security-Token";
     pub(in super::super) const SIGNATURE: &str = "X-Amz-Signature";
     pub(in super::super) const SIGNED_HEADERS: &str = "X-Amz-SignedHeaders";
 }
@@ -80,6 +81,11 @@ impl CanonicalQuery {
                 .iter()
                 .any(|known| name == known.as_bytes())
         })
+    }
+
+    /// Whether the query has this parameter.
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.pairs.iter().any(|pair| &self.encoded[pair.name.clone()] == name.as_bytes())
     }
 
     /// The decoded value of a parameter that must occur exactly once. `Ok(None)` if it is not UTF-8.

@@ -5,6 +5,7 @@
 
 use super::credentials::{SERVICE, TERMINATOR};
 use super::limits::SIGNING_KEY_SLOTS;
+use super::session::session_secret;
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 use std::cell::RefCell;
@@ -35,7 +36,7 @@ impl SigningKey {
     }
 }
 
-fn keyed(key: &[u8]) -> Hmac<Sha256> {
+pub(super) fn keyed(key: &[u8]) -> Hmac<Sha256> {
     Hmac::new_from_slice(key).expect("HMAC takes keys of any length")
 }
 
@@ -46,6 +47,8 @@ pub(super) struct Signer<'a> {
     pub(super) secret: &'a str,
     pub(super) day: [u8; 8],
     pub(super) region: &'a str,
+    /// With a session token, `secret` is the parent's.
+    pub(super) session_token: Option<&'a str>,
 }
 
 struct CacheSlot {
@@ -104,9 +107,15 @@ thread_local! {
     static CACHE: RefCell<Cache> = RefCell::new(Cache { slots: (0..SIGNING_KEY_SLOTS).map(|_| None).collect() });
 }
 
-/// Returns the cached signing key, or derives it.
+/// Returns the cached signing key, or derives it. Keys of sessions are never cached: a stranger can invent any number
+/// of session tokens, and they would evict the parent's key.
 pub(super) fn signing_key(signer: &Signer<'_>) -> SigningKey {
-    CACHE.with_borrow_mut(|cache| cache.get(signer))
+    match signer.session_token {
+        None => CACHE.with_borrow_mut(|cache| cache.get(signer)),
+        Some(token) => {
+            SigningKey::derive(&session_secret(signer.secret, token), signer.day, signer.region, SERVICE)
+        }
+    }
 }
 
 #[cfg(test)]
@@ -114,7 +123,7 @@ mod tests {
     use super::*;
 
     const SIGNER: Signer<'static> =
-        Signer { key_id: "GKaa", secret: "first", day: *b"20260101", region: "garage" };
+        Signer { key_id: "GKaa", secret: "first", day: *b"20260101", region: "garage", session_token: None };
 
     #[track_caller]
     fn check_is_what_a_derivation_gives(signer: Signer<'_>) {
@@ -131,6 +140,17 @@ mod tests {
             check_is_what_a_derivation_gives(Signer { region: "elsewhere", ..SIGNER });
             check_is_what_a_derivation_gives(Signer { key_id: "GKbb", ..SIGNER });
         }
+    }
+
+    #[test]
+    fn a_session_neither_uses_nor_replaces_the_cached_key_of_its_parent() {
+        let parent = signing_key(&SIGNER).sign(b"text");
+        assert_ne!(signing_key(&Signer { session_token: Some("e30"), ..SIGNER }).sign(b"text"), parent);
+        CACHE.with_borrow(|cache| {
+            let cached: Vec<_> =
+                cache.slots.iter().flatten().map(|slot| slot.key.clone().sign(b"text")).collect();
+            assert_eq!(cached, [parent]);
+        });
     }
 
     #[test]

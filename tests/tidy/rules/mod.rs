@@ -3,6 +3,7 @@
 mod deploy;
 mod dialect;
 mod documents;
+mod grants;
 mod io;
 mod layers;
 mod names;
@@ -17,6 +18,7 @@ const RULES: &[Rule] = &[
     deploy::rule,
     dialect::rule,
     documents::rule,
+    grants::rule,
     io::rule,
     layers::rule,
     names::rule,

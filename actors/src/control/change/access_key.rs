@@ -1,10 +1,10 @@
 use crate::control::command::ControlError;
-use crate::control::entities::{KeyState, PermissionState};
+use crate::control::entities::{ItemPermission, KeyState, PermissionState};
 use crate::control::merge::{Latest, Lifetime, Stamp};
 use crate::control::names::{FreeText, KeyId, SecretKey};
-use crate::control::snapshot::Permissions;
+use crate::control::snapshot::{Permissions, Prefixes};
 use crate::control::state::ControlState;
-use crate::ids::BucketId;
+use crate::ids::{BucketId, PartitionKey};
 
 pub(super) fn create(
     state: &ControlState,
@@ -89,16 +89,51 @@ pub(super) fn set_permissions(
     change: Permissions,
     allowed: bool,
 ) -> ControlState {
+    set_registers(state, stamp, who, change, allowed, |own, other| {
+        let inherited = if allowed && !own.is_allowed() { other.prefix() } else { None };
+        own.prefix().or(inherited).cloned()
+    })
+}
+
+pub(super) fn allow_within(
+    state: &ControlState,
+    stamp: Stamp,
+    who: (KeyId, BucketId),
+    change: Permissions,
+    prefix: Option<&PartitionKey>,
+) -> Result<ControlState, ControlError> {
+    state.live_key(who.0)?;
+    state.live_bucket(who.1)?;
+    if change.owner && prefix.is_some() {
+        return Err(ControlError::OwnerWithPrefix);
+    }
+    Ok(set_registers(state, stamp, who, change, true, |_, _| prefix.cloned()))
+}
+
+/// `prefix` chooses the new prefix of reading or writing, from that permission and the other one as they were.
+fn set_registers(
+    state: &ControlState,
+    stamp: Stamp,
+    who: (KeyId, BucketId),
+    change: Permissions,
+    allowed: bool,
+    prefix: impl Fn(&ItemPermission, &ItemPermission) -> Option<PartitionKey>,
+) -> ControlState {
     let nothing = || {
-        let no = || Latest::unset(false);
-        PermissionState { read: no(), write: no(), owner: no() }
+        let denied = || Latest::unset(ItemPermission::Denied);
+        PermissionState { read: denied(), write: denied(), owner: Latest::unset(false) }
     };
     let before = state.permissions.get(&who).cloned().unwrap_or_else(nothing);
+    let (read, write) = (before.read.get(), before.write.get());
     let mut after = before.clone();
-    let registers =
-        [(change.read, &mut after.read), (change.write, &mut after.write), (change.owner, &mut after.owner)];
-    for (_, register) in registers.into_iter().filter(|(changes, _)| *changes) {
-        register.set(stamp, allowed);
+    if change.read {
+        after.read.set(stamp, ItemPermission::new(allowed, prefix(read, write)));
+    }
+    if change.write {
+        after.write.set(stamp, ItemPermission::new(allowed, prefix(write, read)));
+    }
+    if change.owner {
+        after.owner.set(stamp, allowed);
     }
     let mut delta = ControlState::default();
     if after != before {
@@ -110,7 +145,15 @@ pub(super) fn set_permissions(
 impl PermissionState {
     /// The current permissions.
     pub fn get(&self) -> Permissions {
-        Permissions { read: *self.read.get(), write: *self.write.get(), owner: *self.owner.get() }
+        let (read, write) = (self.read.get().is_allowed(), self.write.get().is_allowed());
+        Permissions { read, write, owner: *self.owner.get() }
+    }
+
+    /// The prefixes of the current permissions.
+    pub fn prefixes(&self) -> Prefixes {
+        let of =
+            |permission: &ItemPermission| permission.prefix().filter(|_| permission.is_allowed()).cloned();
+        Prefixes { read: of(self.read.get()), write: of(self.write.get()) }
     }
 }
 

@@ -42,6 +42,9 @@ pub(super) fn delta_of(
         Command::Allow { key, id, permissions } => {
             access_key::change_permissions(state, stamp, (key, id), permissions, true)
         }
+        Command::AllowWithin { key, id, permissions, prefix } => {
+            access_key::allow_within(state, stamp, (key, id), permissions, prefix.as_ref())
+        }
         Command::Deny { key, id, permissions } => {
             access_key::change_permissions(state, stamp, (key, id), permissions, false)
         }

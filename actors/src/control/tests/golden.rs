@@ -94,10 +94,18 @@ fn an_access_key() {
 
 #[test]
 fn a_permission() {
-    let flag = |allowed| Latest::new(AT, allowed);
-    let permission = PermissionState { read: flag(true), write: flag(false), owner: flag(true) };
+    let permission = |read, write| {
+        let (read, write, owner) = (Latest::new(AT, read), Latest::new(AT, write), Latest::new(AT, true));
+        with(|d| _ = d.permissions.insert((KEY, BUCKET), PermissionState { read, write, owner }))
+    };
+    let prefix = || crate::ids::PartitionKey::new("u/").unwrap();
     check(
-        with(|d| _ = d.permissions.insert((KEY, BUCKET), permission)),
+        permission(ItemPermission::AllowedWithin(prefix()), ItemPermission::DeniedWithin(prefix())),
+        &format!("06 {} B", "11".repeat(12)),
+        "01 S 02 02 752f S 03 02 752f S 01",
+    );
+    check(
+        permission(ItemPermission::Allowed, ItemPermission::Denied),
         &format!("06 {} B", "11".repeat(12)),
         "01 S 01 S 00 S 01",
     );

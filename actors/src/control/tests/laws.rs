@@ -70,8 +70,17 @@ fn key() -> impl Strategy<Value = KeyState> {
 }
 
 fn permission() -> impl Strategy<Value = PermissionState> {
-    (latest(any::<bool>()), latest(any::<bool>()), latest(any::<bool>()))
-        .prop_map(|(read, write, owner)| PermissionState { read, write, owner })
+    let items = || {
+        let prefix = option::of("[ab]".prop_map(|prefix| crate::ids::PartitionKey::new(&prefix).unwrap()));
+        latest(
+            (any::<bool>(), prefix).prop_map(|(is_allowed, prefix)| ItemPermission::new(is_allowed, prefix)),
+        )
+    };
+    (items(), items(), latest(any::<bool>())).prop_map(|(read, write, owner)| PermissionState {
+        read,
+        write,
+        owner,
+    })
 }
 
 fn admin_token() -> impl Strategy<Value = AdminTokenState> {

@@ -117,7 +117,7 @@ impl Request {
             Authentication::Proven(authenticated) => Ok(authenticated),
             Authentication::Unproven(unproven) => {
                 let payload = PayloadCheck::Sha256(Sha256::digest(&self.body).into());
-                unproven.prove(&self.body).map(|key| Authenticated { key, payload })
+                unproven.prove(&self.body).map(|signed| Authenticated { payload, ..signed })
             }
         })?
     }

@@ -1,0 +1,92 @@
+//! `troupe key delegate`: derives temporary credentials from a key's secret. The cluster stores nothing of them.
+
+use super::bucket::find as find_bucket;
+use super::client::Client;
+use super::error::CliError;
+use super::expiration::time_from_now;
+use super::report::Report;
+use crate::admin::model::{GetKeyInfoResponse, KeyInfoBucketResponse};
+use crate::http::delegation::Policy;
+use crate::http::sigv4::session_secret;
+use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
+use jiff::Timestamp;
+use serde_json::json;
+
+#[derive(Debug, Args)]
+pub(super) struct DelegateArgs {
+    /// The parent key: an id, a name, or the beginning of an id
+    key: String,
+    /// The time until the credentials expire, such as 1h or 15m
+    #[arg(long, value_name = "TIME", value_parser = time_from_now)]
+    expires_in: Timestamp,
+    /// The bucket; not needed if the key has permissions on only one
+    #[arg(long)]
+    bucket: Option<String>,
+    /// Restrict the credentials to partition keys with this prefix
+    #[arg(long, value_parser = NonEmptyStringValueParser::new())]
+    prefix: Option<String>,
+    /// Allow reading. Without --read and --write, the credentials get what the key has
+    #[arg(long)]
+    read: bool,
+    /// Allow writing
+    #[arg(long)]
+    write: bool,
+}
+
+/// The text form sets the variables that clients read. The short form is `id:secret:token`.
+pub(super) async fn delegate(client: &Client, args: DelegateArgs) -> Result<Report, CliError> {
+    let key: GetKeyInfoResponse =
+        client.get("GetKeyInfo", &[("search", &args.key), ("showSecretKey", "true")]).await?;
+    let id = &key.access_key_id;
+    let cannot = |reason| CliError::CannotDelegate { key: id.clone(), reason };
+    let usable: Vec<_> =
+        key.buckets.iter().filter(|bucket| bucket.permissions.read || bucket.permissions.write).collect();
+    let bucket = match (&args.bucket, usable.as_slice()) {
+        (Some(name), _) => {
+            let id = find_bucket(client, name).await?.id;
+            usable
+                .iter()
+                .find(|bucket| bucket.id == id)
+                .ok_or_else(|| cannot("it may not use this bucket"))?
+        }
+        (None, []) => return Err(cannot("it may use no bucket")),
+        (None, [only]) => only,
+        (None, all) => return Err(CliError::WhichBucket { key: id.clone(), count: all.len() }),
+    };
+    if key.expired {
+        return Err(cannot("it has expired"));
+    }
+    let policy = policy(&args, bucket).map_err(cannot)?;
+    let token = policy.session_token();
+    Policy::parse(&token).map_err(|_| cannot("the prefix is too long"))?;
+    let parent_secret =
+        key.secret_access_key.as_deref().ok_or_else(|| cannot("the node did not show its secret"))?;
+    let secret = session_secret(parent_secret, &token);
+    let expiration = format!("{:.0}", args.expires_in);
+    let text = format!(
+        "# Valid until {expiration}\nexport AWS_ACCESS_KEY_ID={id}\nexport AWS_SECRET_ACCESS_KEY={secret}\n\
+         export AWS_SESSION_TOKEN={token}"
+    );
+    let answer = json!({
+        "accessKeyId": id, "secretAccessKey": secret, "sessionToken": token, "expiration": expiration, "policy": policy,
+    });
+    Ok(Report::new(&answer, text).short(format!("{id}:{secret}:{token}")))
+}
+
+/// Refuses a policy under which every request would be denied. The bucket is named by its id, which cannot come to mean
+/// another bucket.
+fn policy(args: &DelegateArgs, bucket: &KeyInfoBucketResponse) -> Result<Policy, &'static str> {
+    let asked = args.prefix.as_deref().unwrap_or_default();
+    let overlaps = |granted: Option<&str>| {
+        granted.is_none_or(|granted| granted.starts_with(asked) || asked.starts_with(granted))
+    };
+    let may_read = bucket.permissions.read && overlaps(bucket.read_prefix.as_deref());
+    let may_write = bucket.permissions.write && overlaps(bucket.write_prefix.as_deref());
+    let (read, write) = if args.read || args.write { (args.read, args.write) } else { (may_read, may_write) };
+    if (read && !may_read) || (write && !may_write) || !(read || write) {
+        return Err("it lacks the permission for this part of the bucket");
+    }
+    let expires = u64::try_from(args.expires_in.as_second()).unwrap_or(0);
+    Ok(Policy { expires, bucket: bucket.id.clone(), prefix: args.prefix.clone(), read, write })
+}

@@ -1,0 +1,114 @@
+//! The policy of temporary credentials, which a backend derives from an access key without a call to the cluster.
+//!
+//! ```text
+//! session token = base64url, unpadded, of {"expires":1798761600,"bucket":"app","prefix":"u/ann/","read":true,"write":true}
+//! secret        = hex of HMAC-SHA256(the key's secret, "troupe-delegation-v1\n" ‖ session token)
+//! ```
+//!
+//! A token is parsed only after a signature has proved it. A policy only takes rights away from its key.
+
+use super::sigv4::SESSION_TOKEN_BYTES_MAX;
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use serde::{Deserialize, Serialize};
+use troupe_actors::clock::WallMs;
+use troupe_actors::limits::PARTITION_KEY_BYTES_MAX;
+
+/// What temporary credentials may do at most. An unknown field is refused, because it may be meant as a restriction.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Policy {
+    /// The first second at which they are refused, counted from 1970.
+    pub(crate) expires: u64,
+    /// The only bucket: a name as the key knows it, or an id.
+    pub(crate) bucket: String,
+    /// The prefix of the partition keys; `None` for the whole bucket.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) prefix: Option<String>,
+    #[serde(default)]
+    pub(crate) read: bool,
+    #[serde(default)]
+    pub(crate) write: bool,
+}
+
+/// A session token that holds no policy.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PolicyError {
+    #[error(
+        "the session token must be a JSON object in base64url without padding, of at most {SESSION_TOKEN_BYTES_MAX} bytes"
+    )]
+    Encoding,
+    #[error("the policy in the session token cannot be read: {0}")]
+    Json(#[from] serde_json::Error),
+    #[error("the prefix in the session token may have at most {PARTITION_KEY_BYTES_MAX} bytes")]
+    PrefixTooLong,
+}
+
+impl Policy {
+    /// Reads a session token.
+    pub(crate) fn parse(session_token: &str) -> Result<Policy, PolicyError> {
+        if session_token.len() > SESSION_TOKEN_BYTES_MAX {
+            return Err(PolicyError::Encoding);
+        }
+        // Serde would also take a list of the fields' values.
+        let json =
+            URL_SAFE_NO_PAD.decode(session_token).ok().filter(|json| json.trim_ascii().starts_with(b"{"));
+        let policy: Policy = serde_json::from_slice(&json.ok_or(PolicyError::Encoding)?)?;
+        if policy.prefix().len() > PARTITION_KEY_BYTES_MAX {
+            return Err(PolicyError::PrefixTooLong);
+        }
+        Ok(policy)
+    }
+
+    /// The session token that holds this policy.
+    pub(crate) fn session_token(&self) -> String {
+        URL_SAFE_NO_PAD.encode(serde_json::to_vec(self).expect("a policy has a JSON form"))
+    }
+
+    /// The prefix; empty for the whole bucket.
+    pub(crate) fn prefix(&self) -> &str {
+        self.prefix.as_deref().unwrap_or_default()
+    }
+
+    pub(crate) fn is_expired(&self, now: WallMs) -> bool {
+        self.expires <= now.0 / 1000
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(json: &str) -> Result<Policy, PolicyError> {
+        Policy::parse(&URL_SAFE_NO_PAD.encode(json))
+    }
+
+    #[test]
+    fn a_permission_that_a_policy_does_not_name_is_not_given() {
+        let policy = parse(r#"{ "read": true, "bucket": "app", "expires": 7, "prefix": null }"#).unwrap();
+        assert_eq!(
+            policy,
+            Policy { expires: 7, bucket: "app".into(), prefix: None, read: true, write: false }
+        );
+        assert_eq!(Policy::parse(&policy.session_token()).unwrap(), policy);
+        assert_eq!([6999, 7000].map(|ms| policy.is_expired(WallMs(ms))), [false, true]);
+    }
+
+    #[test]
+    fn a_policy_that_may_mean_something_else_is_refused() {
+        let long = format!(r#"{{"expires":7,"bucket":"app","prefix":"{}"}}"#, "p".repeat(1025));
+        for json in [
+            r#"{"bucket":"app"}"#,
+            r#"{"expires":7}"#,
+            r#"{"expires":-7,"bucket":"app"}"#,
+            r#"{"expires":7,"bucket":"app","Prefix":"u/"}"#,
+            r#"{"expires":7,"bucket":"app","prefix":"u/","prefix":""}"#,
+            r#"{"expires":7,"bucket":"app","read":"false"}"#,
+            r#"{"expires":7,"bucket":"app"}{}"#,
+            r#"[7,"app",null,true,true]"#,
+            &long,
+        ] {
+            assert!(parse(json).is_err(), "{json}");
+        }
+    }
+}
