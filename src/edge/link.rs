@@ -236,6 +236,6 @@ impl LinkInner {
 
 impl OpenRequest {
     fn principal(&self) -> Option<Principal> {
-        self.claim.as_ref().map(|claim| claim.principal)
+        self.claim.as_ref().map(|claim| claim.principal.share_owner())
     }
 }

@@ -3,6 +3,9 @@
 //! The rule is the dynamic threshold of the memory budgets: a principal may hold a multiple of the free slots, so the
 //! next principal always finds some. Polls are counted separately from other calls, so a key whose polls are at their
 //! limit can still write.
+//!
+//! Temporary credentials count towards the share of their key, because its holder can derive any number of them. Each
+//! user of such credentials gets only a part of that share.
 
 use super::limits::{ASSURED_DIVISOR, NO_POLLS_DIVISOR, SHARE_PER_FREE_SLOT, UNAUTHENTICATED_DIVISOR};
 use std::collections::BTreeMap;
@@ -21,6 +24,15 @@ pub(crate) enum Principal {
     Scraper,
     /// All health probes together.
     Probes,
+    /// Temporary credentials of an access key. The number tells their users apart.
+    Delegate(KeyId, u64),
+}
+
+impl Principal {
+    /// The principal whose share it uses: the access key of temporary credentials, otherwise itself.
+    pub(super) fn share_owner(self) -> Principal {
+        if let Principal::Delegate(key, _) = self { Principal::Key(key) } else { self }
+    }
 }
 
 /// What a slot is used for.
@@ -52,19 +64,25 @@ impl Shares {
     }
 
     pub(super) fn take(&mut self, principal: Principal, purpose: Purpose) -> Result<(), ShareUsedUp> {
-        let held = self.held.get(&(principal, purpose)).copied().unwrap_or(0);
-        if held >= self.share(purpose) {
+        let held = |principal| self.held.get(&(principal, purpose)).copied().unwrap_or(0);
+        let owner = principal.share_owner();
+        let left = self.share(purpose).saturating_sub(held(owner));
+        if left == 0 || (principal != owner && held(principal) >= left) {
             return Err(ShareUsedUp);
         }
-        self.held.insert((principal, purpose), held + 1);
+        for account in accounts(principal) {
+            *self.held.entry((account, purpose)).or_default() += 1;
+        }
         self.taken += 1;
         self.polls += usize::from(purpose == Purpose::Poll);
         Ok(())
     }
 
     pub(super) fn release(&mut self, principal: Principal, purpose: Purpose) {
-        if let Some(held @ 2..) = self.held.remove(&(principal, purpose)) {
-            self.held.insert((principal, purpose), held - 1);
+        for account in accounts(principal) {
+            if let Some(held @ 2..) = self.held.remove(&(account, purpose)) {
+                self.held.insert((account, purpose), held - 1);
+            }
         }
         self.taken -= 1;
         self.polls -= usize::from(purpose == Purpose::Poll);
@@ -83,6 +101,12 @@ impl Shares {
         };
         free.saturating_mul(SHARE_PER_FREE_SLOT).max(assured)
     }
+}
+
+/// The principals for which a request of `principal` is counted.
+fn accounts(principal: Principal) -> impl Iterator<Item = Principal> {
+    let owner = principal.share_owner();
+    std::iter::once(owner).chain((principal != owner).then_some(principal))
 }
 
 #[cfg(test)]
@@ -108,6 +132,21 @@ mod tests {
             take_all(&mut shares, 1, Purpose::Poll);
         }
         assert!(shares.held.values().all(|held| (5580..5590).contains(held)), "{shares:?}");
+    }
+
+    #[test]
+    fn users_of_temporary_credentials_leave_slots_for_each_other_and_together_get_one_share() {
+        let mut shares = Shares::new(CONNECTIONS_MAX_DEFAULT);
+        let user = |number| Principal::Delegate(KeyId([0; 12]), number);
+        let taken: Vec<_> = (0..100)
+            .map(|number| std::iter::from_fn(|| shares.take(user(number), Purpose::Poll).ok()).count())
+            .collect();
+        assert_eq!((&taken[..2], taken.iter().sum()), (&[8778, 1254][..], 10_240));
+        assert_eq!([0, 1].map(|number| take_all(&mut shares, number, Purpose::Poll)), [0, 1707]);
+        for (number, count) in (0..).zip(taken) {
+            (0..count).for_each(|_| shares.release(user(number), Purpose::Poll));
+        }
+        assert_eq!(shares.held.keys().collect::<Vec<_>>(), [&(key(1), Purpose::Poll)]);
     }
 
     #[test]

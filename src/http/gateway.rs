@@ -219,7 +219,7 @@ impl Gateway {
     ) -> Result<Requester, ApiError> {
         let requester = Requester::new(signed.key, signed.session_token.as_deref())?;
         routed.grant(&self.service.control.snapshot(), &requester)?;
-        routed.claim_place(request, signed.key)?;
+        routed.claim_place(request, requester.principal())?;
         Ok(requester)
     }
 
@@ -376,9 +376,9 @@ struct Routed<'a> {
 }
 
 impl<'a> Routed<'a> {
-    fn claim_place(&self, request: &HttpRequest, key: KeyId) -> Result<(), ApiError> {
+    fn claim_place(&self, request: &HttpRequest, principal: Principal) -> Result<(), ApiError> {
         let purpose = if self.call.is_poll() { Purpose::Poll } else { Purpose::Call };
-        edge::claim(request, Principal::Key(key), purpose).map_err(|ShareUsedUp| ApiError::ShareUsedUp)
+        edge::claim(request, principal, purpose).map_err(|ShareUsedUp| ApiError::ShareUsedUp)
     }
 
     fn parse(head: &RequestHead<'a, HeaderMap>) -> Result<Routed<'a>, ApiError> {

@@ -9,11 +9,13 @@ use super::error::ApiError;
 use super::k2v::listing::Listing;
 use super::route::Access;
 use super::sigv4::SigV4Error;
+use crate::edge::Principal;
 use actix_web::HttpResponse;
 use actix_web::body::{BodySize, BoxBody, MessageBody};
 use actix_web::http::StatusCode;
 use bytes::Bytes;
 use std::cell::{Cell, RefCell};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
@@ -34,6 +36,14 @@ impl Requester {
     /// `session_token` must have been proved by the request's signature.
     pub(crate) fn new(key: KeyId, session_token: Option<&str>) -> Result<Requester, ApiError> {
         Ok(Requester { key, policy: session_token.map(Policy::parse).transpose()?.map(Rc::new) })
+    }
+
+    /// Whose share of the connections it uses. Temporary credentials with the same bucket and prefix are one user, so
+    /// asking the backend for more of them gains nothing.
+    pub(crate) fn principal(&self) -> Principal {
+        let Some(policy) = &self.policy else { return Principal::Key(self.key) };
+        let user = BuildHasherDefault::<DefaultHasher>::new().hash_one((&policy.bucket, policy.prefix()));
+        Principal::Delegate(self.key, user)
     }
 
     /// The access key, unless it or the temporary credentials have expired.

@@ -101,6 +101,7 @@ mod tests {
         let on_their_way = [mib(SHARD_BYTES_IN_FLIGHT_MAX), SHARD_COUNT as u64, mib(LANE_BYTES_MAX)];
         check(page, "writes on their way to the disk", &on_their_way);
         check(page, "causality token", &[TOKEN_BYTES_MAX as u64, 64]);
+        check(page, "session token", &[crate::http::sigv4::SESSION_TOKEN_BYTES_MAX as u64]);
         check(page, "seen marker", &[MARKER_BYTES_MAX as u64, 64]);
         let poll = [POLL_TIMEOUT_S_MIN, POLL_TIMEOUT_S_MAX, POLL_TIMEOUT_S_DEFAULT];
         check(page, "timeout of a poll", &poll);

@@ -30,6 +30,7 @@ mod hostile;
 mod membership;
 mod metrics;
 mod new_cluster;
+mod prefixes;
 mod provisioning;
 mod quotas;
 mod read_your_writes;

@@ -110,17 +110,37 @@ impl Admin {
     }
 
     pub(crate) fn allow(&self, bucket_id: &str, key: &Credentials, permissions: &[&str]) {
-        self.change_permissions("/v2/AllowBucketKey", bucket_id, key, permissions);
+        self.change_permissions("/v2/AllowBucketKey", bucket_id, key, permissions, None);
+    }
+
+    pub(crate) fn allow_prefix(
+        &self,
+        bucket_id: &str,
+        key: &Credentials,
+        permissions: &[&str],
+        prefix: &str,
+    ) {
+        self.change_permissions("/v2/AllowBucketKey", bucket_id, key, permissions, Some(prefix));
     }
 
     pub(crate) fn deny(&self, bucket_id: &str, key: &Credentials, permissions: &[&str]) {
-        self.change_permissions("/v2/DenyBucketKey", bucket_id, key, permissions);
+        self.change_permissions("/v2/DenyBucketKey", bucket_id, key, permissions, None);
     }
 
-    fn change_permissions(&self, path: &str, bucket_id: &str, key: &Credentials, permissions: &[&str]) {
+    fn change_permissions(
+        &self,
+        path: &str,
+        bucket_id: &str,
+        key: &Credentials,
+        permissions: &[&str],
+        prefix: Option<&str>,
+    ) {
         let flags: serde_json::Map<String, Value> =
             permissions.iter().map(|name| ((*name).to_owned(), Value::Bool(true))).collect();
-        let body = json!({ "bucketId": bucket_id, "accessKeyId": key.key_id, "permissions": flags });
+        let mut body = json!({ "bucketId": bucket_id, "accessKeyId": key.key_id, "permissions": flags });
+        if let Some(prefix) = prefix {
+            body["prefix"] = prefix.into();
+        }
         // The answer counts what the bucket holds: nodes that have just met may not reach a quorum for that yet.
         let deadline = Instant::now() + Duration::from_secs(30);
         let mut answer = self.post(path, &[], &body);

@@ -1,9 +1,11 @@
 //! The K2V calls, one method each.
 
 use super::percent::{encoded, query_of};
+use super::sign::Signing;
 use super::topology::one_of;
 use super::{Connection, Credentials, Item, Request, Response, page_items};
 use base64::Engine;
+use hmac::{Hmac, KeyInit, Mac};
 use serde_json::{Value, json};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -15,13 +17,15 @@ pub(crate) struct Client {
     pub(crate) addr: SocketAddr,
     pub(crate) credentials: Credentials,
     pub(crate) bucket: String,
+    /// Sent with temporary credentials.
+    pub(crate) session_token: Option<String>,
     connections: RefCell<BTreeMap<SocketAddr, Connection>>,
 }
 
 /// A clone has a connection of its own.
 impl Clone for Client {
     fn clone(&self) -> Client {
-        Client::new(self.addr, self.credentials.clone(), &self.bucket)
+        self.in_bucket(&self.bucket)
     }
 }
 
@@ -32,17 +36,48 @@ pub(crate) fn base64(value: impl AsRef<[u8]>) -> String {
 
 impl Client {
     pub(crate) fn new(addr: SocketAddr, credentials: Credentials, bucket: &str) -> Client {
-        Client { addr, credentials, bucket: bucket.to_owned(), connections: RefCell::default() }
+        Client {
+            addr,
+            credentials,
+            bucket: bucket.to_owned(),
+            session_token: None,
+            connections: RefCell::default(),
+        }
     }
 
     /// The same key and node, another bucket.
     pub(crate) fn in_bucket(&self, bucket: &str) -> Client {
-        Client::new(self.addr, self.credentials.clone(), bucket)
+        Client {
+            session_token: self.session_token.clone(),
+            ..Client::new(self.addr, self.credentials.clone(), bucket)
+        }
     }
 
     /// The same node and bucket, another key.
     pub(crate) fn with_key(&self, credentials: &Credentials) -> Client {
         Client::new(self.addr, credentials.clone(), &self.bucket)
+    }
+
+    /// The same node and bucket, with temporary credentials that are derived from this client's secret.
+    pub(crate) fn delegated(&self, policy: &Value) -> Client {
+        let token = base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(policy.to_string());
+        let mac =
+            Hmac::<sha2::Sha256>::new_from_slice(self.credentials.secret.as_bytes()).expect("any length");
+        let secret =
+            hex::encode(mac.chain_update(format!("troupe-delegation-v1\n{token}")).finalize().into_bytes());
+        Client {
+            session_token: Some(token),
+            ..self.with_key(&Credentials { secret, ..self.credentials.clone() })
+        }
+    }
+
+    /// The usual way to sign, with the session token if there is one.
+    pub(crate) fn signing(&self) -> Signing {
+        Signing { session_token: self.session_token.clone(), ..Signing::default() }
+    }
+
+    pub(crate) fn sign(&self, request: Request) -> Request {
+        self.credentials.sign_as(request, &self.signing())
     }
 
     /// An unsigned request on the bucket, or on one of its partitions.
@@ -59,7 +94,7 @@ impl Client {
 
     /// Signs and sends.
     pub(crate) fn call(&self, request: Request) -> Response {
-        self.exchange(&self.credentials.sign(request))
+        self.exchange(&self.sign(request))
     }
 
     /// Sends the request unchanged. Reconnects once if the server closed the idle connection.

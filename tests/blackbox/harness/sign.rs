@@ -27,6 +27,8 @@ pub(crate) struct Signing {
     pub(crate) covers_body: bool,
     /// Whether `x-amz-content-sha256` is sent.
     pub(crate) states_payload: bool,
+    /// The session token of temporary credentials.
+    pub(crate) session_token: Option<String>,
 }
 
 impl Default for Signing {
@@ -37,6 +39,7 @@ impl Default for Signing {
             presigned_for: None,
             covers_body: true,
             states_payload: true,
+            session_token: None,
         }
     }
 }
@@ -66,8 +69,14 @@ impl Credentials {
             settings.signature_location = SignatureLocation::QueryParams;
             settings.expires_in = signing.presigned_for;
         }
-        let identity =
-            aws_credential_types::Credentials::new(&self.key_id, &self.secret, None, None, "test").into();
+        let identity = aws_credential_types::Credentials::new(
+            &self.key_id,
+            &self.secret,
+            signing.session_token.clone(),
+            None,
+            "test",
+        )
+        .into();
         let params = v4::SigningParams::builder()
             .identity(&identity)
             .region(&self.region)

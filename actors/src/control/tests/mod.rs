@@ -8,6 +8,7 @@ mod laws;
 mod lost_disks;
 mod messages;
 mod ordering;
+mod prefixes;
 mod trust;
 
 use super::*;

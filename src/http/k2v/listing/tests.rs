@@ -89,6 +89,19 @@ proptest! {
     }
 
     #[test]
+    fn a_range_within_a_prefix_holds_the_keys_that_are_in_both(
+        keys in proptest::collection::btree_set(key(), 0..30),
+        listing in listing(),
+        prefix in key(),
+    ) {
+        let (whole, within) = (listing.range().unwrap(), listing.range_within(&prefix).unwrap());
+        prop_assert_eq!(within.descending, listing.reverse);
+        for key in keys.iter().chain([&prefix]).chain(&listing.start).chain(&listing.end) {
+            prop_assert_eq!(within.contains(key), whole.contains(key) && key.starts_with(&prefix), "{}", key);
+        }
+    }
+
+    #[test]
     fn a_listing_goes_on_at_next_start_without_gap_or_repetition(
         keys in proptest::collection::btree_set(key(), 0..30),
         listing in listing(),

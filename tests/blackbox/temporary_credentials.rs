@@ -1,0 +1,155 @@
+//! Temporary credentials: derived without the server, signed by a stock signer, never stronger than their key.
+
+use crate::harness::admin::{READ, WRITE, wait_for_pollers};
+use crate::harness::sign::Signing;
+use crate::harness::{Client, Home, Node, Request, check_error, flood, shared_node, unique};
+use crate::prefixes::{ANN, Tenants};
+use serde_json::{Value, json};
+use std::time::{Duration, SystemTime};
+
+pub(crate) fn now_s() -> u64 {
+    SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs()
+}
+
+/// Credentials for an hour to read and write the parent's bucket, with `changes` to that policy.
+pub(crate) fn delegate(parent: &Client, changes: &Value) -> Client {
+    let mut policy =
+        json!({ "expires": now_s() + 3600, "bucket": parent.bucket, "read": true, "write": true });
+    policy.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
+    parent.delegated(&policy)
+}
+
+#[test]
+fn credentials_with_a_prefix_reach_its_partitions_and_no_other() {
+    let node = shared_node();
+    let tenants = Tenants::new(&node);
+    tenants.check_is_confined(&delegate(&tenants.master, &json!({ "prefix": ANN })));
+}
+
+#[test]
+fn every_form_of_signature_carries_the_token_and_its_restriction() {
+    let node = shared_node();
+    let tenants = Tenants::new(&node);
+    let ann = delegate(&tenants.master, &json!({ "prefix": ANN }));
+    for presigned_for in [None, Some(Duration::from_secs(300))] {
+        for states_payload in [true, false] {
+            let signing = Signing { presigned_for, states_payload, ..ann.signing() };
+            let put =
+                |pk| ann.exchange(&ann.credentials.sign_as(ann.put_request(pk, "sk", None, "x"), &signing));
+            put("u/ann/a").expect(204);
+            assert!(check_error(&put("u/bob/a"), 403, "AccessDenied").contains(ANN));
+        }
+    }
+}
+
+#[test]
+fn the_rights_are_those_that_both_the_policy_and_the_key_have_now() {
+    let node = shared_node();
+    let (tenants, admin) = (Tenants::new(&node), node.admin());
+    let parent = tenants.restricted(&[READ, WRITE], ANN);
+    let check = |changes, pk, may_read, may_write| {
+        tenants.check_rights(&delegate(&parent, &changes), pk, may_read, may_write);
+    };
+    check(json!({}), "u/bob/a", false, false);
+    check(json!({ "prefix": "u/" }), "u/bob/a", false, false);
+    check(json!({ "prefix": "u/bob/" }), "u/bob/a", false, false);
+    check(json!({ "prefix": "u/bob/" }), "u/ann/a", false, false);
+    check(json!({ "prefix": "u/", "write": false }), "u/ann/a", true, false);
+    check(json!({ "bucket": tenants.id, "read": false }), "u/ann/a", false, true);
+    let user = delegate(&parent, &json!({}));
+    admin.deny(&tenants.id, &parent.credentials, &[WRITE]);
+    tenants.check_rights(&user, "u/ann/a", true, false);
+    admin.post("/v2/DeleteKey", &[("id", &parent.credentials.key_id)], &json!(null)).expect(200);
+    tenants.check_rights(&user, "u/ann/a", false, false);
+}
+
+#[test]
+fn other_buckets_of_the_key_look_like_missing_ones() {
+    let node = shared_node();
+    let (tenants, admin, other) = (Tenants::new(&node), node.admin(), unique("other"));
+    admin.allow(&admin.create_bucket(&other), &tenants.master.credentials, &[READ, WRITE]);
+    admin.allow_creating_buckets(&tenants.master.credentials);
+    let user = delegate(&tenants.master, &json!({}));
+    user.in_bucket(&tenants.id).index(&[]).expect(200);
+    let [existing, missing] = [other, unique("missing")]
+        .map(|name| check_error(&user.in_bucket(&name).index(&[]), 403, "AccessDenied"));
+    assert_eq!(existing, missing);
+}
+
+#[test]
+fn the_holder_cannot_change_drop_or_pass_on_the_token() {
+    let node = shared_node();
+    let tenants = Tenants::new(&node);
+    let ann = delegate(&tenants.master, &json!({ "prefix": ANN }));
+    let wider = delegate(&tenants.master, &json!({})).session_token;
+    for token in [wider.clone(), None, Some(String::new()), Some("not a token".to_owned())] {
+        let mut forger = ann.clone();
+        forger.session_token = token;
+        check_error(&forger.get("u/ann/a", "sk"), 403, "AccessDenied");
+    }
+    check_error(&delegate(&ann, &json!({ "prefix": ANN })).get("u/ann/a", "sk"), 403, "AccessDenied");
+    let (wider, query) = (wider.unwrap(), [("sort_key", "sk")]);
+    let twice = ann.request("GET", Some("a"), &[query[0], ("X-Amz-Security-Token", &wider)]);
+    check_error(&ann.call(twice), 400, "InvalidRequest");
+    let repeated = ann.sign(ann.request("GET", Some("a"), &query)).with("x-amz-security-token", &wider);
+    check_error(&ann.exchange(&repeated), 400, "InvalidRequest");
+    // Neither the forgeries nor the session have touched the cached signing key of the parent.
+    ann.get("u/ann/a", "sk").expect(200);
+    tenants.master.get("a", "sk").expect(200);
+}
+
+#[test]
+fn the_admin_api_takes_no_temporary_credentials() {
+    let node = Node::dev();
+    let user = delegate(&node.client(), &json!({}));
+    let admin = Client::new(node.admin_addr(), user.credentials.clone(), "");
+    let request = || Request::new("GET", "/v2/ListKeys", "").with("host", "node");
+    admin.exchange(&user.sign(request())).expect(403);
+    for token in [&user.credentials.secret, user.session_token.as_ref().unwrap()] {
+        admin.exchange(&request().with("authorization", &format!("Bearer {token}"))).expect(403);
+    }
+}
+
+#[test]
+fn mistakes_of_a_backend_are_named() {
+    let node = shared_node();
+    let parent = node.client();
+    let refusal = |changes, status, code| check_error(&delegate(&parent, &changes).index(&[]), status, code);
+    refusal(json!({ "expires": now_s() }), 403, "ExpiredToken");
+    assert!(refusal(json!({ "prefixes": [ANN] }), 400, "InvalidToken").contains("unknown field `prefixes`"));
+    assert!(refusal(json!({ "bucket": "b".repeat(7000) }), 400, "InvalidToken").contains("8192"));
+    let mut stray = parent.clone();
+    stray.session_token = Some("left-over".to_owned());
+    assert!(check_error(&stray.index(&[]), 403, "AccessDenied").contains("AWS_SESSION_TOKEN"));
+}
+
+#[test]
+fn a_poll_delivers_nothing_that_was_written_after_its_credentials_expired() {
+    let node = shared_node();
+    let tenants = Tenants::new(&node);
+    let expires = now_s() + 3;
+    let polls = tenants.polls(&delegate(&tenants.master, &json!({ "expires": expires })), "a");
+    while now_s() < expires {
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    for answer in tenants.wake(polls, "a") {
+        check_error(&answer, 403, "ExpiredToken");
+    }
+}
+
+#[test]
+fn the_polls_of_one_user_leave_places_for_the_other_users_of_the_key() {
+    let node = Node::dev_in(Home::new(), &[("TROUPE_CONNECTIONS_MAX", "32")]);
+    let tenants = Tenants::new(&node);
+    let token = tenants.master.read("u/ann/a", "sk").token;
+    let poll = |number: u64| {
+        let ann = delegate(&tenants.master, &json!({ "prefix": ANN, "expires": now_s() + 3600 + number }));
+        ann.sign(ann.poll_request("u/ann/a", "sk", &token, "600"))
+    };
+    let _polls = flood::send(node.addr, &poll(0).to_bytes(), 18);
+    wait_for_pollers(&node, 18);
+    check_error(&tenants.master.exchange(&poll(1)), 503, "ServiceUnavailable");
+    let bob = tenants.polls(&delegate(&tenants.master, &json!({ "prefix": "u/bob/" })), "u/bob/a");
+    wait_for_pollers(&node, 20);
+    assert_eq!(tenants.wake(bob, "u/bob/a").map(|answer| answer.status), [200, 200]);
+}
