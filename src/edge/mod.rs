@@ -40,6 +40,6 @@ pub(crate) use capacity::Capacity;
 pub(crate) use descriptors::{ConnectionLimits, TooFewDescriptors, check as check_descriptors};
 pub(crate) use http2::in_memory::serve_frames;
 pub(crate) use request::claim;
-pub(crate) use server::{Listener, serve};
+pub(crate) use server::{Listener, NOT_APPLIED, serve};
 pub(crate) use shares::{Principal, Purpose, ShareUsedUp};
 pub(crate) use tls::{Certificate, CertificateError};

@@ -14,6 +14,7 @@ use super::tls::{Certificate, HTTP2};
 use crate::budget::{Budget, Owner};
 use crate::watchdog::{Beats, HTTP_WORKER};
 use actix_http::error::DispatchError;
+use actix_http::header::{HeaderName, HeaderValue};
 use actix_http::{ConnectionType, HttpService, KeepAlive, Protocol, Request, Response};
 use actix_server::{GracefulShutdownSignal, Server, ServerBuilder};
 use actix_service::{
@@ -266,10 +267,15 @@ where
         .finish(watched)
 }
 
+/// The header of a 503 after which certainly nothing was stored, so that the client may repeat any request.
+pub(crate) const NOT_APPLIED: (HeaderName, HeaderValue) =
+    (HeaderName::from_static("x-troupe-applied"), HeaderValue::from_static("no"));
+
 /// The response to a request that arrived after its connection was shed. The request was not applied.
 fn shed_response() -> Response<BoxBody> {
     let mut answer = Response::new(StatusCode::SERVICE_UNAVAILABLE);
     answer.head_mut().set_connection_type(ConnectionType::Close);
+    answer.headers_mut().insert(NOT_APPLIED.0, NOT_APPLIED.1);
     answer
 }
 

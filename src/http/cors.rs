@@ -1,7 +1,6 @@
 //! Cross-origin requests: what a bucket's CORS rules let browsers do, by the semantics of S3.
 
 use super::error::ApiError;
-use super::k2v::TOKEN_HEADER;
 use actix_web::HttpResponse;
 use actix_web::http::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
@@ -9,6 +8,11 @@ use actix_web::http::header::{
     ACCESS_CONTROL_REQUEST_METHOD, HeaderMap, HeaderName, HeaderValue, ORIGIN, VARY,
 };
 use troupe_actors::control::CorsRule;
+
+/// The headers that scripts may always read. Without them a script could not replace a value, see its expiry, or know
+/// whether a write may be repeated.
+const ALWAYS_EXPOSED: [&str; 4] =
+    ["x-garage-causality-token", "etag", "x-troupe-expires", "x-troupe-applied"];
 
 /// Answers an unsigned preflight request.
 pub(crate) fn preflight(rules: &[CorsRule], request: &HeaderMap) -> Result<HttpResponse, ApiError> {
@@ -47,11 +51,9 @@ pub(crate) fn decorate(rules: &[CorsRule], origin: &str, method: &str, response:
 fn push_common(headers: &mut HeaderMap, rule: &CorsRule, origin: &str) {
     let is_for_all = rule.allowed_origins.iter().any(|allowed| allowed == "*");
     push(headers, ACCESS_CONTROL_ALLOW_ORIGIN, if is_for_all { "*" } else { origin });
-    // A script that cannot read the token can neither replace nor delete a value.
-    let mut exposed = rule.expose_headers.clone();
-    if !exposed.iter().any(|name| name.eq_ignore_ascii_case(TOKEN_HEADER.as_str())) {
-        exposed.push(TOKEN_HEADER.to_string());
-    }
+    let named = || rule.expose_headers.iter().map(String::as_str);
+    let is_missing = |always: &&str| !named().any(|name| name.eq_ignore_ascii_case(always));
+    let exposed: Vec<&str> = named().chain(ALWAYS_EXPOSED.into_iter().filter(is_missing)).collect();
     push(headers, ACCESS_CONTROL_EXPOSE_HEADERS, &exposed.join(", "));
     headers.append(VARY, HeaderValue::from_static("Origin"));
 }
@@ -133,7 +135,10 @@ mod tests {
         assert_eq!(header(ACCESS_CONTROL_ALLOW_ORIGIN), Some("https://app.example"));
         assert_eq!(header(ACCESS_CONTROL_ALLOW_METHODS), Some("PUT, SEARCH"));
         assert_eq!(header(ACCESS_CONTROL_ALLOW_HEADERS), Some("authorization, X-Amz-Date"));
-        assert_eq!(header(ACCESS_CONTROL_EXPOSE_HEADERS), Some("X-Garage-Causality-Token"));
+        assert_eq!(
+            header(ACCESS_CONTROL_EXPOSE_HEADERS),
+            Some("X-Garage-Causality-Token, etag, x-troupe-expires, x-troupe-applied")
+        );
         assert_eq!(header(ACCESS_CONTROL_MAX_AGE), Some("60"));
     }
 

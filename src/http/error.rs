@@ -2,11 +2,13 @@
 
 use super::delegation::PolicyError;
 use super::json::push_string;
+use super::k2v::ItemVersion;
 use super::k2v::accept::NotAcceptable;
 use super::k2v::listing::ListingError;
 use super::query::QueryError;
 use super::route::{Access, RouteError};
 use super::sigv4::{Mismatch, SigV4Error};
+use crate::edge::NOT_APPLIED;
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use actix_web::http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
@@ -14,6 +16,8 @@ use troupe_actors::causality::{MarkerError, TokenError};
 use troupe_actors::ids::KeyError;
 use troupe_actors::replication::ReadError;
 use troupe_actors::shard::{PollError, WriteError};
+
+const PRECONDITION_FAILED: (StatusCode, &str) = (StatusCode::PRECONDITION_FAILED, "PreconditionFailed");
 
 /// Why a request was not served. 4xx: nothing happened. 503: it says whether anything may have happened.
 #[derive(Debug, thiserror::Error)]
@@ -41,7 +45,19 @@ pub(crate) enum ApiError {
     NoSuchBucket,
     /// The item was never written.
     #[error("the item was never written")]
-    NoSuchKey,
+    NoSuchKey(ItemVersion),
+    /// The item is not what the request's condition expects.
+    #[error("the item is not what 'if-match' or 'if-none-match' expects: nothing was done")]
+    PreconditionFailed(ItemVersion),
+    /// Items of a batch are not what their conditions expect. `failed` is the JSON list that names them.
+    #[error("the items in 'failed' are not what their conditions expect: nothing of the batch was stored")]
+    BatchPreconditionFailed { failed: Vec<u8> },
+    /// The field `if` of a batch item is no condition.
+    #[error("'if' must be \"absent\", \"exists\" or an ETag as it was received")]
+    IfField,
+    /// A batch with a condition cannot be decided in one step.
+    #[error("a batch with a condition must {rule}")]
+    ConditionalBatch { rule: &'static str },
     /// The path does not parse, or no call is defined for it.
     #[error(transparent)]
     Route(#[from] RouteError),
@@ -56,7 +72,8 @@ pub(crate) enum ApiError {
     Header { name: &'static str, rule: &'static str },
     /// A condition that would not be kept.
     #[error(
-        "the header '{name}' is not supported: nothing was done. Writes take the causality token of what they replace"
+        "the header '{name}' is not supported on this call: nothing was done. Single items take 'if-match' and \
+         'if-none-match', and the items of a batch take \"if\""
     )]
     Condition { name: HeaderName },
     /// A value would be stored compressed, and shown without saying so.
@@ -165,7 +182,8 @@ impl ApiError {
             E::Policy(_) => (StatusCode::BAD_REQUEST, "InvalidToken"),
             E::ExpiredToken => (StatusCode::FORBIDDEN, "ExpiredToken"),
             E::NoSuchBucket => (StatusCode::NOT_FOUND, "NoSuchBucket"),
-            E::NoSuchKey => (StatusCode::NOT_FOUND, "NoSuchKey"),
+            E::NoSuchKey(_) => (StatusCode::NOT_FOUND, "NoSuchKey"),
+            E::PreconditionFailed(_) | E::BatchPreconditionFailed { .. } => PRECONDITION_FAILED,
             E::Route(error) => match error {
                 RouteError::Path(error) => percent_status(*error),
                 RouteError::NoBucket
@@ -192,6 +210,8 @@ impl ApiError {
             | E::Listing(ListingError::StartOutsidePrefix { .. } | ListingError::SingleItem)
             | E::Json(_)
             | E::Base64
+            | E::IfField
+            | E::ConditionalBatch { .. }
             | E::TooManyElements { .. }
             | E::BodyIncomplete => INVALID,
             E::BodyTooLarge { .. } | E::ValueTooLarge { .. } => {
@@ -222,6 +242,22 @@ impl ApiError {
     /// The code in the body of its answer.
     pub(crate) fn code(&self) -> &'static str {
         self.status_and_code().1
+    }
+
+    /// Whether it is a 503 after which certainly nothing was stored. An error that is not listed promises nothing.
+    fn is_safe_to_repeat(&self) -> bool {
+        use ApiError as E;
+        let is_not_applied = matches!(self, E::Write(error) if error.is_certainly_not_stored())
+            || matches!(
+                self,
+                E::Read(_)
+                    | E::CutOff
+                    | E::BodiesBusy
+                    | E::UnprovenBodiesBusy
+                    | E::ShareUsedUp
+                    | E::AnswersBusy
+            );
+        is_not_applied && self.status() == StatusCode::SERVICE_UNAVAILABLE
     }
 
     /// What only the log may know of it.
@@ -255,10 +291,19 @@ impl ApiError {
         push_string(&mut body, region);
         body.extend_from_slice(br#","path":"#);
         push_string(&mut body, raw_path);
+        if let ApiError::BatchPreconditionFailed { failed } = self {
+            body.extend_from_slice(br#","failed":"#);
+            body.extend_from_slice(failed);
+        }
         body.push(b'}');
-        HttpResponse::build(status)
-            .insert_header((CONTENT_TYPE, HeaderValue::from_static("application/json")))
-            .body(body)
+        let mut response = HttpResponse::build(status);
+        if let ApiError::NoSuchKey(version) | ApiError::PreconditionFailed(version) = self {
+            response = version.response(status);
+        }
+        if self.is_safe_to_repeat() {
+            response.insert_header(NOT_APPLIED);
+        }
+        response.insert_header((CONTENT_TYPE, HeaderValue::from_static("application/json"))).body(body)
     }
 }
 
@@ -287,7 +332,7 @@ fn write_status(error: &WriteError) -> (StatusCode, &'static str) {
         WriteError::TooManyConcurrentValues { .. } | WriteError::TooManyConcurrentBytes { .. } => {
             (StatusCode::CONFLICT, "TooManyConcurrentValues")
         }
-        WriteError::ConditionFailed(_) => (StatusCode::PRECONDITION_FAILED, "PreconditionFailed"),
+        WriteError::ConditionFailed(_) => PRECONDITION_FAILED,
         WriteError::QuotaExceeded(_) => (StatusCode::FORBIDDEN, "QuotaExceeded"),
         WriteError::BatchTooLarge { .. } => (StatusCode::PAYLOAD_TOO_LARGE, "EntityTooLarge"),
         WriteError::InsufficientStorage(_) => (StatusCode::INSUFFICIENT_STORAGE, "InsufficientStorage"),
@@ -339,5 +384,20 @@ fn access_verb(access: Access) -> &'static str {
     match access {
         Access::Read => "read",
         Access::Write => "write to",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use troupe_actors::shard::UnknownCause;
+
+    #[test]
+    fn only_a_503_that_stored_nothing_is_marked_as_not_applied() {
+        let is_marked = |error: ApiError| error.response("region", "/").headers().contains_key(NOT_APPLIED.0);
+        assert!(is_marked(WriteError::NoCoordinator.into()) && is_marked(ApiError::CutOff));
+        assert!(!is_marked(WriteError::Unknown(UnknownCause::Replicas).into()));
+        assert!(!is_marked(ApiError::PartlyWritten) && !is_marked(ApiError::PartlyDeleted));
+        assert!(!is_marked(ApiError::BucketClosedMeanwhile));
     }
 }

@@ -13,6 +13,7 @@ use crate::edge::Principal;
 use actix_web::HttpResponse;
 use actix_web::body::{BodySize, BoxBody, MessageBody};
 use actix_web::http::StatusCode;
+use actix_web::http::header::ETAG;
 use bytes::Bytes;
 use std::cell::{Cell, RefCell};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -187,7 +188,6 @@ impl Grant {
     }
 
     /// Makes a write need the permission to read as well, for the partitions that it names before and after this call.
-    #[expect(dead_code, reason = "for writes with conditions")]
     pub(crate) fn require_read(&self) -> Result<(), ApiError> {
         let prefix = self.terms.read_prefix.as_deref().ok_or(ApiError::Forbidden { needed: Access::Read })?;
         self.terms.also_reads.set(true);
@@ -236,7 +236,8 @@ impl Grant {
         }
         self.check(control)?;
         let response = answer?;
-        if response.status() != StatusCode::NOT_MODIFIED {
+        // The 304 of a poll that timed out tells nothing about an item, unlike that of a read.
+        if response.status() != StatusCode::NOT_MODIFIED || response.headers().contains_key(ETAG) {
             check_serving(control)?;
         }
         if response.body().size() != BodySize::Stream {

@@ -30,6 +30,10 @@ pub(crate) const ELEMENT_BYTES: usize = 400;
 /// Most items of one InsertBatch. A row takes some 200 bytes of memory until it is written. Beyond it: 400.
 pub(crate) const BATCH_ITEMS_MAX: usize = 200_000;
 
+/// Most items of an InsertBatch that has a condition. The conditional writes of a shard are decided in turn, so a longer
+/// batch would delay the others. Beyond it: 400.
+pub(crate) const CONDITIONAL_ITEMS_MAX: usize = 1000;
+
 /// Most queries of one ReadBatch or DeleteBatch. A query takes some 200 bytes of memory until it is answered.
 /// Beyond it: 400.
 pub(crate) const BATCH_QUERIES_MAX: usize = 50_000;
@@ -93,6 +97,7 @@ mod tests {
         check(page, "large answers that are not taken yet", &[ANSWERS_BYTES_MAX as u64 >> 20]);
         check(page, "a large answer or a poll's that waits for room", &[SHARE_TIMEOUT.as_secs()]);
         check(page, "items of an InsertBatch", &[BATCH_ITEMS_MAX as u64]);
+        check(page, "items of an InsertBatch with a condition", &[CONDITIONAL_ITEMS_MAX as u64]);
         check(page, "queries of a ReadBatch or DeleteBatch", &[BATCH_QUERIES_MAX as u64]);
         check(page, "concurrent values of one item", &[CONCURRENT_VALUES_MAX_DEFAULT as u64]);
         let mib = |bytes: usize| bytes as u64 >> 20;

@@ -18,6 +18,7 @@ pub(crate) struct Query<'a> {
     pub(crate) has_search: bool,
     pub(crate) has_delete: bool,
     pub(crate) has_poll_range: bool,
+    pub(crate) has_tokens: bool,
 }
 
 /// A query string that does not parse.
@@ -54,6 +55,7 @@ impl<'a> Query<'a> {
                 "search" => raise(&mut query.has_search, "search", value)?,
                 "delete" => raise(&mut query.has_delete, "delete", value)?,
                 "poll_range" => raise(&mut query.has_poll_range, "poll_range", value)?,
+                "tokens" => raise(&mut query.has_tokens, "tokens", value)?,
                 _ => !unknown.insert(name.clone()),
             };
             if is_repeated {

@@ -66,8 +66,8 @@ impl SlowLog {
 
 /// A request was refused, or failed.
 pub(super) fn refused(asked: RequestInfo, status: u16, code: &'static str) {
-    // A missing item is an ordinary answer, and a 403 has a line of its own (`denial.rs`).
-    if code == "NoSuchKey" || status == 403 {
+    // A missing item and a lost race are ordinary answers, and a 403 has a line of its own (`denial.rs`).
+    if code == "NoSuchKey" || status == 412 || status == 403 {
         return;
     }
     log::warn!(

@@ -98,11 +98,12 @@ fn the_documented_rule_allows_every_call_and_exposes_the_token() {
     let node = shared_node();
     let (client, admin) = (in_own_bucket(&node, "documented"), node.admin());
     admin.set_cors(&admin.bucket_id(&client.bucket), &serde_json::from_str(rules).unwrap());
-    let headers = "authorization,content-type,x-amz-content-sha256,x-amz-date,x-garage-causality-token";
+    let headers = "authorization,content-type,x-amz-content-sha256,x-amz-date,x-garage-causality-token,if-match,if-none-match";
+    let exposed = "x-garage-causality-token, etag, x-troupe-expires, x-troupe-applied";
     for method in ["GET", "HEAD", "PUT", "DELETE", "POST", "SEARCH"] {
         preflight(&client, &format!("/{}/pk", client.bucket), "https://app.example", method, headers)
             .expect(200);
     }
     let answer = client.call(client.request("GET", None, &[]).with("origin", "https://app.example"));
-    assert_eq!(answer.header("access-control-expose-headers"), Some("x-garage-causality-token"), "{answer}");
+    assert_eq!(answer.header("access-control-expose-headers"), Some(exposed), "{answer}");
 }

@@ -11,6 +11,7 @@ mod addressing;
 mod cli;
 mod collected_tombstones;
 mod concurrent;
+mod conditions;
 mod configuration;
 mod connections;
 mod cors;

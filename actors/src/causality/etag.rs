@@ -33,11 +33,18 @@ impl ETag {
         }
         u64::from_str_radix(digits, 16).map(ETag).map_err(|_| MalformedETag)
     }
+
+    /// The text, with its quotes. Every read needs it, so it does not allocate.
+    pub fn to_ascii(self) -> [u8; 18] {
+        let mut text = [b'"'; 18];
+        hex::encode_to_slice(self.0.to_be_bytes(), &mut text[1..17]).expect("8 bytes are 16 digits");
+        text
+    }
 }
 
 impl fmt::Display for ETag {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "\"{:016x}\"", self.0)
+        f.write_str(&String::from_utf8_lossy(&self.to_ascii()))
     }
 }
 

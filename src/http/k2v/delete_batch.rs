@@ -20,7 +20,7 @@ use troupe_actors::replication::Replicas;
 use troupe_actors::replication::range_read::core::{ItemsReader, ReadProgress};
 use troupe_actors::replication::range_read::cursor::{PageBudget, PageLimits};
 use troupe_actors::replication::range_read::delete::{deletion, tombstone};
-use troupe_actors::shard::ItemWrite;
+use troupe_actors::shard::{BatchPart, ItemWrite};
 use troupe_actors::store::range::KeyRange;
 
 pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
@@ -112,9 +112,12 @@ async fn delete_range(
         if !tombstones.is_empty() {
             let count = tombstones.len() as u64;
             let layout = service.replicas.layout();
-            service.replicas.write(&layout, shard, Arc::new(tombstones)).await.map_err(|error| {
-                if error.is_certainly_not_stored() { partly(error.into()) } else { ApiError::PartlyDeleted }
-            })?;
+            let part = BatchPart { shard, writes: Arc::new(tombstones) };
+            match service.replicas.write_all(&layout, vec![part], false).await.pop() {
+                Some(Ok(_)) => {}
+                Some(Err(error)) if error.is_certainly_not_stored() => return Err(partly(error.into())),
+                Some(Err(_)) | None => return Err(ApiError::PartlyDeleted),
+            }
             deleted += count;
         }
         match progress {

@@ -1,24 +1,33 @@
-//! InsertBatch: everything is validated before anything is written, and each shard's part is one transaction.
+//! InsertBatch: everything is validated before anything is written, and each shard's part is one transaction. A batch
+//! with a condition has only one part, so it happens as a whole or not at all.
 
+use super::ItemVersion;
 use super::request::{Text, parse_list};
-use super::service::{Admitted, Outcome, Service};
+use super::service::{Admitted, JSON, Outcome, Service};
 use crate::http::base64::BASE64;
 use crate::http::error::ApiError;
 use crate::http::grant::Grant;
-use crate::http::limits::BATCH_ITEMS_MAX;
+use crate::http::json::push_string;
+use crate::http::limits::{BATCH_ITEMS_MAX, CONDITIONAL_ITEMS_MAX};
+use crate::http::preconditions::parse_condition;
 use actix_web::HttpResponse;
+use actix_web::http::header::CONTENT_TYPE;
 use base64::Engine;
 use serde::Deserialize;
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use troupe_actors::causality::{Context, TokenKey, Value};
 use troupe_actors::ids::{Partition, ShardIndex, SortKey};
-use troupe_actors::shard::{BatchPart, ItemWrite, WriteError};
+use troupe_actors::shard::{BatchPart, ItemWrite, Receipt, WriteError};
 
 pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
-    let tokens = &request.control.token_key;
-    let writes = parse_insert_batch(request.body, &request.grant, tokens, service.value_bytes_max)?;
+    let tokens = request.control.token_key.clone();
+    let InsertBatch { writes, order, is_conditional } =
+        parse_insert_batch(request.body, &request.grant, &tokens, service.value_bytes_max)?;
+    if is_conditional {
+        request.grant.require_read()?;
+    }
     let mut parts = Vec::with_capacity(writes.len());
     for (shard, writes) in writes {
         writes.iter().for_each(|write| request.count(Some(&write.partition)));
@@ -26,22 +35,40 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
     }
     let (replicas, control, grant) =
         (service.replicas.clone(), service.control.clone(), request.grant.clone());
-    let layout = request.control.layout.clone();
+    let (layout, wants_tokens) = (request.control.layout.clone(), request.query.has_tokens);
     Outcome::later(async move {
         // All shards are asked before the first one writes, so that a refusal that can be foreseen stores nothing.
         if parts.len() > 1 {
             replicas.check_all(&layout, &parts).await?;
         }
         grant.check(&control)?;
-        outcome_of_parts(
-            replicas.write_all(&layout, parts, false).await.into_iter().map(|part| part.map(drop)).collect(),
-        )?;
-        Ok(HttpResponse::NoContent().finish())
+        let answered = if wants_tokens { parts.clone() } else { Vec::new() };
+        let receipts = match parts.first() {
+            Some(part) if is_conditional => {
+                let written = replicas.write(&layout, part.shard, Arc::clone(&part.writes)).await;
+                vec![written.map_err(|error| refusal(error, &part.writes[0].partition, &tokens))?]
+            }
+            Some(_) | None => outcome_of_parts(replicas.write_all(&layout, parts, wants_tokens).await)?,
+        };
+        if !wants_tokens {
+            return Ok(HttpResponse::NoContent().finish());
+        }
+        // Only a faulty peer sends too few receipts.
+        let body = versions(&order, &answered, &receipts, &tokens).ok_or(ApiError::PartlyWritten)?;
+        Ok(HttpResponse::Ok().insert_header((CONTENT_TYPE, JSON)).body(body))
     })
 }
 
-/// The writes of a batch by shard, in the client's order.
-pub(super) type WritesByShard = BTreeMap<ShardIndex, Vec<ItemWrite>>;
+/// A batch, validated.
+#[derive(Debug, Default)]
+pub(super) struct InsertBatch {
+    /// The writes of each shard, in the client's order.
+    writes: BTreeMap<ShardIndex, Vec<ItemWrite>>,
+    /// The shard of each item, in the client's order.
+    order: Vec<ShardIndex>,
+    /// Whether any item has a condition. All items then lie in one partition.
+    is_conditional: bool,
+}
 
 #[derive(Deserialize)]
 struct InsertItem<'b> {
@@ -53,6 +80,8 @@ struct InsertItem<'b> {
     ct: Option<Text<'b>>,
     #[serde(borrow, default)]
     v: Option<Text<'b>>,
+    #[serde(borrow, default, rename = "if")]
+    condition: Option<Text<'b>>,
 }
 
 /// Reads and validates the whole body.
@@ -61,9 +90,15 @@ pub(super) fn parse_insert_batch(
     grant: &Grant,
     tokens: &TokenKey,
     value_bytes_max: usize,
-) -> Result<WritesByShard, ApiError> {
+) -> Result<InsertBatch, ApiError> {
     let items: Vec<InsertItem<'_>> = parse_list(body, BATCH_ITEMS_MAX)?;
-    let mut writes = WritesByShard::new();
+    let mut batch = InsertBatch {
+        is_conditional: items.iter().any(|item| item.condition.is_some()),
+        ..InsertBatch::default()
+    };
+    if batch.is_conditional {
+        check_conditional(&items)?;
+    }
     let mut last: Option<Partition> = None;
     for (at, item) in items.iter().enumerate() {
         let in_element = |cause: ApiError| ApiError::Element { at, cause: Box::new(cause) };
@@ -73,7 +108,9 @@ pub(super) fn parse_insert_batch(
             Some(_) | None => grant.partition(&item.pk.0).map_err(in_element)?,
         };
         let sort_key = SortKey::new(&item.sk.0).map_err(|error| in_element(error.into()))?;
-        let context = match &item.ct {
+        let condition =
+            item.condition.as_ref().map(|text| parse_condition(&text.0)).transpose().map_err(in_element)?;
+        let context = match item.ct.as_ref().filter(|_| condition.is_none()) {
             Some(token) => tokens
                 .open_token(partition.hash, sort_key.as_str(), &token.0)
                 .map_err(|error| in_element(error.into()))?,
@@ -84,23 +121,76 @@ pub(super) fn parse_insert_batch(
             context,
             value: value(item.v.as_ref(), value_bytes_max).map_err(in_element)?,
             partition: partition.clone(),
-            condition: None,
+            condition,
         };
-        writes.entry(partition.shard()).or_default().push(write);
+        batch.order.push(partition.shard());
+        batch.writes.entry(partition.shard()).or_default().push(write);
         last = Some(partition);
     }
-    Ok(writes)
+    Ok(batch)
+}
+
+fn check_conditional(items: &[InsertItem<'_>]) -> Result<(), ApiError> {
+    let mut sort_keys = BTreeSet::new();
+    if items.len() > CONDITIONAL_ITEMS_MAX {
+        Err(ApiError::TooManyElements { elements_max: CONDITIONAL_ITEMS_MAX })
+    } else if items.iter().any(|item| item.pk != items[0].pk) {
+        Err(ApiError::ConditionalBatch {
+            rule: "name a single partition: only there can it happen as a whole",
+        })
+    } else if !items.iter().all(|item| sort_keys.insert(&item.sk.0)) {
+        Err(ApiError::ConditionalBatch { rule: "name each item once" })
+    } else {
+        Ok(())
+    }
+}
+
+/// The error of a batch with conditions: `[{"pk":…,"sk":…,"ct":…,"etag":…},…]` if they failed.
+fn refusal(error: WriteError, partition: &Partition, tokens: &TokenKey) -> ApiError {
+    let WriteError::ConditionFailed(items) = error else { return error.into() };
+    let mut failed = vec![b'['];
+    for (at, item) in items.iter().enumerate() {
+        failed.extend_from_slice(if at > 0 { br#",{"pk":"# } else { br#"{"pk":"# });
+        push_string(&mut failed, partition.key.as_str());
+        failed.extend_from_slice(br#","sk":"#);
+        push_string(&mut failed, item.sort_key.as_str());
+        failed.push(b',');
+        ItemVersion::seal(partition.hash, &item.sort_key, &item.context, item.etag, tokens)
+            .push_fields(&mut failed);
+        failed.push(b'}');
+    }
+    failed.push(b']');
+    ApiError::BatchPreconditionFailed { failed }
+}
+
+/// `[{"ct":…,"etag":…},…]` in the client's order. `receipts` has a list for each of `parts`. `None` if one is too short.
+fn versions(
+    order: &[ShardIndex],
+    parts: &[BatchPart],
+    receipts: &[Vec<Receipt>],
+    tokens: &TokenKey,
+) -> Option<Vec<u8>> {
+    let parts = parts.iter().zip(receipts);
+    let mut by_shard: BTreeMap<_, _> =
+        parts.map(|(part, receipts)| (part.shard, part.writes.iter().zip(receipts))).collect();
+    let mut out = vec![b'['];
+    for (at, shard) in order.iter().enumerate() {
+        let (write, Receipt { context, etag }) = by_shard.get_mut(shard)?.next()?;
+        out.extend_from_slice(if at > 0 { b",{" } else { b"{" });
+        ItemVersion::seal(write.partition.hash, &write.sort_key, context, *etag, tokens)
+            .push_fields(&mut out);
+        out.push(b'}');
+    }
+    out.push(b']');
+    Some(out)
 }
 
 /// One answer for all parts: an error that says "nothing was stored" is only true if no part was.
-fn outcome_of_parts(parts: Vec<Result<(), WriteError>>) -> Result<(), ApiError> {
+fn outcome_of_parts(parts: Vec<Result<Vec<Receipt>, WriteError>>) -> Result<Vec<Vec<Receipt>>, ApiError> {
     let is_stored_nowhere =
         parts.iter().all(|part| part.as_ref().is_err_and(WriteError::is_certainly_not_stored));
-    match parts.into_iter().find_map(Result::err) {
-        None => Ok(()),
-        Some(error) if is_stored_nowhere => Err(error.into()),
-        Some(_) => Err(ApiError::PartlyWritten),
-    }
+    let receipts: Result<_, WriteError> = parts.into_iter().collect();
+    receipts.map_err(|error| if is_stored_nowhere { error.into() } else { ApiError::PartlyWritten })
 }
 
 fn value(base64: Option<&Text<'_>>, bytes_max: usize) -> Result<Value<'static>, ApiError> {
@@ -123,7 +213,7 @@ mod tests {
     use troupe_actors::shard::UnknownCause;
     use troupe_actors::store::lane::PersistError;
 
-    fn parse(body: &str) -> Result<WritesByShard, ApiError> {
+    fn parse(body: &str) -> Result<InsertBatch, ApiError> {
         parse_insert_batch(
             body.as_bytes(),
             &Grant::unrestricted(BucketId([0; 32])),
@@ -141,7 +231,7 @@ mod tests {
     #[test]
     fn missing_and_null_are_the_same() {
         let writes = parse(r#"[{"pk":"p","sk":"a"},{"pk":"p","sk":"b","ct":null,"v":null,"x":1}]"#).unwrap();
-        let writes: Vec<_> = writes.into_values().flatten().collect();
+        let writes: Vec<_> = writes.writes.into_values().flatten().collect();
         assert_eq!(writes.len(), 2);
         assert!(writes.iter().all(|write| write.value == Value::Tombstone));
         assert!(writes.iter().all(|write| write.context == Context::empty()));
@@ -149,7 +239,7 @@ mod tests {
 
     #[test]
     fn an_empty_batch_is_nothing_to_write() {
-        assert!(parse("[]").unwrap().is_empty());
+        assert!(parse("[]").unwrap().writes.is_empty());
         assert!(matches!(parse(""), Err(ApiError::Json(_))));
         assert!(matches!(parse("{}"), Err(ApiError::Json(_))));
         assert!(matches!(parse(r#"[{"pk":"p"}]"#), Err(ApiError::Json(_))));
@@ -180,7 +270,7 @@ mod tests {
     #[test]
     fn the_same_key_twice_makes_two_writes_in_order() {
         let writes = parse(r#"[{"pk":"p","sk":"a","v":"YQ=="},{"pk":"p","sk":"a","v":"Yg=="}]"#).unwrap();
-        let values: Vec<_> = writes.into_values().flatten().map(|write| write.value).collect();
+        let values: Vec<_> = writes.writes.into_values().flatten().map(|write| write.value).collect();
         assert_eq!(values, [Value::Bytes(b"a"[..].into()), Value::Bytes(b"b"[..].into())]);
     }
 
@@ -189,12 +279,12 @@ mod tests {
         let refused = || Err(WriteError::TooManyConcurrentValues { max: 1 });
         let full = || Err(PersistError::Fenced.into());
         let unknown = || Err(WriteError::Unknown(UnknownCause::Timeout));
-        assert!(outcome_of_parts(vec![Ok(()), Ok(())]).is_ok());
+        assert!(outcome_of_parts(vec![Ok(vec![]), Ok(vec![])]).is_ok());
         assert!(matches!(
             outcome_of_parts(vec![refused(), full()]),
             Err(ApiError::Write(WriteError::TooManyConcurrentValues { .. }))
         ));
-        assert!(matches!(outcome_of_parts(vec![Ok(()), refused()]), Err(ApiError::PartlyWritten)));
+        assert!(matches!(outcome_of_parts(vec![Ok(vec![]), refused()]), Err(ApiError::PartlyWritten)));
         assert!(matches!(outcome_of_parts(vec![full(), unknown()]), Err(ApiError::PartlyWritten)));
     }
 }

@@ -1,10 +1,13 @@
-//! InsertItem: the body becomes a new value, which overwrites what the causality token covers.
+//! InsertItem: the body becomes a new value, which overwrites what the causality token covers, or all that a
+//! condition was checked against.
 
 use super::service::{Admitted, Outcome, Service};
 use crate::http::error::ApiError;
+use crate::http::preconditions::Preconditions;
 use std::borrow::Cow;
 use troupe_actors::causality::Value;
 
 pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
-    service.write_item(request, request.token()?, Value::Bytes(Cow::Owned(request.body.to_vec())))
+    let condition = Preconditions::of(request.head.headers())?.into_condition()?;
+    service.write_item(request, condition, Value::Bytes(Cow::Owned(request.body.to_vec())))
 }

@@ -1,5 +1,6 @@
 //! How an item looks in JSON.
 
+use super::item_version::push_etag;
 use crate::http::json::{push_base64, push_string};
 use troupe_actors::causality::{Item, TokenKey, Value};
 use troupe_actors::ids::PartitionHash;
@@ -21,19 +22,24 @@ pub(crate) fn push_values(out: &mut Vec<u8>, item: &Item<'_>) {
     out.push(b']');
 }
 
-/// Appends `{"sk":…,"ct":…,"v":[…]}`.
+/// Appends `{"sk":…,"ct":…,"v":[…]}`, and `"etag"` as well if `with_etag`.
 pub(crate) fn push_item(
     out: &mut Vec<u8>,
     partition: PartitionHash,
     sort_key: &str,
     item: &Item<'_>,
     tokens: &TokenKey,
+    with_etag: bool,
 ) {
     out.extend_from_slice(br#"{"sk":"#);
     push_string(out, sort_key);
     out.extend_from_slice(br#","ct":""#);
     out.extend_from_slice(tokens.seal_token(partition, sort_key, &item.token_context()).as_bytes());
-    out.extend_from_slice(br#"","v":"#);
+    out.push(b'"');
+    if with_etag {
+        push_etag(out, item.etag());
+    }
+    out.extend_from_slice(br#","v":"#);
     push_values(out, item);
     out.push(b'}');
 }
@@ -82,7 +88,7 @@ mod tests {
         let item = item(&[Some("a")]);
         let mut out = Vec::new();
         let partition = PartitionHash([3; 16]);
-        push_item(&mut out, partition, "k\"/é", &item, &tokens);
+        push_item(&mut out, partition, "k\"/é", &item, &tokens, false);
         let token = tokens.seal_token(partition, "k\"/é", &item.token_context());
         let expected = format!(r#"{{"sk":"k\"/é","ct":"{token}","v":["YQ=="]}}"#);
         assert_eq!(String::from_utf8(out).unwrap(), expected);

@@ -9,6 +9,7 @@ pub(crate) mod fuzz;
 mod insert_batch;
 mod insert_item;
 mod item_json;
+mod item_version;
 pub(crate) mod listing;
 mod pages;
 mod poll;
@@ -20,7 +21,8 @@ mod read_item;
 mod request;
 mod service;
 
-pub(crate) use service::{Admitted, Outcome, Service, TOKEN_HEADER};
+pub(crate) use item_version::ItemVersion;
+pub(crate) use service::{Admitted, Outcome, Service};
 
 use super::error::ApiError;
 use super::route::Call;

@@ -8,7 +8,7 @@ use super::item_json::push_item;
 use super::listing::Listing;
 use super::pages::{PageEnd, Pages, json_response_from, next_page};
 use super::poll::{PollTerms, poll_timeout, wait_for_changes};
-use super::request::{parse, range_query};
+use super::request::{null_is_false, parse, range_query};
 use super::service::{Admitted, Outcome, Service};
 use crate::http::error::ApiError;
 use crate::http::json::push_string;
@@ -27,15 +27,20 @@ use troupe_actors::store::range::KeyRange;
 pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     let partition = request.partition()?;
     let tokens = request.control.token_key.clone();
-    let PollRange { range, timeout, seen } = parse_poll_range(request.body, &partition, &tokens)?;
+    let PollRange { range, timeout, seen, with_etags } = parse_poll_range(request.body, &partition, &tokens)?;
     let (replicas, memory) = (service.replicas.clone(), service.response_budget(request));
     let terms = PollTerms::new(service, request, Watched::Range(partition.hash, range.clone()), timeout);
     Outcome::later(async move {
         let read = async || {
             let changes =
                 replicas.changes(&partition, range.clone(), seen.clone().unwrap_or_default()).await?;
-            let pages =
-                ChangedItems { changes, tokens: tokens.clone(), partition: partition.hash, has_items: false };
+            let pages = ChangedItems {
+                changes,
+                tokens: tokens.clone(),
+                partition: partition.hash,
+                with_etags,
+                has_items: false,
+            };
             respond_if_changed(pages, seen.is_none(), &memory).await
         };
         wait_for_changes(terms, read).await
@@ -49,6 +54,8 @@ range_query! {
         timeout: Option<u64>,
         #[serde(default)]
         seen_marker: Option<String>,
+        #[serde(default, deserialize_with = "null_is_false")]
+        etags: bool,
     }
 }
 
@@ -59,6 +66,7 @@ pub(super) struct PollRange {
     timeout: Duration,
     /// `None`: the client has seen nothing and waits for nothing.
     seen: Option<SeenMarker>,
+    with_etags: bool,
 }
 
 /// Reads and validates the whole body.
@@ -70,7 +78,12 @@ pub(super) fn parse_poll_range(
     let mut poll: RawPoll = parse(body)?;
     let listing = poll.take_bounds();
     let seen = poll.seen_marker.map(|marker| tokens.open_marker(partition.hash, &marker)).transpose()?;
-    Ok(PollRange { range: listing.range()?, timeout: poll_timeout(poll.timeout), seen })
+    Ok(PollRange {
+        range: listing.range()?,
+        timeout: poll_timeout(poll.timeout),
+        seen,
+        with_etags: poll.etags,
+    })
 }
 
 /// Reads until the first unseen item, and only then starts a response. `is_first`: the client sent no marker.
@@ -99,12 +112,13 @@ struct ChangedItems {
     changes: RangeChanges,
     tokens: TokenKey,
     partition: PartitionHash,
+    with_etags: bool,
     has_items: bool,
 }
 
 impl Pages for ChangedItems {
     async fn next_page(&mut self, out: &mut Vec<u8>, item_bytes_max: usize) -> Result<PageEnd, ReadError> {
-        let ChangedItems { changes, tokens, partition, has_items } = self;
+        let ChangedItems { changes, tokens, partition, with_etags, has_items } = self;
         let mut emit = |change: RangeChange<'_>| match change {
             RangeChange::Marker(marker) => {
                 out.extend_from_slice(br#"{"seenMarker":"#);
@@ -115,7 +129,7 @@ impl Pages for ChangedItems {
                 if std::mem::replace(has_items, true) {
                     out.push(b',');
                 }
-                push_item(out, *partition, sort_key, item, tokens);
+                push_item(out, *partition, sort_key, item, tokens, *with_etags);
             }
         };
         if !changes.next_page(item_bytes_max, &mut emit).await? {

@@ -41,6 +41,8 @@ range_query! {
         conflicts_only: bool,
         #[serde(default, deserialize_with = "null_is_false")]
         tombstones: bool,
+        #[serde(default, deserialize_with = "null_is_false")]
+        etags: bool,
     }
 }
 
@@ -53,6 +55,7 @@ pub(super) struct ReadQuery {
     is_single_item: bool,
     conflicts_only: bool,
     with_tombstones: bool,
+    with_etags: bool,
 }
 
 /// Reads and validates the whole body.
@@ -75,6 +78,7 @@ impl ReadQuery {
             is_single_item: query.single_item,
             conflicts_only: query.conflicts_only,
             with_tombstones: query.tombstones,
+            with_etags: query.etags,
         })
     }
 
@@ -138,7 +142,7 @@ impl Pages for ReadBatchPages {
                 if std::mem::replace(has_items, true) {
                     out.push(b',');
                 }
-                push_item(out, query.partition.hash, sort_key, item, &self.tokens);
+                push_item(out, query.partition.hash, sort_key, item, &self.tokens, query.with_etags);
             };
             match self.replicas.read_range(&query.partition, reader, limits, &mut budget, &mut emit).await? {
                 ReadProgress::More => return Ok(PageEnd::More),

@@ -1,13 +1,16 @@
 //! ReadItem, and the form in which an item is answered.
 
+use super::ItemVersion;
 use super::accept::Accept;
 use super::item_json::push_values;
-use super::service::{Admitted, JSON, Outcome, Service, TOKEN_HEADER};
+use super::service::{Admitted, JSON, Outcome, Service};
+use crate::budget::Share;
 use crate::budget::limits::UNCOUNTED_BYTES_MAX;
 use crate::http::error::ApiError;
+use crate::http::preconditions::{Preconditions, ReadVerdict};
 use crate::http::response_budget::{ResponseBudget, settle_any};
 use actix_web::http::StatusCode;
-use actix_web::http::header::{CONTENT_TYPE, HeaderValue};
+use actix_web::http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use actix_web::{HttpResponse, HttpResponseBuilder};
 use troupe_actors::causality::{Item, TokenKey, Value};
 use troupe_actors::ids::{ItemKey, Partition};
@@ -18,10 +21,12 @@ const OCTETS: HeaderValue = HeaderValue::from_static("application/octet-stream")
 /// Responds with the item's current state.
 pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     let item = RequestedItem::new(service, request)?;
-    // An item without siblings was never written, or its tombstone was collected.
-    Outcome::later(
-        async move { item.read_if(|item| item.sibling_count() > 0).await?.ok_or(ApiError::NoSuchKey) },
-    )
+    let preconditions = Preconditions::of(request.head.headers())?;
+    Outcome::later(async move {
+        let respond = |state: &Item<'_>| item.respond_on(&preconditions, state);
+        let (response, share) = item.read(respond).await?;
+        Ok(settle_any(response?, share))
+    })
 }
 
 /// The item that a ReadItem or PollItem names, with everything needed to respond.
@@ -53,11 +58,35 @@ impl RequestedItem {
         &self,
         is_wanted: impl Fn(&Item<'_>) -> bool,
     ) -> Result<Option<HttpResponse>, ApiError> {
-        let RequestedItem { key, partition, accept, replicas, tokens, memory } = self;
-        let render = |item: &Item<'_>| is_wanted(item).then(|| answer(key, item, *accept, tokens));
-        let read = async |bytes_max| replicas.read_item(partition, key, bytes_max, &render).await;
-        let (response, share) = memory.read(UNCOUNTED_BYTES_MAX, read).await?;
+        let render =
+            |item: &Item<'_>| is_wanted(item).then(|| answer(&self.key, item, self.accept, &self.tokens));
+        let (response, share) = self.read(render).await?;
         Ok(response.map(|response| settle_any(response, share)))
+    }
+
+    async fn read<T>(&self, render: impl Fn(&Item<'_>) -> T) -> Result<(T, Option<Share>), ApiError> {
+        let RequestedItem { key, partition, replicas, memory, .. } = self;
+        let read = async |bytes_max| replicas.read_item(partition, key, bytes_max, &render).await;
+        memory.read(UNCOUNTED_BYTES_MAX, read).await
+    }
+
+    /// The answer to a ReadItem. Preconditions apply only to a response that would otherwise be a success.
+    fn respond_on(&self, preconditions: &Preconditions, item: &Item<'_>) -> Result<HttpResponse, ApiError> {
+        let version = || ItemVersion::of(&self.key, item, &self.tokens);
+        // An item without siblings was never written, or its tombstone was collected.
+        if item.sibling_count() == 0 {
+            return Err(ApiError::NoSuchKey(version()));
+        }
+        let is_success = || !matches!(self.accept, Accept::Octets) || item.values().len() == 1;
+        match preconditions.judge_read(item.etag()) {
+            ReadVerdict::NotModified if is_success() => {
+                Ok(version().response(StatusCode::NOT_MODIFIED).finish())
+            }
+            ReadVerdict::Failed if is_success() => Err(ApiError::PreconditionFailed(version())),
+            ReadVerdict::Respond | ReadVerdict::NotModified | ReadVerdict::Failed => {
+                Ok(answer(&self.key, item, self.accept, &self.tokens))
+            }
+        }
     }
 }
 
@@ -76,11 +105,9 @@ fn answer(key: &ItemKey, item: &Item<'_>, accept: Accept, tokens: &TokenKey) -> 
         (None, _) | (_, Some(_)) => item.values().len() == 1,
     };
     let with_token = |status| -> HttpResponseBuilder {
-        let token = tokens.seal_token(key.partition, key.sort_key.as_str(), &item.token_context());
-        let token =
-            HeaderValue::try_from(token).expect("base64url is visible ASCII, which any header may hold");
-        let mut response = HttpResponse::build(status);
-        response.insert_header((TOKEN_HEADER, token));
+        let mut response = ItemVersion::of(key, item, tokens).response(status);
+        // Both formats share the ETag, so a cache that revalidated one could serve it for the other.
+        response.insert_header((CACHE_CONTROL, HeaderValue::from_static("no-store")));
         response
     };
     match (accept, is_single, first.and_then(Value::bytes)) {
@@ -103,6 +130,7 @@ fn answer(key: &ItemKey, item: &Item<'_>, accept: Accept, tokens: &TokenKey) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::http::k2v::service::TOKEN_HEADER;
     use actix_web::body::{MessageBody, to_bytes};
     use troupe_actors::causality::{Context, Dot};
     use troupe_actors::ids::{ActorId, PartitionHash, SortKey};

@@ -1,5 +1,6 @@
 //! What every K2V call receives: the node's services and the admitted request.
 
+use super::ItemVersion;
 use crate::budget::Budget;
 use crate::http::error::ApiError;
 use crate::http::grant::Grant;
@@ -8,6 +9,7 @@ use crate::http::response_budget::ResponseBudget;
 use crate::http::route::{Call, Target};
 use crate::http::stop::Stopping;
 use crate::metrics::Top;
+use actix_web::http::StatusCode;
 use actix_web::http::header::{HeaderName, HeaderValue};
 use actix_web::{HttpRequest, HttpResponse};
 use futures_util::future::LocalBoxFuture;
@@ -17,10 +19,10 @@ use troupe_actors::causality::{Context, Value};
 use troupe_actors::control::{Control, ControlSnapshot};
 use troupe_actors::ids::{Partition, SortKey};
 use troupe_actors::replication::Replicas;
-use troupe_actors::shard::ItemWrite;
+use troupe_actors::shard::{Condition, ItemWrite, UnknownCause, WriteError};
 
 /// Carries a causality token in either direction.
-pub(crate) const TOKEN_HEADER: HeaderName = HeaderName::from_static("x-garage-causality-token");
+pub(super) const TOKEN_HEADER: HeaderName = HeaderName::from_static("x-garage-causality-token");
 
 /// The type of every answer that is not raw bytes. Clients compare it by equality.
 pub(super) const JSON: HeaderValue = HeaderValue::from_static("application/json");
@@ -129,21 +131,37 @@ impl Service {
     pub(super) fn write_item(
         &self,
         request: &Admitted<'_>,
-        token: Option<&str>,
+        condition: Option<Condition>,
         value: Value<'static>,
     ) -> Result<Outcome, ApiError> {
         let (partition, sort_key) = request.item()?;
-        let tokens = &request.control.token_key;
+        let tokens = request.control.token_key.clone();
+        let token = match condition {
+            // The outcome of a condition tells what the item is.
+            Some(_) => request.grant.require_read().map(|()| None)?,
+            None => request.token()?,
+        };
         let context = match token {
             Some(token) => tokens.open_token(partition.hash, sort_key.as_str(), token)?,
             None => Context::empty(),
         };
         let shard = partition.shard();
         let (replicas, layout) = (self.replicas.clone(), request.control.layout.clone());
-        let write = ItemWrite { partition, sort_key, context, value, condition: None };
+        let writes = Arc::new(vec![ItemWrite { partition, sort_key, context, value, condition }]);
         Outcome::later(async move {
-            replicas.write(&layout, shard, Arc::new(vec![write])).await?;
-            Ok(HttpResponse::NoContent().finish())
+            let ItemWrite { partition, sort_key, .. } = &writes[0];
+            let version = |context, etag| ItemVersion::seal(partition.hash, sort_key, context, etag, &tokens);
+            match replicas.write(&layout, shard, Arc::clone(&writes)).await.as_deref() {
+                Ok([receipt]) => {
+                    Ok(version(&receipt.context, receipt.etag).response(StatusCode::NO_CONTENT).finish())
+                }
+                // Only a faulty peer sends another number of receipts.
+                Ok(_) => Err(WriteError::Unknown(UnknownCause::Remote).into()),
+                Err(WriteError::ConditionFailed(failed)) if failed.len() == 1 => {
+                    Err(ApiError::PreconditionFailed(version(&failed[0].context, failed[0].etag)))
+                }
+                Err(error) => Err(error.clone().into()),
+            }
         })
     }
 }

@@ -77,6 +77,11 @@ impl Response {
         self.header("x-garage-causality-token").unwrap_or_else(|| panic!("no token: {self}")).to_owned()
     }
 
+    /// The ETag, which must be there.
+    pub(crate) fn etag(&self) -> String {
+        self.header("etag").unwrap_or_else(|| panic!("no ETag: {self}")).to_owned()
+    }
+
     pub(crate) fn text(&self) -> &str {
         std::str::from_utf8(&self.body).expect("the body is text")
     }
