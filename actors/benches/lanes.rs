@@ -228,6 +228,7 @@ fn measure_reads(dir: &Path) -> (f64, f64, f64) {
             }
             Write::RemoveItem { .. }
             | Write::PutShardMeta { .. }
+            | Write::PutRegister { .. }
             | Write::PutControl { .. }
             | Write::Recount { .. } => None,
         })

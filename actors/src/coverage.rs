@@ -9,12 +9,14 @@ macro_rules! situations {
     (
         one_node { $($(#[$node_doc:meta])* $node:ident,)* }
         cluster { $($(#[$cluster_doc:meta])* $cluster:ident,)* }
+        conditional { $($(#[$conditional_doc:meta])* $conditional:ident,)* }
     ) => {
         /// A rare situation that the simulator must reach.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
         pub enum Situation {
             $($(#[$node_doc])* $node,)*
             $($(#[$cluster_doc])* $cluster,)*
+            $($(#[$conditional_doc])* $conditional,)*
         }
 
         impl Situation {
@@ -23,6 +25,9 @@ macro_rules! situations {
 
             /// The situations that the runs of a cluster must reach.
             pub const OF_A_CLUSTER: &[Situation] = &[$(Situation::$cluster),*];
+
+            /// The situations that the runs of a cluster with conditional writes must reach.
+            pub const OF_CONDITIONAL_WRITES: &[Situation] = &[$(Situation::$conditional),*];
         }
     };
 }
@@ -127,6 +132,12 @@ situations! {
         AcceptorRecallsPromises,
         /// Two layout versions retire in one step.
         TwoVersionsRetireAtOnce,
+    }
+    conditional {
+        /// A replica rejects a proposal, because it has promised a higher ballot since the leader prepared.
+        LeaderOutbidDuringAccept,
+        /// A leader finds a proposal of another leader open, and finishes it.
+        OpenProposalFinishedByAnotherLeader,
     }
 }
 

@@ -38,6 +38,11 @@ impl fmt::Display for ShardIndex {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct ActorId(pub u64);
 
+impl ActorId {
+    /// The actor of a replicated shard's conditional writes. It belongs to no node and never ends: Paxos orders its dots.
+    pub const REGISTER: ActorId = ActorId(u64::from_be_bytes(*b"register"));
+}
+
 /// A bucket's identity: 32 random bytes. Names are aliases.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct BucketId(pub [u8; 32]);

@@ -154,6 +154,42 @@ pub const REPLICATION_BATCH_ITEMS_MAX: usize = 200_000;
 /// Pairs of one seen marker: 8 bytes of seal, 16 bytes for each. A message with more is refused.
 pub const MARKER_PAIRS_MAX: usize = (MARKER_BYTES_MAX - 8) / 16;
 
+/// Writes of a request with conditions, and items of a group of such requests. A replica reads them all before it
+/// handles anything else of the shard. Beyond it: 400.
+pub const CONDITIONAL_ITEMS_MAX: usize = 1000;
+
+/// Bytes of new values in a group of conditional writes, unless a single request has more. The others wait for the next
+/// group, so that small writes are not held up by many large ones.
+pub const CONDITIONAL_GROUP_BYTES_MAX: usize = 1 << 20;
+
+/// Bytes of the items that a group of conditional writes reads at one replica, and of their new states. Every replica
+/// keeps a proposal in memory and in one row. A single item is always accepted. Beyond it: 413.
+pub const PROPOSAL_BYTES_MAX: usize = 16 << 20;
+
+/// Bytes of a proposal that replicas keep until the next one. A larger one is removed as soon as it is finished, so the
+/// registers of a node's 1,024 shards take 32 MiB when they are at rest.
+pub const PROPOSAL_KEPT_BYTES_MAX: usize = 32 << 10;
+
+/// Conditional writes that wait at the leader of one shard. Beyond it: 503, nothing applied.
+pub const CONDITIONAL_QUEUE_MAX: usize = 4096;
+
+/// New ballots that a leader tries for one group before it pauses: one that its own replica rejects, one that another
+/// replica rejects, and two for lost messages.
+pub const CONDITIONAL_BALLOTS_MAX: u32 = 4;
+
+/// The longest pauses, in milliseconds, of a leader that another one has outbid several times in a row. After the last
+/// one: 503, nothing applied.
+pub const CONDITIONAL_PAUSES_MS: [u64; 5] = [8, 32, 128, 256, 512];
+
+/// How long a leader waits for one replica's promise or acceptance, in seconds. It asks the other replicas much sooner.
+pub const REGISTER_TIMEOUT_S: u64 = 10;
+
+/// Milliseconds between two searches for proposals that stay open. The usual leader finishes one that it finds twice.
+pub const PROPOSAL_IDLE_MS: u64 = 1000;
+
+/// Searches that each further replica waits longer than the one before it, until it finishes an open proposal itself.
+pub const PROPOSAL_TAKE_OVER_TICKS: u32 = 3;
+
 /// How long a write waits for its coordinator, in seconds: longer than the coordinator's own timeout, so that the
 /// coordinator can still report the outcome. Beyond it: 503, and the write may or may not be kept.
 pub const COORDINATE_TIMEOUT_S: u64 = WRITE_TIMEOUT_S + 2;

@@ -200,6 +200,30 @@ mutations! {
     EveryStampTaken,
     /// A node counts as up to date because it agrees with a node that lost data.
     RecoveringNodeConfirms,
+    /// A replica accepts a proposal although it has promised a higher ballot.
+    AcceptedBelowThePromise,
+    /// A leader evaluates its writes without finishing the open proposal.
+    OpenProposalIgnored,
+    /// A leader proposes again under the ballot of a proposal that may be open.
+    BallotKeptOverAnOpenProposal,
+    /// A leader evaluates conditions on its own replica's items alone.
+    ConditionCheckedAtTheLeaderOnly,
+    /// A leader is content with a majority of the newest layout version.
+    MajorityOfTheNewestVersionOnly,
+    /// A conditional write is answered once it is chosen, before a majority has stored it.
+    AnsweredBeforeTheStore,
+    /// A write is refused because of a value that only a minority holds, and the value is not repaired.
+    RefusedWithoutTheRepair,
+    /// A replica that has lost data promises and accepts.
+    RecoveringReplicaAccepts,
+    /// A replica becomes complete without the registers of the others.
+    RegisterNotCopied,
+    /// A shard clock covers the conditional writes that a single other replica knows to be finished.
+    RegisterCoveredByOneRound,
+    /// A sole replica decides a write although a proposal is open.
+    SoleReplicaIgnoresTheProposal,
+    /// A sole replica decides a write, and still accepts what a leader had evaluated before it.
+    SoleReplicaKeepsItsPromise,
 }
 
 impl Mutation {

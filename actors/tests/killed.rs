@@ -49,6 +49,7 @@ impl Store for Stalling {
             Write::PutItem { row, .. } => Some(hex::encode(row.item())),
             Write::RemoveItem { .. }
             | Write::PutShardMeta { .. }
+            | Write::PutRegister { .. }
             | Write::PutControl { .. }
             | Write::Recount { .. } => None,
         });

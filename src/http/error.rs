@@ -342,6 +342,7 @@ fn write_status(error: &WriteError) -> (StatusCode, &'static str) {
         | WriteError::Stopping
         | WriteError::NoLayout
         | WriteError::NoCoordinator
+        | WriteError::Contended
         | WriteError::Unknown(_) => (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable"),
     }
 }

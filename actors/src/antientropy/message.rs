@@ -17,7 +17,7 @@ use crate::limits::{
     ENTROPY_KEYS_MAX, ENTROPY_LIST_ROWS, ENTROPY_SCAN_ROWS_MAX, ENTROPY_SPANS_MAX, SHARD_COUNT,
     SHARD_SEGMENTS,
 };
-use crate::shard::{ItemState, Moment, States};
+use crate::shard::{ItemState, Moment, Register, States};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -40,6 +40,12 @@ pub struct ComparisonSide {
     pub wants_clock: bool,
     /// Its clock, read before `digest`, if the peer requested it.
     pub clock: Option<Context>,
+    /// The conditional writes up to this time were finished before `digest` was read.
+    pub finished: u64,
+    /// Whether it wants the peer's register, because it is catching up.
+    pub wants_register: bool,
+    /// Its register, if the peer requested it and the response has room for it.
+    pub register: Option<Box<Register>>,
 }
 
 /// The start of a round in the responder's logical time. Returned in [`EntropyRequest::Finish`].

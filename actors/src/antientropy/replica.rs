@@ -3,7 +3,7 @@
 use super::span::Span;
 use crate::causality::Context;
 use crate::ids::{ActorId, ItemKey, ShardIndex};
-use crate::shard::{ItemState, Moment, ReplicaStatus};
+use crate::shard::{ItemState, Moment, Register, ReplicaStatus};
 use crate::store::StoreError;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -24,6 +24,8 @@ pub struct ShardSummary {
     pub digest: u64,
     /// Actors with values in flight, here or elsewhere, that the digest does not include.
     pub under_way: BTreeSet<ActorId>,
+    /// The conditional writes up to this time were finished before the digest was read.
+    pub finished: u64,
 }
 
 /// Requested states, with the clock that fills them.
@@ -39,6 +41,9 @@ pub struct FetchedStates {
 pub trait LocalReplica {
     /// The status that a shard has published.
     fn status(&self, shard: ShardIndex) -> ReplicaStatus;
+
+    /// A shard's register, with everything that it has promised or accepted.
+    fn register(&self, shard: ShardIndex) -> Register;
 
     /// A shard's summary. The commit position is read before the digest.
     ///

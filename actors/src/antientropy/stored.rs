@@ -5,7 +5,7 @@ use super::span::Span;
 use crate::ids::{ActorId, ItemKey, Partition, PartitionHash, ShardIndex, SortKey};
 use crate::limits::SHARD_SEGMENTS;
 use crate::mutation::{Mutation, is_on};
-use crate::shard::{ItemState, Moment, ReplicaStatus, Shards, View};
+use crate::shard::{ItemState, Moment, Register, ReplicaStatus, Shards, View};
 use crate::store::digest::item_digest;
 use crate::store::segments::Segment;
 use crate::store::{ScannedItem, Snapshot, Store, StoreError, StoreSnapshot};
@@ -34,6 +34,12 @@ pub trait StoredShards {
 
     /// The actors with values in flight to or from this replica.
     fn under_way(&self, shard: ShardIndex) -> BTreeSet<ActorId>;
+
+    /// The shard's register, with everything that it has promised or accepted.
+    fn register(&self, shard: ShardIndex) -> Register;
+
+    /// A time up to which all conditional writes are known to be finished.
+    fn finished(&self, shard: ShardIndex) -> u64;
 }
 
 impl StoredShards for Shards {
@@ -59,6 +65,14 @@ impl StoredShards for Shards {
 
     fn under_way(&self, shard: ShardIndex) -> BTreeSet<ActorId> {
         Shards::under_way(self, shard)
+    }
+
+    fn register(&self, shard: ShardIndex) -> Register {
+        Shards::register(self, shard)
+    }
+
+    fn finished(&self, shard: ShardIndex) -> u64 {
+        Shards::finished(self, shard)
     }
 }
 
@@ -92,8 +106,12 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
         self.shards.status(shard)
     }
 
+    fn register(&self, shard: ShardIndex) -> Register {
+        self.shards.register(shard)
+    }
+
     fn summary(&self, shard: ShardIndex) -> Result<ShardSummary, StoreError> {
-        let learned = self.shards.moment(shard);
+        let (learned, finished) = (self.shards.moment(shard), self.shards.finished(shard));
         // Read before and after the view. A value that is no longer in flight is in the view, and the second read finds
         // the values of an actor that ended meanwhile.
         let mut under_way = self.shards.under_way(shard);
@@ -103,7 +121,7 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
         let digest = self.reported_digest(shard, self.shards.store(shard).digests().shard(shard));
         let may_vote = self.shards.may_vote(shard);
         under_way.append(&mut self.shards.under_way(shard));
-        Ok(ShardSummary { actor, committed, learned, may_vote, digest, under_way })
+        Ok(ShardSummary { actor, committed, learned, may_vote, digest, under_way, finished })
     }
 
     fn segments(&self, shard: ShardIndex) -> Result<Vec<u64>, StoreError> {

@@ -37,6 +37,11 @@ impl ReplicaSet {
         }
     }
 
+    /// Any two sets of this many replicas intersect, whatever the consistency mode is.
+    pub fn majority(&self) -> usize {
+        self.nodes.len() / 2 + 1
+    }
+
     /// How many of these nodes are replicas of the set.
     pub fn count(&self, nodes: &BTreeSet<NodeId>) -> usize {
         self.nodes.iter().filter(|node| nodes.contains(node)).count()

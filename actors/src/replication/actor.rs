@@ -5,8 +5,8 @@ use super::index::core::PartitionsPage;
 use super::local_replica::{self, PageReply, PageRequest, Vote};
 use super::message::{
     ChangedKeysAnswer, ChangesAnswer, DigestAnswer, Message, MessageError, PageAnswer, PageRows,
-    PartitionRow, PartitionsAnswer, StateAnswer, SubscribeAnswer, WireClock, WireHash, WireItem, WireSince,
-    WireState, WireWrite, WriteAnswer,
+    PartitionRow, PartitionsAnswer, RegisterAnswer, StateAnswer, SubscribeAnswer, WireClock, WireHash,
+    WireItem, WireSince, WireState, WireWrite, WriteAnswer,
 };
 use super::range_read::cursor::PageLimits;
 use super::router::Router;
@@ -86,6 +86,19 @@ impl Inner {
                 self.write(from, version, writes, WriteMode::Commit { wants_receipts }).await
             }
             Message::Check { version, writes } => self.write(from, version, writes, WriteMode::DryRun).await,
+            Message::Register { version, shard, request } => {
+                let layout = self.router.layout();
+                // A leader that knows only retired versions was skipped as dead, and its majorities mean nothing.
+                let is_served =
+                    layout.is_holder(self.router.node(), shard) && layout.oldest_live() <= version;
+                drop(layout);
+                let reply = if is_served {
+                    shards.ask_register(shard, request).await
+                } else {
+                    Err(WriteError::NotHere)
+                };
+                Ok(RegisterAnswer(reply).encode())
+            }
             Message::ItemDigest { partition, sort_key } => {
                 let key = item_key(partition, sort_key).map_err(malformed)?;
                 let vote = local_replica::item_hash(shards, &key).map_err(failed)?;

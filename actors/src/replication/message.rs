@@ -23,11 +23,14 @@ pub use answer::{
     StateAnswer, SubscribeAnswer, WireClock, WireHash, WireItem, WireSince, WireState,
 };
 pub use range::{WireRange, WireSelection};
-pub use write::{WireWrite, WriteAnswer, Written};
+pub use write::{RegisterAnswer, WireWrite, WriteAnswer, Written};
 
 use crate::ids::{ActorId, BucketId, ItemKey, PartitionHash, ShardIndex, SortKey};
-use crate::limits::{MARKER_PAIRS_MAX, PAGE_BYTES_MAX, PAGE_ITEMS_MAX, REPLICATION_BATCH_ITEMS_MAX};
-use crate::shard::Watched;
+use crate::limits::{
+    CONDITIONAL_ITEMS_MAX, MARKER_PAIRS_MAX, PAGE_BYTES_MAX, PAGE_ITEMS_MAX, REPLICATION_BATCH_ITEMS_MAX,
+    SHARD_COUNT,
+};
+use crate::shard::{RegisterRequest, Watched};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
@@ -133,6 +136,15 @@ pub enum Message<'a> {
         /// The marker's pairs. Without any, all keys count as changed.
         marker: Vec<(ActorId, u64)>,
     },
+    /// A leader's request to the register of a shard. Answered by a [`RegisterAnswer`].
+    Register {
+        /// The newest layout version that the leader knows.
+        version: u64,
+        /// The shard.
+        shard: ShardIndex,
+        /// The request.
+        request: RegisterRequest,
+    },
 }
 
 /// The form of a page's items.
@@ -231,6 +243,7 @@ impl<'a> Message<'a> {
             | Message::ItemState { partition, .. }
             | Message::ItemsPage { partition, .. }
             | Message::ChangedKeys { partition, .. } => Some(PartitionHash(*partition).shard()),
+            Message::Register { shard, .. } => Some(*shard),
             Message::Coordinate { .. }
             | Message::Check { .. }
             | Message::PartitionsPage { .. }
@@ -249,7 +262,13 @@ impl<'a> Message<'a> {
         };
         match self {
             Message::Coordinate { writes, .. } | Message::Check { writes, .. } => {
-                within((1..=REPLICATION_BATCH_ITEMS_MAX).contains(&writes.len()), "writes")
+                let is_conditional = writes.iter().any(WireWrite::has_condition);
+                let writes_max =
+                    if is_conditional { CONDITIONAL_ITEMS_MAX } else { REPLICATION_BATCH_ITEMS_MAX };
+                within((1..=writes_max).contains(&writes.len()), "writes")
+            }
+            Message::Register { shard, request, .. } => {
+                within(shard.index() < SHARD_COUNT && request.is_of(*shard), "one shard's items")
             }
             Message::ItemsPage { selection, items_max, bytes_max, .. } => {
                 within((1..=PAGE_ITEMS_MAX as u32).contains(items_max), "items")?;

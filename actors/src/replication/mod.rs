@@ -6,6 +6,7 @@
 //! | folder | operation |
 //! |---|---|
 //! | [`write`](mod@write) | chooses the coordinator of a write |
+//! | [`conditional`] | decides conditional writes by Paxos |
 //! | [`item_read`] | reads one item at a quorum |
 //! | [`range_read`] | reads a range at a quorum, page by page |
 //! | [`index`] | lists a bucket's partitions with exact counters |
@@ -18,6 +19,7 @@
 //! there is nothing to merge, so it passes borrowed items from a snapshot straight to the caller.
 
 mod actor;
+pub mod conditional;
 mod error;
 pub mod index;
 pub mod item_read;

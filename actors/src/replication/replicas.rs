@@ -1,6 +1,7 @@
 //! The entry point for all reads and writes.
 
 use super::actor::ReplicaService;
+use super::conditional::shell::finish_idle_proposals;
 use super::error::ReadError;
 use super::index::shell::IndexPages;
 use super::poll::shell::QuorumSubscription;
@@ -35,6 +36,7 @@ impl Replicas {
     /// Outside of a Tokio runtime.
     pub fn new(node: NodeId, shards: Shards, peers: Peers, layouts: Layouts) -> (Replicas, ReplicaService) {
         let router = Arc::new(Router::new(node, shards, peers, layouts));
+        router.spawn(finish_idle_proposals(Arc::downgrade(&router), router.shards().proposal_accepted()));
         (Replicas { router: Arc::clone(&router) }, ReplicaService::new(router))
     }
 

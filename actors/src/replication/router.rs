@@ -1,5 +1,7 @@
 //! How this node reaches the replicas of a shard: which ones, in which order, and with which deadline.
 
+use super::conditional::core::leaders;
+use super::conditional::shell::LeaderQueues;
 use super::message::Message;
 use super::nearest::nearest_first;
 use super::poll::remote::RemoteSubscriptions;
@@ -26,6 +28,7 @@ pub(crate) struct Router {
     peers: Peers,
     layouts: Layouts,
     subscriptions: RemoteSubscriptions,
+    leader_queues: LeaderQueues,
     runtime: Handle,
     counts: Counts,
 }
@@ -35,7 +38,16 @@ impl Router {
     pub(super) fn new(node: NodeId, shards: Shards, peers: Peers, layouts: Layouts) -> Router {
         let runtime = Handle::current();
         let subscriptions = RemoteSubscriptions::new(Arc::clone(&peers), runtime.clone());
-        Router { node, shards, peers, layouts, subscriptions, runtime, counts: Counts::default() }
+        Router {
+            node,
+            shards,
+            peers,
+            layouts,
+            subscriptions,
+            leader_queues: LeaderQueues::default(),
+            runtime,
+            counts: Counts::default(),
+        }
     }
 
     pub(super) fn node(&self) -> NodeId {
@@ -56,6 +68,10 @@ impl Router {
 
     pub(super) fn subscriptions(&self) -> &RemoteSubscriptions {
         &self.subscriptions
+    }
+
+    pub(super) fn leader_queues(&self) -> &LeaderQueues {
+        &self.leader_queues
     }
 
     pub(super) fn counts(&self) -> &Counts {
@@ -80,6 +96,13 @@ impl Router {
     pub(super) fn readers(&self, layout: &Layout, shard: ShardIndex) -> (Vec<NodeId>, usize) {
         let set = layout.read_set(shard);
         (self.nearest(&set.nodes), set.read_quorum)
+    }
+
+    /// The reachable replicas that may lead the shard's conditional writes, in the order in which all nodes try them.
+    pub(super) fn leaders(&self, layout: &Layout, shard: ShardIndex) -> Vec<NodeId> {
+        let links = self.peers.links();
+        let is_up = |node: &NodeId| *node == self.node || links.get(node).is_some_and(|link| link.is_up);
+        leaders(layout, shard).filter(is_up).collect()
     }
 
     pub(super) fn nearest(&self, nodes: &[NodeId]) -> Vec<NodeId> {

@@ -107,6 +107,21 @@ impl ShardActor {
                 let staged = self.with_rows(items, |core, read| core.stage_merge(wall_now(), &states, read));
                 self.submit(staged, answer, None);
             }
+            ShardRequest::Decided { states, layout, answer } => {
+                let staged =
+                    self.with_rows(0, |core, read| core.stage_decided(wall_now(), &states, layout, read));
+                self.submit(staged, answer, None);
+            }
+            ShardRequest::Register { request, reply, answer } => {
+                let staged = self.with_rows(0, |core, read| {
+                    core.stage_register(&request, &mut |key| Ok(read(key)?.map(|row| row.item)))
+                });
+                let staged = staged.map(|(staged, replied)| {
+                    send(reply, replied);
+                    staged
+                });
+                self.submit(staged, answer, None);
+            }
             ShardRequest::Replace { states, answer } => {
                 let staged =
                     self.with_rows(0, |core, read| core.stage_replacement(wall_now(), &states, read));

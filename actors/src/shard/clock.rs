@@ -16,6 +16,9 @@
 //!   actors (`in_flight.rs`). An ended actor has no new values, so those run out however busy the shard is. From then
 //!   on each of its values is in some store, and another replica can only get it from one that this replica is compared
 //!   with.
+//! * The dots of conditional writes belong to [`ActorId::REGISTER`], which has no node. Its entry rises to a time once
+//!   this replica has been compared with every other one, each complete and aware that the proposals up to that time
+//!   are finished. A finished proposal is stored at a majority, so one of those rounds has brought it.
 //! * Rows are stripped only by a clock that is stored before them or in the same batch. Otherwise a crash could roll
 //!   back the clock and keep the rows, and nothing would record what they had overwritten.
 
@@ -43,6 +46,8 @@ pub struct PeerSide {
     pub committed: u64,
     /// Whether it had everything that it ever acknowledged.
     pub is_complete: bool,
+    /// It knew that the conditional writes up to this time are finished.
+    pub finished: u64,
 }
 
 /// The progress towards closing one actor.
@@ -88,6 +93,10 @@ pub struct ShardClock {
     is_dirty: bool,
     /// The actors that are not closed, except the own one.
     open: BTreeMap<ActorId, OpenActor>,
+    /// The conditional writes up to this time are stored at a majority, though perhaps not here.
+    finished: u64,
+    /// For each replica, the newest [`PeerSide::finished`] of a round in which it was complete.
+    finished_at: BTreeMap<NodeId, u64>,
     now: Moment,
     /// Rounds that began before this moment were with a copy that has been removed.
     since: Moment,
@@ -100,6 +109,8 @@ impl ShardClock {
         let mut clock = ShardClock {
             actor,
             committed,
+            finished: stored.time_of(ActorId::REGISTER),
+            finished_at: BTreeMap::new(),
             taken_in: stored,
             is_dirty: false,
             open: BTreeMap::new(),
@@ -166,6 +177,16 @@ impl ShardClock {
         self.committed = self.committed.max(time);
     }
 
+    /// A time up to which all conditional writes are known to be finished.
+    pub fn finished(&self) -> u64 {
+        self.finished
+    }
+
+    /// Records that the conditional writes up to `time` are finished.
+    pub fn finished_up_to(&mut self, time: u64) {
+        self.finished = self.finished.max(time);
+    }
+
     /// Retires the current actor. `actor` mints from now on.
     pub fn actor_begins(&mut self, actor: ActorId) {
         self.is_dirty |= self.taken_in.raise(self.actor, self.committed);
@@ -177,7 +198,8 @@ impl ShardClock {
     /// most [`OPEN_ACTORS_MAX`] actors are tracked; the items keep their own entries for the others until a slot is
     /// free.
     pub fn observe(&mut self, actor: ActorId) {
-        let is_open = actor != self.actor && self.taken_in.time_of(actor) != CLOSED;
+        let is_open =
+            actor != self.actor && actor != ActorId::REGISTER && self.taken_in.time_of(actor) != CLOSED;
         if is_open && !self.open.contains_key(&actor) && self.open.len() < OPEN_ACTORS_MAX {
             let first_seen = self.tick();
             self.open.insert(actor, OpenActor { first_seen, ..OpenActor::default() });
@@ -187,7 +209,23 @@ impl ShardClock {
     /// Records that everything that a round brought is stored here.
     pub fn round_is_stored(&mut self, end: &RoundEnd) {
         self.compared(end);
+        self.cover_finished(end);
         self.adopt(&end.clock);
+    }
+
+    fn cover_finished(&mut self, end: &RoundEnd) {
+        let RoundEnd { side, others, .. } = end;
+        self.finished_up_to(side.finished);
+        if !side.is_complete || side.finished == 0 {
+            return;
+        }
+        self.finished_at.retain(|replica, _| others.contains(replica));
+        let newest = self.finished_at.entry(side.peer).or_default();
+        *newest = side.finished.max(*newest);
+        let at_all = others.iter().map(|replica| self.finished_at.get(replica).copied().unwrap_or(0)).min();
+        let time =
+            if is_on(Mutation::RegisterCoveredByOneRound) { side.finished } else { at_all.unwrap_or(0) };
+        self.is_dirty |= self.taken_in.raise(ActorId::REGISTER, time);
     }
 
     fn compared(&mut self, end: &RoundEnd) {
@@ -244,6 +282,11 @@ impl ShardClock {
     /// Closes every actor that has ended. Valid only if no other node holds the shard, as far as this node knows. The
     /// other open actors may belong to replicas in a layout version that this node has not received yet.
     pub fn close_ended_actors(&mut self) {
+        // A sole replica is the majority that has the finished conditional writes.
+        if self.taken_in.raise(ActorId::REGISTER, self.finished) {
+            self.is_dirty = true;
+            self.tick();
+        }
         let ended = self.open.iter().filter(|(_, open)| open.ended.is_some()).map(|(actor, _)| *actor);
         ended.collect::<Vec<_>>().into_iter().for_each(|actor| self.close(actor));
     }

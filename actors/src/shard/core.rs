@@ -10,6 +10,7 @@
 //! 3. **Settle** ([`Event::Persisted`], [`Event::PeerAnswered`]). The request is answered once its quorum is durable or
 //!    can no longer be reached.
 
+use super::acceptor::ShardAcceptor;
 use super::changes::{Changes, RecentChanges};
 use super::completeness::{Completeness, ReplicaStatus, Transition};
 use super::dots::Dots;
@@ -20,8 +21,9 @@ use super::quorum::{Quorum, QuorumStatus};
 use super::tombstones::{CollectionHorizon, may_collect};
 use super::write::quota_charge;
 use super::{
-    BatchId, BucketQuota, Effect, Event, Fence, ItemState, ItemWrite, PollError, Receipt, RequestId,
-    ShardClock, States, UnknownCause, WriteError, WritePlan,
+    BatchId, BucketQuota, Effect, Event, Fence, ItemState, ItemWrite, PollError, Receipt, Register,
+    RegisterPromise, RegisterReply, RegisterRequest, RequestId, ShardClock, States, UnknownCause, WriteError,
+    WritePlan,
 };
 use crate::causality::{Context, Dot, Item, SeenMarker};
 use crate::clock::WallMs;
@@ -30,8 +32,8 @@ use crate::ids::{ActorId, ItemKey, NodeId, Partition, PartitionHash, ShardIndex,
 use crate::layout::Layout;
 use crate::limits::{
     ACTOR_HISTORY_MAX, BATCH_BYTES_MAX, CONCURRENT_VALUES_MAX_DEFAULT, ITEM_BYTES_MAX_DEFAULT,
-    RECENT_CHANGES_MAX, SHARD_BYTES_IN_FLIGHT_MAX, SHARD_POLLERS_MAX, SHARD_WRITES_IN_FLIGHT_MAX,
-    TOMBSTONE_DELAY_MS_DEFAULT,
+    PROPOSAL_BYTES_MAX, RECENT_CHANGES_MAX, SHARD_BYTES_IN_FLIGHT_MAX, SHARD_POLLERS_MAX,
+    SHARD_WRITES_IN_FLIGHT_MAX, TOMBSTONE_DELAY_MS_DEFAULT,
 };
 use crate::mutation::{Mutation, is_on};
 use crate::store::lane::PersistError;
@@ -39,6 +41,7 @@ use crate::store::range::KeyRange;
 use crate::store::totals::Growth;
 use crate::store::{Epoch, Position, ShardMeta, ShardState, StoreError, StoredItem, Write};
 use bytes::Bytes;
+use serde_bytes::ByteBuf;
 use std::collections::BTreeSet;
 
 /// The bounds of a shard. An operator may set the first two. The simulator sets all of them so low that it reaches
@@ -55,6 +58,8 @@ pub struct ShardLimits {
     pub actor_history_max: usize,
     /// How long a tombstone is kept for range polls.
     pub tombstone_delay_ms: u64,
+    /// Bytes of the items that one group of conditional writes reads, and of those that it writes.
+    pub proposal_bytes_max: usize,
 }
 
 impl Default for ShardLimits {
@@ -65,6 +70,7 @@ impl Default for ShardLimits {
             recent_changes_max: RECENT_CHANGES_MAX,
             actor_history_max: ACTOR_HISTORY_MAX,
             tombstone_delay_ms: TOMBSTONE_DELAY_MS_DEFAULT,
+            proposal_bytes_max: PROPOSAL_BYTES_MAX,
         }
     }
 }
@@ -90,7 +96,7 @@ pub enum Removal {
 #[derive(Clone, Debug)]
 pub struct Staged {
     id: BatchId,
-    /// Whether it comes from a client's write rather than from a merge or a removal.
+    /// Whether it is a client's write that this replica coordinates, rather than a merge or a removal.
     is_write: bool,
     /// One row for each item that changes.
     puts: Vec<(ItemKey, Write)>,
@@ -104,6 +110,8 @@ pub struct Staged {
     receipts: Box<[Receipt]>,
     /// The collection horizon that a merge implies, because another replica has already collected tombstones.
     collected_upto: Position,
+    /// The register to store, and whether it grows the store.
+    register: Option<Box<(Register, bool)>>,
     batch: InFlightBatch,
 }
 
@@ -120,7 +128,7 @@ impl Staged {
 
     /// Whether it goes to the lane. A merge or a removal that changes nothing does not.
     pub fn needs_lane(&self) -> bool {
-        self.is_write || !self.puts.is_empty()
+        self.is_write || !self.puts.is_empty() || self.register.is_some()
     }
 }
 
@@ -137,6 +145,7 @@ pub struct ShardCore {
     clock: ShardClock,
     completeness: Completeness,
     horizon: CollectionHorizon,
+    acceptor: ShardAcceptor,
     overlay: Overlay,
     in_flight: InFlightBatches,
     next_batch: BatchId,
@@ -177,6 +186,7 @@ impl ShardCore {
             clock,
             completeness: Completeness::new(state),
             horizon: CollectionHorizon::new(collected_upto, limits.tombstone_delay_ms),
+            acceptor: ShardAcceptor::default(),
             overlay: Overlay::default(),
             in_flight: InFlightBatches::default(),
             next_batch: BatchId(0),
@@ -185,6 +195,17 @@ impl ShardCore {
             recent,
             tick_is_scheduled: false,
         }
+    }
+
+    /// Restores the stored register of a shard that was just opened; `None` if its row is damaged. What the replica had
+    /// promised is then lost, so it has to be compared with the others.
+    pub fn restore_register(&mut self, stored: Option<Register>) {
+        let Some(stored) = stored else {
+            self.acceptor.mark_dirty();
+            return self.completeness.apply(Transition::DataLost);
+        };
+        self.clock.finished_up_to(stored.finished_time());
+        self.acceptor = ShardAcceptor::new(stored);
     }
 
     /// Handles one event.
@@ -209,7 +230,10 @@ impl ShardCore {
             }
             // A round with a copy that has since been removed proves nothing about this copy.
             Event::RoundStored(end) if !self.clock.is_of_this_copy(end.began) => {}
-            Event::RoundStored(end) => self.clock.round_is_stored(&end),
+            Event::RoundStored(end) => {
+                self.acceptor.copy(&end.register);
+                self.clock.round_is_stored(&end);
+            }
             Event::Transition(transition) => self.transition(transition),
             Event::Distrusted => self.reset(Completeness::lose_clock),
             Event::RowsMissing { request, recounts } => {
@@ -222,7 +246,10 @@ impl ShardCore {
                     self.clock.close_ended_actors();
                 }
             }
-            Event::Removed => self.reset(Completeness::removed),
+            Event::Removed => {
+                self.acceptor.clear();
+                self.reset(Completeness::removed);
+            }
             Event::Tick => self.tick(&mut effects),
             Event::Subscribe { poll, watched } => self.pollers.add(poll, watched),
             Event::Unsubscribe { poll } => self.pollers.remove(poll),
@@ -265,8 +292,17 @@ impl ShardCore {
         Ok(changes)
     }
 
-    /// Whether the shard's stored row is out of date. Item rows written from now on may rely on what it lacks.
+    /// Whether the shard's stored row or register is out of date. Item rows written from now on may rely on what it lacks.
     pub fn has_row_to_store(&self) -> bool {
+        self.is_row_dirty() || self.acceptor.is_dirty()
+    }
+
+    /// The register, with everything that this replica has answered to a leader or copied from another replica.
+    pub fn register(&self) -> &Register {
+        self.acceptor.kept()
+    }
+
+    fn is_row_dirty(&self) -> bool {
         self.dots.is_dirty()
             || self.clock.is_dirty()
             || self.completeness.is_dirty()
@@ -396,7 +432,7 @@ impl ShardCore {
         states: &States,
         read: ReadRow<'_, '_>,
     ) -> Result<Staged, WriteError> {
-        self.merge_states(now, states, false, read)
+        self.merge_states(now, states, false, None, read)
     }
 
     /// Like [`ShardCore::stage_merge`], but replaces rows that are damaged. Each state must be filled, and must be the
@@ -411,7 +447,97 @@ impl ShardCore {
         states: &States,
         read: ReadRow<'_, '_>,
     ) -> Result<Staged, WriteError> {
-        self.merge_states(now, states, true, read)
+        self.merge_states(now, states, true, None, read)
+    }
+
+    /// Stages the states that a leader has decided. They are merged, and the whole results go to the other replicas as
+    /// those of a write do. The request is answered once a majority of each live layout version has them.
+    ///
+    /// # Errors
+    /// As [`ShardCore::stage_merge`].
+    pub fn stage_decided(
+        &mut self,
+        now: WallMs,
+        states: &States,
+        layout: Layout,
+        read: ReadRow<'_, '_>,
+    ) -> Result<Staged, WriteError> {
+        self.admit_write(&layout)?;
+        let mut staged = self.merge_states(now, states, false, Some(layout), read)?;
+        staged.batch.quorum.require_majority();
+        Ok(staged)
+    }
+
+    /// Stages a leader's request. The reply is valid once [`Effect::Answer`] reports success. [`Event::Submit`] must be
+    /// the next event.
+    ///
+    /// # Errors
+    /// [`WriteError`]. Nothing was promised or accepted. A replica that has lost data refuses until it has the others'
+    /// registers, because it may have promised more than it remembers.
+    pub fn stage_register(
+        &mut self,
+        request: &RegisterRequest,
+        read: ReadItem<'_, '_>,
+    ) -> Result<(Staged, RegisterReply), WriteError> {
+        self.admit_batch()?;
+        let status = self.status();
+        if self.completeness.is_dropping()
+            || (status.is_recovering() && !is_on(Mutation::RecoveringReplicaAccepts))
+        {
+            return Err(WriteError::NoCoordinator);
+        }
+        let mut staged = self.empty_staged(None);
+        let register = match self.acceptor.after(request) {
+            Ok(register) => register,
+            Err(promised) => return Ok((staged, RegisterReply::Rejected(promised))),
+        };
+        staged.after = self.acceptor.pending_batch();
+        let is_complete = status.may_vote();
+        let reply = match request {
+            RegisterRequest::Accept { .. } => RegisterReply::Accepted { is_complete },
+            RegisterRequest::Prepare { finished, items, .. } => {
+                let items = self.read_for_leader(items, read, &mut staged)?;
+                let has_states = items.iter().any(Option::is_some);
+                RegisterReply::Promised(Box::new(RegisterPromise {
+                    is_complete,
+                    newer: (register.accepted > *finished).then(|| register.clone()),
+                    newest_time: register.accepted.time.max(self.clock.finished()),
+                    clock: if has_states { self.clock.advertised() } else { Context::empty() },
+                    items,
+                }))
+            }
+        };
+        if register != self.acceptor.current() || self.acceptor.is_dirty() {
+            staged.batch.bytes = register.bytes();
+            self.admit_bytes(staged.batch.bytes)?;
+            staged.register = Some(Box::new((register, request.grows())));
+        }
+        Ok((staged, reply))
+    }
+
+    /// The items of [`RegisterPromise::items`]. The answer waits for those that are not committed yet.
+    fn read_for_leader(
+        &self,
+        keys: &[(ItemKey, Option<u64>)],
+        read: ReadItem<'_, '_>,
+        staged: &mut Staged,
+    ) -> Result<Vec<Option<ByteBuf>>, WriteError> {
+        let (mut items, mut bytes) = (Vec::with_capacity(keys.len()), 0);
+        for (key, expected) in keys {
+            let uncommitted = self.uncommitted(key);
+            let item = match &uncommitted {
+                Some(encoded) => decode_uncommitted(encoded),
+                None => read(key)?.unwrap_or_default(),
+            };
+            let is_sent = *expected != Some(item.state_hash());
+            bytes += if is_sent { item.encoded_bytes() } else { 0 };
+            if bytes > self.limits.proposal_bytes_max && !items.is_empty() {
+                break;
+            }
+            staged.after = staged.after.max(self.overlay.batch_of(key));
+            items.push(is_sent.then(|| item.encode().into()));
+        }
+        Ok(items)
     }
 
     /// Stages the removal of rows, and skips those that may not be removed or have a write in flight. [`Event::Submit`]
@@ -487,7 +613,7 @@ impl ShardCore {
     /// Checks every condition against the state before the request. Returns a refusal that has to wait for an
     /// uncommitted state: otherwise a later read could miss what the request was refused for.
     fn check_conditions(
-        &self,
+        &mut self,
         writes: &[ItemWrite],
         layout: &Layout,
         read: ReadItem<'_, '_>,
@@ -496,6 +622,9 @@ impl ShardCore {
         for write in writes.iter().filter(|write| write.condition.is_some()) {
             if !layout.is_sole_holder(self.node, self.shard) {
                 return Err(WriteError::NoCoordinator);
+            }
+            if !self.acceptor.depose_leader() {
+                return Err(WriteError::Contended);
             }
             let key = write.key();
             let uncommitted = self.uncommitted(&key);
@@ -600,13 +729,14 @@ impl ShardCore {
         now: WallMs,
         states: &States,
         replaces_damaged_rows: bool,
+        layout: Option<Layout>,
         read: ReadRow<'_, '_>,
     ) -> Result<Staged, WriteError> {
         self.admit_batch()?;
         if self.completeness.is_dropping() {
             return Err(WriteError::NotHere);
         }
-        let mut staged = self.empty_staged(None);
+        let mut staged = Staged { is_write: layout.is_some(), ..self.empty_staged(layout) };
         let mut theirs: Vec<_> = states.items.iter().map(|state| (state, state.item())).collect();
         // The sort is stable: several states of one item are merged in the order in which they came.
         theirs
@@ -639,6 +769,10 @@ impl ShardCore {
             self.merge_item(&mut new, first, &ours, &states.clock);
             while let Some((_, more)) = theirs.next_if(|(next, _)| next.key() == key) {
                 self.merge_item(&mut new, more, &ours, &states.clock);
+            }
+            if staged.batch.quorum.has_peers() {
+                let (partition, sort_key) = (state.partition.clone(), state.sort_key.clone());
+                staged.states.push(ItemState::own(partition, sort_key, new.encode().into()));
             }
             if new == old.item {
                 staged.after = staged.after.max(self.overlay.batch_of(&key));
@@ -714,6 +848,7 @@ impl ShardCore {
             refusal: None,
             receipts: Box::default(),
             collected_upto: Position(0),
+            register: None,
             batch: InFlightBatch::new(None, self.fence, Quorum::new(self.node, self.shard, layout)),
         }
     }
@@ -723,7 +858,9 @@ impl ShardCore {
 impl ShardCore {
     fn submit(&mut self, request: RequestId, staged: Staged, effects: &mut Vec<Effect>) {
         let needs_lane = staged.needs_lane();
-        let Staged { id, is_write, puts, states, after, refusal, collected_upto, mut batch, .. } = staged;
+        let Staged {
+            id, is_write, puts, states, after, refusal, collected_upto, register, mut batch, ..
+        } = staged;
         debug_assert_eq!((id, batch.fence), (self.next_batch, self.fence), "another event came in between");
         if is_write && is_on(Mutation::NotifyBeforeCommit) {
             self.wake(&batch.dots, effects);
@@ -750,9 +887,16 @@ impl ShardCore {
             match &put {
                 Write::PutItem { row, .. } => self.overlay.put(id, key, row.item()),
                 Write::RemoveItem { .. } => self.overlay.put(id, key, Item::empty().encode().into()),
-                Write::PutShardMeta { .. } | Write::PutControl { .. } | Write::Recount { .. } => {}
+                Write::PutShardMeta { .. }
+                | Write::PutRegister { .. }
+                | Write::PutControl { .. }
+                | Write::Recount { .. } => {}
             }
             writes.push(put);
+        }
+        if let Some(register) = register {
+            let (register, grows) = *register;
+            writes.push(self.put_register(id, register, grows));
         }
         batch.request = Some(request);
         let peers: Vec<NodeId> = batch.quorum.awaited().collect();
@@ -774,7 +918,10 @@ impl ShardCore {
     fn persist(&mut self, mut writes: Vec<Write>, batch: InFlightBatch, effects: &mut Vec<Effect>) {
         let id = self.next_batch;
         self.next_batch = BatchId(id.0 + 1);
-        if self.has_row_to_store() {
+        if self.acceptor.is_dirty() {
+            writes.push(self.put_register(id, self.acceptor.current(), false));
+        }
+        if self.is_row_dirty() {
             let (clock, state) = (self.clock.for_row(), self.completeness.for_row());
             let meta = self.dots.for_row(clock, state, self.horizon.for_row());
             writes.push(Write::PutShardMeta { shard: self.shard, meta });
@@ -783,7 +930,15 @@ impl ShardCore {
         self.in_flight.begin(id, batch);
     }
 
+    fn put_register(&mut self, batch: BatchId, register: Register, grows: bool) -> Write {
+        let put = Write::PutRegister { shard: self.shard, register: register.encode(), grows };
+        self.acceptor.begin(batch, register);
+        put
+    }
+
     fn persisted(&mut self, id: BatchId, effects: &mut Vec<Effect>) {
+        self.acceptor.committed(id);
+        self.clock.finished_up_to(self.acceptor.kept().finished_time());
         let Some(batch) = self.in_flight.stored(id) else { return };
         let (dots, emptied) = (std::mem::take(&mut batch.dots), std::mem::take(&mut batch.emptied));
         if let Some((last, _)) = dots.last().filter(|(last, _)| last.actor == self.clock.actor()) {
@@ -826,6 +981,7 @@ impl ShardCore {
             self.clock.mark_dirty();
             self.completeness.mark_dirty();
             self.horizon.mark_dirty();
+            self.acceptor.refused();
         }
         if has_sent_dots {
             // Other replicas may hold dots that this replica lacks, so its clock must never cover them.

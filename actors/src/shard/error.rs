@@ -87,6 +87,9 @@ pub enum WriteError {
     /// The conditions of these items did not hold. There is at least one.
     #[error("an item is not what the condition of its write expects, nothing was stored")]
     ConditionFailed(Vec<FailedCondition>),
+    /// Too many conditional writes wait for the shard, or another node keeps taking over as its leader.
+    #[error("too many conditional writes compete for the item's shard, nothing was stored: try again")]
+    Contended,
 }
 
 /// What the receiver of a [`WriteError`] may conclude and do next.
@@ -115,6 +118,7 @@ impl WriteError {
             | WriteError::NotHere
             | WriteError::Stopping
             | WriteError::NoLayout
+            | WriteError::Contended
             | WriteError::NoCoordinator => WriteErrorClass::NotApplied,
             WriteError::Unknown(_) => WriteErrorClass::OutcomeUnknown,
         }
@@ -211,6 +215,7 @@ mod tests {
             (WriteError::NoCoordinator, "0a"),
             (WriteError::Unknown(UnknownCause::Remote), "0b"),
             (WriteError::ConditionFailed(vec![failed]), "0c01016b050000000000000000"),
+            (WriteError::Contended, "0d"),
         ];
         for (error, bytes) in errors {
             assert_eq!(hex::encode(postcard::to_allocvec(&error).unwrap()), bytes);

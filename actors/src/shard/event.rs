@@ -1,4 +1,4 @@
-use super::{BatchId, Moment, PeerSide, PollId, RequestId, Staged, Transition, Watched};
+use super::{BatchId, Moment, PeerSide, PollId, Register, RequestId, Staged, Transition, Watched};
 use crate::causality::Context;
 use crate::ids::{ActorId, NodeId};
 use crate::store::lane::PersistError;
@@ -96,4 +96,6 @@ pub struct RoundEnd {
     /// The other replica's clock when the round began, if this replica asked for it. This replica now has everything
     /// that it covers.
     pub clock: Context,
+    /// The other replica's register, if this replica asked for it. Otherwise an empty one.
+    pub register: Register,
 }

@@ -8,13 +8,14 @@ use super::reply::{ReplyTo, Tally, WriteOutcome};
 use super::row_check::{HasPeers, RowChecker};
 use super::{
     BatchPart, BucketQuota, Changes, Event, ItemWrite, Moment, PollError, PollId, QuotaLookup, Receipt,
-    Removal, ReplicaStatus, RoundEnd, ShardCore, ShardLimits, States, Transition, UnknownCause, View,
-    Watched, WriteError, WritePlan,
+    Register, RegisterReply, RegisterRequest, Removal, ReplicaStatus, RoundEnd, ShardCore, ShardLimits,
+    States, Transition, UnknownCause, View, Watched, WriteError, WritePlan,
 };
 use crate::causality::{Context, SeenMarker};
 use crate::clock::wall_now;
 use crate::cluster_time::ClusterClock;
 use crate::ids::{ActorId, NodeId, Partition, PartitionHash, ShardIndex, SortKey};
+use crate::layout::Layout;
 use crate::limits::{ROW_CHECK_WAIT_MS, SHARD_REQUESTS_MAX, WATERMARK_STEP_MS, WRITE_TIMEOUT_S};
 use crate::request_timing::TimedWrite;
 use crate::store::lane::LaneHandle;
@@ -25,6 +26,7 @@ use crate::store::{FailureCause, Position, ShardMeta, Snapshot, Store, StoreErro
 use crate::transport::Peers;
 use actix::prelude::{Actor, ArbiterHandle};
 use rand::Rng;
+use siphasher::sip::SipHasher13;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -53,6 +55,11 @@ struct ShardsInner {
     quotas: OnceLock<QuotaLookup>,
     row_checker: Arc<RowChecker>,
     time: ClusterClock,
+    limits: ShardLimits,
+    proposal_accepted: Arc<Notify>,
+    /// Hashes `drawn` into random numbers.
+    random: SipHasher13,
+    drawn: AtomicU64,
 }
 
 /// Whether the node allows its replica of a shard to count towards read quorums.
@@ -84,6 +91,10 @@ impl Shards {
             quotas: OnceLock::new(),
             row_checker: Arc::default(),
             time: ClusterClock::start(),
+            limits,
+            proposal_accepted: Arc::default(),
+            random: SipHasher13::new_with_keys(rng.next_u64(), rng.next_u64()),
+            drawn: AtomicU64::new(0),
         };
         let mut by_arbiter: Vec<Vec<_>> = arbiters.iter().map(|_| Vec::new()).collect();
         for shard in ShardIndex::all() {
@@ -101,11 +112,16 @@ impl Shards {
             rng.fill_bytes(&mut seed);
             let mut core =
                 ShardCore::open(shard, node, meta, store.epoch(), limits, lane.fresh_fence(), seed);
+            core.restore_register(stored_register(&*store, shard)?);
             if is_damaged {
                 core.step(Event::Distrusted);
             }
             let (published, mailbox) = (
-                Arc::new(PublishedShard::of(&core, inner.status_changed.clone())),
+                Arc::new(PublishedShard::of(
+                    &core,
+                    inner.status_changed.clone(),
+                    Arc::clone(&inner.proposal_accepted),
+                )),
                 Arc::new(Mailbox::default()),
             );
             // An empty shard needs no row check. A damaged one may still have items that no partition accounts for.
@@ -310,6 +326,8 @@ impl Shards {
             error,
             ShardRequest::Write { answer, .. }
             | ShardRequest::Merge { answer, .. }
+            | ShardRequest::Decided { answer, .. }
+            | ShardRequest::Register { answer, .. }
             | ShardRequest::Replace { answer, .. }
             | ShardRequest::Remove { answer, .. },
         ) = refused.into_parts()
@@ -321,6 +339,86 @@ impl Shards {
     pub(super) fn mailbox(&self, shard: ShardIndex) -> &Arc<Mailbox> {
         &self.inner.mailboxes[shard.index()]
     }
+}
+
+// Conditional writes on several replicas.
+impl Shards {
+    /// Has the shard's register answer a leader.
+    ///
+    /// # Errors
+    /// [`WriteError`]. A node that may have lost data refuses, because its register may have forgotten a promise.
+    pub async fn ask_register(
+        &self,
+        shard: ShardIndex,
+        request: RegisterRequest,
+    ) -> Result<RegisterReply, WriteError> {
+        self.admit_write(shard).await?;
+        if self.is_held_back(shard) {
+            return Err(WriteError::NoCoordinator);
+        }
+        let (reply, mut replied) = oneshot::channel();
+        self.commit(shard, |answer| ShardRequest::Register { request: Box::new(request), reply, answer })
+            .await?;
+        replied.try_recv().map_err(|_| WriteError::Unknown(UnknownCause::Stopping))
+    }
+
+    /// Merges the states that this node has decided as a leader, and returns once they are durable at a majority of each
+    /// live version of `layout`.
+    ///
+    /// # Errors
+    /// [`WriteError`].
+    pub async fn store_decided(
+        &self,
+        shard: ShardIndex,
+        states: States,
+        layout: Layout,
+    ) -> Result<(), WriteError> {
+        self.commit(shard, |answer| ShardRequest::Decided { states, layout, answer }).await.map(drop)
+    }
+
+    /// The register of a shard, with everything that it has answered.
+    pub fn register(&self, shard: ShardIndex) -> Register {
+        self.published(shard).register()
+    }
+
+    /// A time up to which the shard's conditional writes are known to be finished.
+    pub fn finished(&self, shard: ShardIndex) -> u64 {
+        self.published(shard).finished()
+    }
+
+    /// Notifies one task when any shard has accepted a proposal.
+    pub(crate) fn proposal_accepted(&self) -> Arc<Notify> {
+        Arc::clone(&self.inner.proposal_accepted)
+    }
+
+    /// Changes before [`Shards::peer_lost_data`] returns.
+    pub(crate) fn peer_losses(&self, shard: ShardIndex) -> u64 {
+        self.published(shard).peer_losses()
+    }
+
+    pub(crate) fn limits(&self) -> ShardLimits {
+        self.inner.limits
+    }
+
+    /// A random number, derived from the generator that the shards were started with.
+    pub(crate) fn random(&self) -> u64 {
+        self.inner.random.hash(&self.inner.drawn.fetch_add(1, Ordering::Relaxed).to_be_bytes())
+    }
+}
+
+/// The stored register of a shard; `None` if its row is damaged.
+fn stored_register(store: &dyn Store, shard: ShardIndex) -> Result<Option<Register>, StoreError> {
+    let register = match store.snapshot()?.register(shard) {
+        Ok(row) => row.map_or(Some(Register::default()), Register::decode),
+        Err(StoreError::Corrupt { .. }) => None,
+        Err(error) => return Err(error),
+    };
+    if register.is_none() {
+        log::error!(
+            "the register of shard {shard} is damaged: the shard is compared with its other replicas"
+        );
+    }
+    Ok(register)
 }
 
 // Reads, which never wait for a shard's actor.
@@ -377,8 +475,11 @@ impl Shards {
 
     /// Whether this node's replica counts towards a read quorum: it still has everything that it ever acknowledged.
     pub fn may_vote(&self, shard: ShardIndex) -> bool {
-        let is_held_back = self.inner.votes.get().is_some_and(|votes| !votes(shard));
-        !is_held_back && self.status(shard).may_vote()
+        !self.is_held_back(shard) && self.status(shard).may_vote()
+    }
+
+    fn is_held_back(&self, shard: ShardIndex) -> bool {
+        self.inner.votes.get().is_some_and(|votes| !votes(shard))
     }
 
     /// The status that the shard has published. Reads must use [`Shards::may_vote`], which also asks the node.
@@ -501,6 +602,7 @@ impl Shards {
     /// # Errors
     /// [`PollError::Stopping`].
     pub async fn peer_lost_data(&self, shard: ShardIndex, peer: NodeId) -> Result<(), PollError> {
+        self.published(shard).count_peer_loss();
         self.notify(shard, Event::PeerLostData { peer }).await
     }
 

@@ -11,10 +11,12 @@
 
 use super::reply::ReplyTo;
 use super::{
-    BatchId, Changes, Event, ItemWrite, PollError, PollId, Removal, States, Watched, WriteError, WritePlan,
+    BatchId, Changes, Event, ItemWrite, PollError, PollId, RegisterReply, RegisterRequest, Removal, States,
+    Watched, WriteError, WritePlan,
 };
 use crate::causality::SeenMarker;
 use crate::ids::{NodeId, Partition, PartitionHash, SortKey};
+use crate::layout::Layout;
 use crate::limits::{SHARD_REQUESTS_MAX, SHARD_YIELD_BYTES, SHARD_YIELD_MESSAGES};
 use crate::request_timing::TimedWrite;
 use crate::store::lane::{OnPersisted, Persisted};
@@ -42,6 +44,10 @@ pub(super) enum ShardRequest {
     },
     /// Merge what another replica sent, and answer once it is durable.
     Merge { states: States, answer: ReplyTo },
+    /// Merge what this node has decided as a leader, and answer once a majority has it.
+    Decided { states: States, layout: Layout, answer: ReplyTo },
+    /// A leader's request to the register. `reply` is valid once `answer` reports success.
+    Register { request: Box<RegisterRequest>, reply: oneshot::Sender<RegisterReply>, answer: ReplyTo },
     /// A merge that replaces damaged rows.
     Replace { states: States, answer: ReplyTo },
     /// Remove rows, and answer once they are gone from the disk.
@@ -65,6 +71,8 @@ impl ShardRequest {
             ShardRequest::Write { .. }
             | ShardRequest::Check { .. }
             | ShardRequest::Merge { .. }
+            | ShardRequest::Decided { .. }
+            | ShardRequest::Register { .. }
             | ShardRequest::Replace { .. }
             | ShardRequest::Remove { .. }
             | ShardRequest::Changes(_)

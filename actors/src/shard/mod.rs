@@ -13,6 +13,7 @@
 //! * `ShardActor` reads the items that the core asks for, and carries out the core's effects.
 //! * [`Shards`] is the handle through which the rest of the node reaches all shards.
 
+mod acceptor;
 mod actor;
 mod batch_sender;
 mod changes;
@@ -33,6 +34,7 @@ mod pollers;
 mod published;
 mod quorum;
 mod quota;
+mod register;
 mod reply;
 mod row_check;
 mod serve;
@@ -44,6 +46,7 @@ mod tombstones;
 mod write;
 
 pub use self::core::{ReadItem, ReadRow, Removal, ShardCore, ShardLimits, Staged};
+pub use acceptor::{RegisterPromise, RegisterReply, RegisterRequest};
 pub use changes::{Changes, Since, Unseen};
 pub use clock::{Moment, PeerSide, ShardClock};
 #[cfg(test)]
@@ -55,10 +58,12 @@ pub use event::{Event, RoundEnd};
 pub use handle::{Shards, Subscription, Votes};
 pub use published::View;
 pub use quota::{BucketQuota, QuotaExceeded, QuotaLookup};
+pub use register::{Proposal, ProposalId, Register, RegisterBallot};
 pub use row_check::{HasPeers, verify_rows};
 pub use serve::{Holds, MergeServer};
 pub use states::{ItemState, States};
 pub use tombstones::may_collect;
+pub(crate) use write::quota_charge;
 pub use write::{BatchPart, Condition, FailedCondition, ItemWrite, Receipt, WritePlan};
 
 use crate::ids::{ItemKey, PartitionHash, ShardIndex};

@@ -1,14 +1,14 @@
 //! The state of a shard that any thread may read without asking its actor.
 
 use super::clock::Moment;
-use super::{ReplicaStatus, ShardClock, ShardCore};
+use super::{Register, ReplicaStatus, ShardClock, ShardCore};
 use crate::causality::Context;
 use crate::ids::ActorId;
 use arc_swap::ArcSwap;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 /// The clock and status of one shard, as its actor last published them. The actor publishes a clock after a commit and
 /// before its answer, and before it hands the lane any row that was stripped by that clock.
@@ -20,6 +20,12 @@ pub(super) struct PublishedShard {
     status_changed: watch::Sender<()>,
     under_way: Mutex<Vec<ActorId>>,
     is_verified: AtomicBool,
+    register: Mutex<Register>,
+    /// Signals that `register` has an open proposal. All shards of a node share it.
+    proposal_accepted: Arc<Notify>,
+    finished: AtomicU64,
+    /// How often another replica has reported a loss of data.
+    peer_losses: AtomicU64,
 }
 
 struct PublishedClock {
@@ -51,7 +57,11 @@ impl PublishedClock {
 }
 
 impl PublishedShard {
-    pub(super) fn of(core: &ShardCore, status_changed: watch::Sender<()>) -> PublishedShard {
+    pub(super) fn of(
+        core: &ShardCore,
+        status_changed: watch::Sender<()>,
+        proposal_accepted: Arc<Notify>,
+    ) -> PublishedShard {
         PublishedShard {
             clock: ArcSwap::from_pointee(PublishedClock::of(core.clock())),
             moment: AtomicU64::new(core.clock().moment().0),
@@ -59,6 +69,10 @@ impl PublishedShard {
             status_changed,
             under_way: Mutex::default(),
             is_verified: AtomicBool::new(false),
+            register: Mutex::new(core.register().clone()),
+            proposal_accepted,
+            finished: AtomicU64::new(core.clock().finished()),
+            peer_losses: AtomicU64::new(0),
         }
     }
 
@@ -84,6 +98,9 @@ impl PublishedShard {
                 under_way.extend(core.under_way());
             }
         }
+        // Before the status: a replica that is complete has the registers of the others.
+        self.publish_register(core.register());
+        self.finished.store(clock.finished(), Ordering::Release);
         if self.status() != core.status() {
             self.status.store(Arc::new(core.status()));
             self.status_changed.send_replace(());
@@ -95,6 +112,33 @@ impl PublishedShard {
             self.clock.store(Arc::new(PublishedClock::of(clock)));
             self.moment.store(clock.moment().0, Ordering::Release);
         }
+    }
+
+    fn publish_register(&self, register: &Register) {
+        let summary = |register: &Register| (register.promised, register.accepted, register.open.is_some());
+        let mut published = self.register.lock().unwrap_or_else(PoisonError::into_inner);
+        if summary(&published) != summary(register) {
+            published.clone_from(register);
+            if register.open.is_some() {
+                self.proposal_accepted.notify_one();
+            }
+        }
+    }
+
+    pub(super) fn register(&self) -> Register {
+        self.register.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(super) fn finished(&self) -> u64 {
+        self.finished.load(Ordering::Acquire)
+    }
+
+    pub(super) fn count_peer_loss(&self) {
+        self.peer_losses.fetch_add(1, Ordering::SeqCst);
+    }
+
+    pub(super) fn peer_losses(&self) -> u64 {
+        self.peer_losses.load(Ordering::SeqCst)
     }
 
     pub(super) fn moment(&self) -> Moment {

@@ -13,6 +13,8 @@ pub(super) struct Quorum {
     /// `None` if this node's own commit is enough.
     layout: Option<Layout>,
     is_own_durable: bool,
+    /// Whether a majority is needed even in a consistency mode that acknowledges fewer copies.
+    needs_majority: bool,
     /// The other replicas of all live layout versions, ascending.
     peers: Vec<(NodeId, PeerAck)>,
 }
@@ -35,12 +37,18 @@ pub(super) enum QuorumStatus {
 impl Quorum {
     /// The quorum of a batch that `node` coordinates.
     pub(super) fn new(node: NodeId, shard: ShardIndex, layout: Option<Layout>) -> Quorum {
-        let mut quorum = Quorum { node, shard, layout, is_own_durable: false, peers: Vec::new() };
+        let mut quorum =
+            Quorum { node, shard, layout, is_own_durable: false, needs_majority: false, peers: Vec::new() };
         let others = quorum.sets().iter().flat_map(|set| set.nodes.iter()).filter(|peer| **peer != node);
         quorum.peers = others.map(|peer| (*peer, PeerAck::Pending)).collect();
         quorum.peers.sort_unstable_by_key(|(peer, _)| *peer);
         quorum.peers.dedup();
         quorum
+    }
+
+    /// Also requires a majority of each replica set.
+    pub(super) fn require_majority(&mut self) {
+        self.needs_majority = true;
     }
 
     /// A write quorum of each replica set must be durable. This node's own commit is always required, because its shard
@@ -53,10 +61,11 @@ impl Quorum {
         for set in self.sets() {
             let durable = set.nodes.iter().filter(|node| self.ack(**node) == PeerAck::Durable).count();
             let possible = set.nodes.iter().filter(|node| self.ack(**node) != PeerAck::Failed).count();
-            if possible < set.write_quorum {
+            let needed = set.write_quorum.max(if self.needs_majority { set.majority() } else { 0 });
+            if possible < needed {
                 return QuorumStatus::Unreachable;
             }
-            is_reached &= durable >= set.write_quorum;
+            is_reached &= durable >= needed;
         }
         if is_reached { QuorumStatus::Reached } else { QuorumStatus::Pending }
     }

@@ -82,6 +82,13 @@ pub struct WritePlan {
     pub wants_receipts: bool,
 }
 
+impl BatchPart {
+    /// Whether any of its writes has a condition.
+    pub fn is_conditional(&self) -> bool {
+        self.writes.iter().any(|write| write.condition.is_some())
+    }
+}
+
 impl Condition {
     /// Whether `item` is as expected.
     pub fn holds(self, item: &Item<'_>) -> bool {
@@ -198,7 +205,7 @@ impl WritePlan {
 
 /// How much of the quota the writes to one item need. Deleting a stored item needs none, even if a stale token leaves
 /// the tombstone beside other siblings: the number of siblings has its own limit.
-pub(super) fn quota_charge(writes: &[(usize, &ItemWrite)], old: &Item<'_>, new: &Item<'_>) -> Growth {
+pub(crate) fn quota_charge(writes: &[(usize, &ItemWrite)], old: &Item<'_>, new: &Item<'_>) -> Growth {
     let ItemWrite { partition, sort_key, .. } = writes[0].1;
     let growth = Growth::of(partition, PartitionDelta::between(partition.hash, sort_key, old, new));
     let is_deletion = !old.is_empty() && writes.iter().all(|(_, write)| write.value.bytes().is_none());

@@ -13,6 +13,8 @@ pub(crate) struct Group<'w> {
     pub(crate) partitions: Vec<(&'w Partition, PartitionDelta)>,
     /// The new rows of shards.
     pub(crate) shards: BTreeMap<ShardIndex, &'w ShardMeta>,
+    /// The new registers of shards, encoded.
+    pub(crate) registers: BTreeMap<ShardIndex, &'w [u8]>,
     /// The new rows of the control plane.
     pub(crate) control: BTreeMap<&'w [u8], &'w [u8]>,
     /// Whether any write grows the store.
@@ -52,6 +54,7 @@ impl<'w> Group<'w> {
             items: Vec::new(),
             partitions: Vec::new(),
             shards: BTreeMap::new(),
+            registers: BTreeMap::new(),
             control: BTreeMap::new(),
             grows: false,
         };
@@ -71,6 +74,9 @@ impl<'w> Group<'w> {
                 Write::Recount { partition, delta } => recounts.push((partition, *delta)),
                 Write::PutShardMeta { shard, meta } => {
                     group.shards.insert(*shard, meta);
+                }
+                Write::PutRegister { shard, register, .. } => {
+                    group.registers.insert(*shard, register);
                 }
                 Write::PutControl { key, value, .. } => {
                     group.control.insert(key, value);

@@ -137,6 +137,15 @@ pub enum Write {
         /// The new state.
         meta: ShardMeta,
     },
+    /// Replaces the register that orders a shard's conditional writes.
+    PutRegister {
+        /// Which shard.
+        shard: ShardIndex,
+        /// The encoded register.
+        register: Vec<u8>,
+        /// Whether it gains a proposal that adds values.
+        grows: bool,
+    },
     /// Corrects a partition's stored state that differs from its rows. Other writes change rows and state alike, so the
     /// delta stays valid until it is applied.
     Recount {
@@ -179,7 +188,9 @@ impl Write {
     /// reserve.
     pub fn grows(&self) -> bool {
         match self {
-            Write::PutItem { grows, .. } | Write::PutControl { grows, .. } => *grows,
+            Write::PutItem { grows, .. }
+            | Write::PutControl { grows, .. }
+            | Write::PutRegister { grows, .. } => *grows,
             // Shard metadata grows by a few bytes at the first write after an unclean stop. Refusing that would block
             // deletions too.
             Write::RemoveItem { .. } | Write::PutShardMeta { .. } | Write::Recount { .. } => false,
@@ -196,6 +207,7 @@ impl Write {
                 partition.key.as_str().len() + sort_key.as_str().len()
             }
             Write::PutShardMeta { meta, .. } => 8 * meta.actors.len() + 16 * meta.clock.pairs().len(),
+            Write::PutRegister { register, .. } => register.len(),
             Write::Recount { partition, .. } => partition.key.as_str().len(),
             Write::PutControl { key, value, .. } => key.len() + value.len(),
         }
@@ -362,6 +374,12 @@ pub trait Snapshot {
     /// # Errors
     /// [`StoreError`].
     fn shard_meta(&self, shard: ShardIndex) -> Result<Option<ShardMeta>, StoreError>;
+
+    /// A shard's encoded register; `None` before its first conditional write among several replicas.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    fn register(&self, shard: ShardIndex) -> Result<Option<&[u8]>, StoreError>;
 
     /// Every row of the control plane, by key.
     ///

@@ -121,6 +121,12 @@ impl<V: RowView> Snapshot for V {
         shards::decode(shard, row).map(Some).ok_or_else(|| StoreError::corrupt(shards::NAME, &key))
     }
 
+    fn register(&self, shard: ShardIndex) -> Result<Option<&[u8]>, StoreError> {
+        let key = shards::register_key(shard);
+        let Some(row) = self.row(Keyspace::Shards, &key)? else { return Ok(None) };
+        shards::decode_register(shard, row).map(Some).ok_or_else(|| StoreError::corrupt(shards::NAME, &key))
+    }
+
     fn control(&self) -> Result<ControlRows, StoreError> {
         let rows = self.range(Keyspace::Control, (Bound::Unbounded, Bound::Unbounded), false)?;
         rows.map(|row| row.map(|(key, value)| (key.to_vec(), value.to_vec()))).collect()

@@ -69,6 +69,10 @@ impl<'w> WriteSet<'w> {
             let value = rows.encode(|buffer| buffer.extend_from_slice(&shards::encode(*shard, meta)));
             rows.push(Keyspace::Shards, &shards::key(*shard), value);
         }
+        for (shard, register) in &group.registers {
+            let value = rows.encode(|buffer| shards::encode_register(*shard, register, buffer));
+            rows.push(Keyspace::Shards, &shards::register_key(*shard), value);
+        }
         for (key, value) in &group.control {
             rows.push(Keyspace::Control, key, PendingValue::Borrowed(value));
         }

@@ -363,7 +363,7 @@ impl Cluster {
                 }
                 Write::RemoveItem { .. } => disk.row = None,
                 Write::PutShardMeta { meta, .. } => disk.meta = Some(meta),
-                Write::PutControl { .. } | Write::Recount { .. } => {}
+                Write::PutRegister { .. } | Write::PutControl { .. } | Write::Recount { .. } => {}
             }
         }
         self.feed(at, Event::Persisted { batch, outcome: Ok(()) });
@@ -411,6 +411,7 @@ fn newest_dot(writes: &[Write], actor: ActorId) -> Option<Dot> {
         }
         Write::RemoveItem { .. }
         | Write::PutShardMeta { .. }
+        | Write::PutRegister { .. }
         | Write::PutControl { .. }
         | Write::Recount { .. } => None,
     })

@@ -156,7 +156,8 @@ fn replicas_acknowledge_writes_whichever_actors_each_has_closed() {
             let pairs = closed.clone().map(|actor| (ActorId(actor), CLOSED)).collect();
             let end = RoundEnd {
                 began: Moment(1),
-                side: PeerSide { peer, actor: ActorId(0), committed: 0, is_complete: true },
+                side: PeerSide { peer, actor: ActorId(0), committed: 0, is_complete: true, finished: 0 },
+                register: Default::default(),
                 others: [peer].into(),
                 under_way: [].into(),
                 is_answer: false,

@@ -382,7 +382,10 @@ impl Disk {
                 let delta = PartitionDelta::default();
                 Write::RemoveItem { partition, sort_key, delta, replaces_out_of_line }
             }
-            other @ (Write::PutShardMeta { .. } | Write::PutControl { .. } | Write::Recount { .. }) => other,
+            other @ (Write::PutShardMeta { .. }
+            | Write::PutRegister { .. }
+            | Write::PutControl { .. }
+            | Write::Recount { .. }) => other,
         };
         writes.iter().map(strip).collect()
     }

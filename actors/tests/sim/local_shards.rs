@@ -5,7 +5,7 @@ use crate::keyspace::SHARDS;
 use std::collections::BTreeSet;
 use troupe_actors::antientropy::StoredShards;
 use troupe_actors::ids::{ActorId, ShardIndex};
-use troupe_actors::shard::{Moment, ReplicaStatus, ShardCore, View};
+use troupe_actors::shard::{Moment, Register, ReplicaStatus, ShardCore, View};
 use troupe_actors::store::{Store, StoreError, StoreSnapshot};
 
 /// The store and the shard cores of one node.
@@ -43,6 +43,14 @@ impl StoredShards for LocalShards<'_> {
 
     fn status(&self, shard: ShardIndex) -> ReplicaStatus {
         self.core(shard).status()
+    }
+
+    fn register(&self, shard: ShardIndex) -> Register {
+        self.core(shard).register().clone()
+    }
+
+    fn finished(&self, shard: ShardIndex) -> u64 {
+        self.core(shard).clock().finished()
     }
 
     fn under_way(&self, shard: ShardIndex) -> BTreeSet<ActorId> {

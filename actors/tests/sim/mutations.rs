@@ -96,6 +96,18 @@ pub(crate) fn breaks(mutation: Mutation) -> &'static [&'static str] {
         | Mutation::BallotUsedAgain
         | Mutation::IdentityNotRenewed
         | Mutation::RecoveringAcceptorPromises
+        | Mutation::AcceptedBelowThePromise
+        | Mutation::OpenProposalIgnored
+        | Mutation::BallotKeptOverAnOpenProposal
+        | Mutation::ConditionCheckedAtTheLeaderOnly
+        | Mutation::MajorityOfTheNewestVersionOnly
+        | Mutation::AnsweredBeforeTheStore
+        | Mutation::RefusedWithoutTheRepair
+        | Mutation::RecoveringReplicaAccepts
+        | Mutation::RegisterNotCopied
+        | Mutation::RegisterCoveredByOneRound
+        | Mutation::SoleReplicaIgnoresTheProposal
+        | Mutation::SoleReplicaKeepsItsPromise
         | Mutation::RecoveryWithoutANewBallot
         | Mutation::NodeWithoutRoleObeyed
         | Mutation::SecretsSentToNodeWithoutRole

@@ -304,6 +304,7 @@ pub(crate) fn removed(writes: &[Write]) -> Vec<ItemKey> {
         }
         Write::PutItem { .. }
         | Write::PutShardMeta { .. }
+        | Write::PutRegister { .. }
         | Write::PutControl { .. }
         | Write::Recount { .. } => None,
     };

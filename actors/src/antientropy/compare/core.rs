@@ -16,7 +16,7 @@ use crate::antientropy::round::{Round, RoundInput, RoundOutput};
 use crate::ids::{NodeId, ShardIndex};
 use crate::limits::ENTROPY_PUSHES_MAX;
 use crate::mutation::{Mutation, is_on};
-use crate::shard::{PeerSide, ReplicaStatus, RoundEnd};
+use crate::shard::{PeerSide, Register, ReplicaStatus, RoundEnd};
 use crate::store::StoreError;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -246,6 +246,9 @@ impl EntropyCore {
             under_way: summary.under_way,
             wants_clock: false,
             clock: None,
+            finished: summary.finished,
+            wants_register: false,
+            register: None,
         }))
     }
 
@@ -269,6 +272,7 @@ impl EntropyCore {
             ShardTask::Recover(_) => self.voided_at.get(&peer).copied(),
             ShardTask::NotHeld | ShardTask::Remove => None,
         };
+        let register = theirs.register.as_deref().filter(|register| register.is_of(index));
         effects.push(Effect::RoundStored {
             shard: index,
             end: RoundEnd {
@@ -278,15 +282,22 @@ impl EntropyCore {
                     actor: theirs.actor,
                     committed: theirs.committed,
                     is_complete: theirs.is_complete,
+                    finished: theirs.finished,
                 },
                 others: shard.peers.clone(),
                 under_way: own.under_way.union(&theirs.under_way).copied().collect(),
                 is_answer: *is_answer,
                 clock: theirs.clock.clone().unwrap_or_default(),
+                register: register
+                    .cloned()
+                    .filter(|_| !is_on(Mutation::RegisterNotCopied))
+                    .unwrap_or_default(),
             },
         });
-        // An incomplete replica also needs the peer's clock: only the clock covers collected tombstones.
-        let counts_since = since.filter(|_| *is_answer && (own.is_complete || theirs.clock.is_some()));
+        // An incomplete replica also needs the peer's clock: only the clock covers collected tombstones. A replica that
+        // catches up needs the peer's register: a proposal may be chosen and not be in any row yet.
+        let has_all = (own.is_complete || theirs.clock.is_some()) && register.is_some();
+        let counts_since = since.filter(|_| *is_answer && has_all);
         let with = Counterpart { peer, is_complete: theirs.is_complete, began };
         if let Some(transition) = shard.catch_up.compared(with, self.me, &shard.view, counts_since) {
             effects.push(Effect::Transition { shard: index, transition });
@@ -341,7 +352,8 @@ impl EntropyCore {
         let is_any_unreachable =
             self.shards.get(&shard).is_some_and(|held| self.schedule.is_any_unreachable(&held.peers));
         let wants_clock = is_any_unreachable || !side.is_complete;
-        Ok(Some(ComparisonSide { wants_clock, ..side }))
+        let wants_register = urgency(self.shards.get(&shard)) != Urgency::Routine;
+        Ok(Some(ComparisonSide { wants_clock, wants_register, ..side }))
     }
 
     /// Handles the response to a [`EntropyRequest::Compare`], or its failure.
@@ -430,13 +442,21 @@ impl EntropyCore {
     ) -> EntropyResponse {
         let RoundStart { boot, moment } = self.began();
         let mut sides = Vec::with_capacity(theirs.len());
+        let mut proposal_bytes = 0;
         for (shard, theirs) in theirs {
             let is_peer = self.shards.get(&shard).is_some_and(|held| held.peers.contains(&from));
             let is_told = is_peer && theirs.wants_clock;
             let clock =
                 is_told.then(|| replica.states(shard, &[], 0).ok()).flatten().map(|found| found.clock);
             let own = self.side(shard, replica).ok().flatten().filter(|_| is_peer);
-            sides.push(own.clone().map(|own| ComparisonSide { clock, ..own }));
+            // The peer asks again for the registers whose proposals do not fit.
+            let fits = |register: &Register| {
+                register.open.is_none() || proposal_bytes < self.limits.answers.states_bytes
+            };
+            let register = (is_peer && theirs.wants_register).then(|| replica.register(shard)).filter(fits);
+            proposal_bytes += register.as_ref().map_or(0, Register::bytes);
+            let register = register.map(Box::new);
+            sides.push(own.clone().map(|own| ComparisonSide { clock, register, ..own }));
             let Some(own) = own else { continue };
             let pair = ReplicaPair { shard, peer: from };
             if own.digest == theirs.digest {
@@ -555,7 +575,7 @@ impl EntropyCore {
                     self.step_round(now_ms, pair, RoundInput::Paused, replica, effects);
                 }
                 RoundWait::Throttled(question) if is_free => {
-                    let question = question.clone();
+                    let question = (**question).clone();
                     self.ask(now_ms, pair, question, effects);
                 }
                 RoundWait::Pause { .. }
@@ -657,7 +677,7 @@ impl EntropyCore {
             RoundOutput::Ask(question) if self.throttle.is_free(now_ms) => {
                 self.ask(now_ms, pair, question, effects);
             }
-            RoundOutput::Ask(question) => running.waiting = RoundWait::Throttled(question),
+            RoundOutput::Ask(question) => running.waiting = RoundWait::Throttled(Box::new(question)),
             RoundOutput::Pause => {
                 let until_ms = now_ms.saturating_add(self.limits.recheck_ms);
                 running.waiting = RoundWait::Pause { until_ms };

@@ -111,14 +111,16 @@ impl InFlightUpdate {
     }
 }
 
-/// Combines two rounds with the same peer. The clocks are joined. A round that this node initiated is preferred,
+/// Combines two rounds with the same peer. The clocks and the registers are joined. A round that this node initiated is preferred,
 /// because only it can close actors.
 fn merged(earlier: &RoundEnd, later: RoundEnd) -> RoundEnd {
     let mut clock = later.clock.clone();
     clock.join(&earlier.clock);
+    let mut register = later.register.clone();
+    register.join(&earlier.register);
     let others = later.others.clone();
     let preferred = if earlier.is_answer && !later.is_answer { earlier.clone() } else { later };
-    RoundEnd { clock, others, ..preferred }
+    RoundEnd { clock, register, others, ..preferred }
 }
 
 #[cfg(test)]
@@ -135,11 +137,24 @@ mod tests {
     }
 
     fn end(peer: u8, committed: u64, is_answer: bool, seen: u64) -> RoundEnd {
-        let side =
-            PeerSide { peer: NodeId([peer; 32]), actor: ActorId(peer.into()), committed, is_complete: true };
+        let side = PeerSide {
+            peer: NodeId([peer; 32]),
+            actor: ActorId(peer.into()),
+            committed,
+            is_complete: true,
+            finished: 0,
+        };
         let clock = Context::from_ascending(vec![(ActorId(seen), 1)]).unwrap();
         let (others, under_way) = Default::default();
-        RoundEnd { began: Moment::default(), side, others, under_way, is_answer, clock }
+        RoundEnd {
+            began: Moment::default(),
+            side,
+            others,
+            under_way,
+            is_answer,
+            clock,
+            register: Default::default(),
+        }
     }
 
     fn delivered(next: Option<NotifierAction>) -> PendingUpdates {

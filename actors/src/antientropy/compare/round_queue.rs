@@ -47,7 +47,7 @@ impl ComparisonStart {
     /// The request that reports the end of the round to the peer.
     pub(super) fn finish(&self) -> EntropyRequest {
         let ComparisonStart { pair, own, theirs, their_moment, .. } = self.clone();
-        let asked = ComparisonSide { clock: None, ..theirs };
+        let asked = ComparisonSide { clock: None, register: None, ..theirs };
         EntropyRequest::Finish { shard: pair.shard, began: their_moment, asker: own, asked }
     }
 }
@@ -58,7 +58,7 @@ pub(super) enum RoundWait {
     /// A response.
     Response(AskId),
     /// The rate limit, before it sends this request.
-    Throttled(EntropyRequest),
+    Throttled(Box<EntropyRequest>),
     /// The end of a pause.
     Pause {
         /// When it ends.

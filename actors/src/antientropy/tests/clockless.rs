@@ -40,6 +40,14 @@ impl<'s> StoredShards for TestShards<'s> {
         ReplicaStatus { state, losses: LossCount(0) }
     }
 
+    fn register(&self, _: ShardIndex) -> crate::shard::Register {
+        Default::default()
+    }
+
+    fn finished(&self, _: ShardIndex) -> u64 {
+        0
+    }
+
     fn under_way(&self, _: ShardIndex) -> BTreeSet<ActorId> {
         BTreeSet::new()
     }

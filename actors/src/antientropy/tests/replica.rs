@@ -218,6 +218,10 @@ impl LocalReplica for TestReplica {
         self.completeness.status()
     }
 
+    fn register(&self, _: ShardIndex) -> crate::shard::Register {
+        Default::default()
+    }
+
     fn summary(&self, _: ShardIndex) -> Result<ShardSummary, StoreError> {
         let digest = self.disk.rows.iter().fold(0, |sum, (key, row)| sum ^ digest(key, &row.item));
         let empty = Item::empty();
@@ -230,6 +234,7 @@ impl LocalReplica for TestReplica {
         });
         let under_way = under_way.collect();
         Ok(ShardSummary {
+            finished: 0,
             actor: self.actor(),
             committed: self.clock.committed(),
             learned: self.clock.moment(),

@@ -10,7 +10,7 @@ use super::{MessageError, decode, encode};
 use crate::causality::{Context, Value};
 use crate::ids::{ActorId, BucketId, Partition, PartitionKey, ShardIndex, SortKey};
 use crate::limits::TOKEN_ACTORS_MAX;
-use crate::shard::{Condition, ItemWrite, Receipt, WriteError};
+use crate::shard::{Condition, ItemWrite, Receipt, RegisterReply, WriteError};
 use crate::store::totals::Growth;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
@@ -28,6 +28,10 @@ pub struct WireWrite<'a> {
 }
 
 impl<'a> WireWrite<'a> {
+    pub(super) fn has_condition(&self) -> bool {
+        self.condition.is_some()
+    }
+
     /// Borrows a write for sending.
     pub fn of(write: &'a ItemWrite) -> WireWrite<'a> {
         WireWrite {
@@ -70,6 +74,25 @@ impl<'a> WireWrite<'a> {
 /// they would be accepted.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct WriteAnswer(pub Result<Written, WriteError>);
+
+/// A replica's answer to the leader of a conditional write.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RegisterAnswer(pub Result<RegisterReply, WriteError>);
+
+impl RegisterAnswer {
+    /// The bytes that are sent.
+    pub fn encode(&self) -> Vec<u8> {
+        encode(self)
+    }
+
+    /// Reads what [`RegisterAnswer::encode`] wrote.
+    ///
+    /// # Errors
+    /// [`MessageError`].
+    pub fn decode(body: &[u8]) -> Result<RegisterAnswer, MessageError> {
+        decode(body)
+    }
+}
 
 /// What a coordinator reports about writes that it has not refused.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

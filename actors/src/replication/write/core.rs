@@ -67,6 +67,8 @@ impl Coordination {
             WriteAttempt::NoAnswer(RequestError::Unknown(_)) => WriteError::Unknown(UnknownCause::Remote),
         };
         match error.class() {
+            // One more leader would only add to the contention.
+            WriteErrorClass::NotApplied if error == WriteError::Contended => Effect::Answer(Err(error)),
             WriteErrorClass::CallerFault | WriteErrorClass::OutcomeUnknown => Effect::Answer(Err(error)),
             WriteErrorClass::NotApplied => {
                 if self.refusal == WriteError::NoCoordinator {

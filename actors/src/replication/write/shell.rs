@@ -4,6 +4,7 @@ use super::core::{Coordination, Effect, WriteAttempt, candidates, reaches_write_
 use crate::ids::{NodeId, ShardIndex};
 use crate::layout::Layout;
 use crate::limits::COORDINATE_TIMEOUT_S;
+use crate::replication::conditional;
 use crate::replication::message::{Message, WireWrite, WriteAnswer, Written};
 use crate::replication::router::Router;
 use crate::shard::{BatchPart, ItemWrite, Receipt, UnknownCause, WriteError, WritePlan};
@@ -26,11 +27,11 @@ pub(crate) enum WriteMode {
 
 /// Routes writes to their coordinators.
 pub(crate) struct Writer<'r> {
-    router: &'r Router,
+    router: &'r Arc<Router>,
 }
 
 impl<'r> Writer<'r> {
-    pub(crate) fn new(router: &'r Router) -> Writer<'r> {
+    pub(crate) fn new(router: &'r Arc<Router>) -> Writer<'r> {
         Writer { router }
     }
 
@@ -65,7 +66,7 @@ impl<'r> Writer<'r> {
         let (here, elsewhere): (Vec<_>, Vec<_>) = parts
             .into_iter()
             .enumerate()
-            .partition(|(_, part)| self.is_first_coordinator(layout, part.shard));
+            .partition(|(_, part)| !part.is_conditional() && self.is_first_coordinator(layout, part.shard));
         let (places, here): (Vec<usize>, Vec<BatchPart>) = here.into_iter().unzip();
         let plan = WritePlan { wants_receipts, ..WritePlan::new(layout.clone()) };
         let (written, mut outcomes) = join(
@@ -134,7 +135,10 @@ impl<'r> Writer<'r> {
         if !layout.is_assigned() {
             return Err(WriteError::NoLayout);
         }
-        let candidates = candidates(layout, part.shard, |nodes| self.router.nearest(nodes));
+        let candidates = match part.is_conditional() {
+            true => self.router.leaders(layout, part.shard),
+            false => candidates(layout, part.shard, |nodes| self.router.nearest(nodes)),
+        };
         let (mut coordination, mut effect) =
             Coordination::start(candidates, &layout.read_set(part.shard).nodes);
         if let Some(error) = local_refusal {
@@ -177,15 +181,22 @@ impl<'r> Writer<'r> {
         part: BatchPart,
         mode: WriteMode,
     ) -> Result<Written, WriteError> {
+        let is_conditional = part.is_conditional();
         let BatchPart { shard, writes } = part;
         let plan =
             write_plan(layout, self.router.node(), shard).ok().filter(|_| self.has_quorum(layout, shard));
         let plan = plan.ok_or(WriteError::NoCoordinator)?;
         match mode {
             WriteMode::Commit { wants_receipts } => {
-                let receipts =
-                    self.router.shards().write(shard, writes, WritePlan { wants_receipts, ..plan });
-                Ok(Written { receipts: receipts.await?, ..Written::default() })
+                let plan = WritePlan { wants_receipts, ..plan };
+                let receipts = match is_conditional {
+                    true => conditional::shell::write(self.router, shard, writes, plan).await?,
+                    false => self.router.shards().write(shard, writes, plan).await?,
+                };
+                Ok(Written {
+                    receipts: if wants_receipts { receipts } else { Vec::new() },
+                    ..Written::default()
+                })
             }
             WriteMode::DryRun => {
                 let growth = self.router.shards().check(shard, writes, plan).await?;

@@ -147,6 +147,7 @@ fn a_new_state_is_encoded_once_for_the_lane_and_all_peers() {
         Write::PutItem { row, .. } => row.item().as_ptr(),
         other @ (Write::RemoveItem { .. }
         | Write::PutShardMeta { .. }
+        | Write::PutRegister { .. }
         | Write::PutControl { .. }
         | Write::Recount { .. }) => {
             panic!("{other:?}")

@@ -20,12 +20,12 @@ fn clock() -> ShardClock {
 }
 
 fn side(peer: NodeId, actor: ActorId, committed: u64) -> PeerSide {
-    PeerSide { peer, actor, committed, is_complete: true }
+    PeerSide { peer, actor, committed, is_complete: true, finished: 0 }
 }
 
 fn end(began: Moment, side: PeerSide) -> RoundEnd {
     let (others, under_way, clock) = ([B, C].into(), BTreeSet::new(), Context::empty());
-    RoundEnd { began, side, others, under_way, is_answer: true, clock }
+    RoundEnd { began, side, others, under_way, is_answer: true, clock, register: Default::default() }
 }
 
 fn round(clock: &mut ShardClock, began: Moment, side: PeerSide) {

@@ -121,11 +121,19 @@ fn ok(request: u64) -> Effect {
 
 fn round(side: PeerSide, began: Moment) -> Event {
     let (others, under_way, clock) = ([B, C].into(), BTreeSet::new(), Context::empty());
-    Event::RoundStored(RoundEnd { began, side, others, under_way, is_answer: true, clock })
+    Event::RoundStored(RoundEnd {
+        began,
+        side,
+        others,
+        under_way,
+        is_answer: true,
+        clock,
+        register: Default::default(),
+    })
 }
 
 fn side(peer: NodeId, actor: ActorId, committed: u64) -> PeerSide {
-    PeerSide { peer, actor, committed, is_complete: true }
+    PeerSide { peer, actor, committed, is_complete: true, finished: 0 }
 }
 
 #[test]

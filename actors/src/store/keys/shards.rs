@@ -1,9 +1,10 @@
-//! Shard metadata.
+//! Shard metadata, and the registers of conditional writes.
 //!
 //! ```text
 //! shard u16 BE  →  postcard: epoch varint, actors [varint], watermark varint, clock [(actor varint, time varint)],
 //!                           state u8, collected_upto varint
 //!                  ‖ CRC32C of key and all before, u32 BE
+//! ff ‖ shard u16 BE  →  the shard's encoded register ‖ CRC32C of the shard's number and the register, u32 BE
 //! ```
 //!
 //! The row has a checksum because a clock that disk damage advanced would declare unseen writes overwritten.
@@ -24,8 +25,18 @@ pub(crate) fn key(shard: ShardIndex) -> [u8; 2] {
     [(shard.index() >> 8) as u8, shard.index() as u8]
 }
 
+/// The first byte in the key of a register. These keys follow those of all shards' rows.
+const REGISTER: u8 = 0xff;
+
+/// The key of a shard's register.
+pub(crate) fn register_key(shard: ShardIndex) -> [u8; 3] {
+    let [high, low] = key(shard);
+    [REGISTER, high, low]
+}
+
 /// The shard in a row's key; `None` if the key is malformed.
 pub(crate) fn shard_of(key: &[u8]) -> Option<ShardIndex> {
+    let key = key.strip_prefix(&[REGISTER]).unwrap_or(key);
     ShardIndex::new(u16::from_be_bytes(key.try_into().ok()?).into())
 }
 
@@ -59,6 +70,18 @@ pub(crate) fn decode(shard: ShardIndex, row: &[u8]) -> Option<ShardMeta> {
     Some(ShardMeta { epoch, actors, watermark, clock, state, collected_upto })
 }
 
+/// Appends the content of a register's row.
+pub(crate) fn encode_register(shard: ShardIndex, register: &[u8], row: &mut Vec<u8>) {
+    row.extend_from_slice(register);
+    row.extend(checksum(shard, register).to_be_bytes());
+}
+
+/// The inverse of [`encode_register`]; `None` if the row is damaged.
+pub(crate) fn decode_register(shard: ShardIndex, row: &[u8]) -> Option<&[u8]> {
+    let (register, sum) = row.split_last_chunk()?;
+    (u32::from_be_bytes(*sum) == checksum(shard, register)).then_some(register)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -85,7 +108,22 @@ mod tests {
 
     #[test]
     fn rows_are_ordered_by_shard() {
-        assert!(ShardIndex::all().map(key).is_sorted_by(|a, b| a < b));
+        let registers = ShardIndex::all().map(|shard| register_key(shard).to_vec());
+        assert!(
+            ShardIndex::all().map(|shard| key(shard).to_vec()).chain(registers).is_sorted_by(|a, b| a < b)
+        );
+    }
+
+    #[test]
+    fn a_register_belongs_to_its_shard_and_damage_is_noticed() {
+        let (shard, mut row) = (ShardIndex::new(0x0102).unwrap(), Vec::new());
+        assert_eq!(register_key(shard), [0xff, 1, 2]);
+        assert_eq!(shard_of(&register_key(shard)), Some(shard));
+        encode_register(shard, b"register", &mut row);
+        assert_eq!(decode_register(shard, &row), Some(&b"register"[..]));
+        assert_eq!(decode_register(ShardIndex::new(0x0103).unwrap(), &row), None);
+        row[0] ^= 1;
+        assert_eq!(decode_register(shard, &row), None);
     }
 
     proptest! {

@@ -14,11 +14,12 @@ impl Cluster {
                 }
             }
             Requester::Round { other, began, actor, committed, is_complete, under_way } => {
-                let side = PeerSide { peer: node(other), actor, committed, is_complete };
+                let side = PeerSide { peer: node(other), actor, committed, is_complete, finished: 0 };
                 let others = (0..self.copies()).filter(|peer| *peer != at).map(node).collect();
                 self.learns(
                     at,
                     Event::RoundStored(RoundEnd {
+                        register: Default::default(),
                         began: Moment(began),
                         side,
                         others,

@@ -80,7 +80,10 @@ impl Replica {
                     Write::PutShardMeta { meta, .. } => {
                         (meta.clock.pairs(), meta.state as u8).hash(&mut hasher);
                     }
-                    Write::RemoveItem { .. } | Write::PutControl { .. } | Write::Recount { .. } => {
+                    Write::RemoveItem { .. }
+                    | Write::PutRegister { .. }
+                    | Write::PutControl { .. }
+                    | Write::Recount { .. } => {
                         0.hash(&mut hasher);
                     }
                 }

@@ -22,7 +22,15 @@ impl Replica {
             let (others, under_way, clock) =
                 ([B, C].into(), self.core.under_way().collect(), Context::empty());
             let began = self.core.clock().moment();
-            let end = RoundEnd { began, side, others, under_way, is_answer: true, clock };
+            let end = RoundEnd {
+                began,
+                side,
+                others,
+                under_way,
+                is_answer: true,
+                clock,
+                register: Default::default(),
+            };
             self.step(Event::RoundStored(end));
         }
     }

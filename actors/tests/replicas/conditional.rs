@@ -1,0 +1,174 @@
+//! Conditional writes through the real shells: routing to the leader, groups, and proposals that stay open.
+
+use crate::world::{Cluster, PATIENCE, partition, with_cluster, with_nodes};
+use futures_util::future::join_all;
+use std::sync::Arc;
+use std::time::Duration;
+use troupe_actors::causality::{Context, Dot, Item, Value};
+use troupe_actors::ids::{ActorId, ShardIndex, SortKey};
+use troupe_actors::limits::{PROPOSAL_BYTES_MAX, PROPOSAL_KEPT_BYTES_MAX};
+use troupe_actors::replication::conditional::core::leaders;
+use troupe_actors::shard::{
+    Condition, ItemState, ItemWrite, Proposal, ProposalId, Receipt, RegisterBallot, RegisterReply,
+    RegisterRequest, WriteError,
+};
+
+fn shard() -> ShardIndex {
+    partition("pk").shard()
+}
+
+fn sort_key(key: &str) -> SortKey {
+    SortKey::new(key).expect("it is short")
+}
+
+fn write_if(key: &str, condition: Condition, value: &str) -> ItemWrite {
+    let value = Value::Bytes(value.as_bytes().to_vec().into());
+    let (partition, sort_key) = (partition("pk"), sort_key(key));
+    ItemWrite { partition, sort_key, context: Context::empty(), value, condition: Some(condition) }
+}
+
+impl Cluster {
+    async fn decide(&self, at: usize, writes: Vec<ItemWrite>) -> Result<Vec<Receipt>, WriteError> {
+        self.nodes[at].replicas.write(&self.layout, shard(), Arc::new(writes)).await
+    }
+
+    /// The replicas in the order in which they lead.
+    fn leaders(&self) -> Vec<usize> {
+        let at = |id| self.nodes.iter().position(|node| node.id == id).expect("a node of this cluster");
+        leaders(&self.layout, shard()).map(at).collect()
+    }
+
+    /// Has a replica accept the creation of `key`, as if the leader had failed after that.
+    async fn leave_open(&self, at: usize, key: &str) {
+        let (ballot, mut item) = (RegisterBallot { round: 7, leader: 7 }, Item::empty());
+        item.write(
+            Dot { actor: ActorId::REGISTER, time: 5 },
+            &Context::empty(),
+            Value::Bytes(b"open"[..].into()),
+        );
+        let state = ItemState::new(partition("pk"), sort_key(key), item.encode().into());
+        let proposal = Proposal { origin: ballot, previous: 0, items: state.into_iter().collect() };
+        let accept = RegisterRequest::Accept { id: ProposalId { ballot, time: 5 }, proposal };
+        let reply = self.nodes[at].shards.ask_register(shard(), accept).await;
+        assert_eq!(reply, Ok(RegisterReply::Accepted { is_complete: true }));
+    }
+
+    async fn await_no_open_proposal(&self) {
+        let is_open = || self.nodes.iter().any(|node| node.shards.register(shard()).open.is_some());
+        let closed = async {
+            while is_open() {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        };
+        tokio::time::timeout(PATIENCE, closed).await.expect("every proposal is finished");
+    }
+}
+
+#[test]
+fn one_of_many_racers_through_all_nodes_creates_the_item_and_the_others_learn_its_tag() {
+    with_cluster(async |cluster| {
+        let race = |racer: usize| {
+            cluster.decide(racer % 4, vec![write_if("key", Condition::Absent, &racer.to_string())])
+        };
+        let outcomes = join_all((0..40).map(race)).await;
+        let winners: Vec<usize> = (0..40).filter(|racer| outcomes[*racer].is_ok()).collect();
+        let [winner] = winners[..] else { panic!("{outcomes:?}") };
+        let item = cluster.item(3, "key").await.expect("a quorum is up");
+        assert_eq!(cluster.values(3, "key").await.expect("a quorum is up"), [winner.to_string()]);
+        for outcome in outcomes {
+            match outcome {
+                Ok(receipts) => assert_eq!(receipts[0].etag, item.etag()),
+                Err(WriteError::ConditionFailed(failed)) => assert_eq!(failed[0].etag, item.etag()),
+                Err(error) => panic!("{error}"),
+            }
+        }
+    });
+}
+
+#[test]
+fn every_increment_is_counted_while_each_replica_in_turn_is_away() {
+    with_cluster(async |cluster| {
+        let increment = async |at: usize| loop {
+            let item = cluster.item(at, "count").await.expect("a quorum is up");
+            let count = crate::world::texts(&item).first().map_or(0, |text| text.parse().expect("a number"));
+            let write = write_if("count", Condition::Matches(item.etag()), &(count + 1_u32).to_string());
+            match cluster.decide(at, vec![write]).await {
+                Ok(_) => return,
+                Err(error) => assert!(matches!(error, WriteError::ConditionFailed(_)), "{error}"),
+            }
+        };
+        for away in 0..3 {
+            cluster.sever(away);
+            join_all((0..4).filter(|at| *at != away).cycle().take(6).map(&increment)).await;
+            cluster.heal(away);
+        }
+        assert_eq!(cluster.values(3, "count").await.expect("a quorum is up"), ["18"]);
+    });
+}
+
+#[test]
+fn a_leader_without_a_majority_refuses_and_nothing_appears_later() {
+    with_cluster(async |cluster| {
+        let leader = cluster.leaders()[0];
+        cluster.sever(leader);
+        let outcome = cluster.decide(leader, vec![write_if("key", Condition::Absent, "cut off")]).await;
+        assert_eq!(outcome, Err(WriteError::NoCoordinator));
+        cluster.heal(leader);
+        cluster
+            .decide(leader, vec![write_if("key", Condition::Absent, "linked")])
+            .await
+            .expect("it is absent");
+    });
+}
+
+#[test]
+fn a_batch_sees_a_value_that_its_leader_lacks_and_stores_nothing_but_that_value() {
+    with_cluster(async |cluster| {
+        let [leader, holder, away] = cluster.leaders()[..] else { panic!("three replicas") };
+        cluster.write_only_at(holder, "b", Context::empty(), "plain").await;
+        cluster.sever(away);
+        let batch = ["a", "b"].map(|key| write_if(key, Condition::Absent, "batch")).to_vec();
+        let Err(WriteError::ConditionFailed(failed)) = cluster.decide(3, batch).await else { panic!() };
+        assert_eq!(failed.iter().map(|failed| failed.sort_key.as_str()).collect::<Vec<_>>(), ["b"]);
+        assert_eq!(cluster.held(leader, "b"), ["plain"]);
+        assert!(cluster.values(3, "a").await.expect("a quorum is up").is_empty());
+    });
+}
+
+#[test]
+fn a_proposal_that_a_failed_leader_left_open_is_finished_without_another_request() {
+    with_cluster(async |cluster| {
+        cluster.leave_open(cluster.leaders()[0], "key").await;
+        cluster.await_no_open_proposal().await;
+        assert_eq!(cluster.values(3, "key").await.expect("a quorum is up"), ["open"]);
+    });
+}
+
+#[test]
+fn a_sole_replica_finishes_an_open_proposal_before_it_decides_by_itself() {
+    with_nodes(1, 1, async |cluster| {
+        cluster.leave_open(0, "key").await;
+        let outcome = cluster.decide(0, vec![write_if("key", Condition::Absent, "late")]).await;
+        assert!(matches!(outcome, Err(WriteError::ConditionFailed(_))), "{outcome:?}");
+        assert_eq!(cluster.held(0, "key"), ["open"]);
+        assert_eq!(cluster.nodes[0].shards.register(shard()).open, None);
+    });
+}
+
+#[test]
+fn a_large_proposal_is_not_kept_and_one_beyond_the_limit_is_refused() {
+    with_cluster(async |cluster| {
+        let large = "x".repeat(2 * PROPOSAL_KEPT_BYTES_MAX);
+        cluster.decide(3, vec![write_if("large", Condition::Absent, &large)]).await.expect("it is absent");
+        // The leader takes this request only after it has removed the large proposal.
+        cluster.decide(3, vec![write_if("large", Condition::Absent, "")]).await.expect_err("it exists");
+        assert_eq!(cluster.nodes[cluster.leaders()[0]].shards.register(shard()).open, None);
+
+        let half = "x".repeat(PROPOSAL_BYTES_MAX / 2 + 1);
+        let batch = ["a", "b"].map(|key| write_if(key, Condition::Absent, &half)).to_vec();
+        assert_eq!(
+            cluster.decide(3, batch).await,
+            Err(WriteError::BatchTooLarge { bytes_max: PROPOSAL_BYTES_MAX })
+        );
+    });
+}
