@@ -1,7 +1,11 @@
 """The scenario through botocore, whose signatures cover the body without naming its hash, and through its presigned addresses."""
 
+import base64
+import functools
+import hmac
 import json
 import os
+import time
 import urllib.error
 import urllib.request
 
@@ -16,9 +20,9 @@ REGION = os.environ["AWS_REGION"]
 SESSION = URLLib3Session()
 
 
-def send(method, url, headers, body):
+def send(method, url, headers, body, credentials=CREDENTIALS):
     request = AWSRequest(method, url, headers=headers, data=body)
-    SigV4Auth(CREDENTIALS, "k2v", REGION).add_auth(request)
+    SigV4Auth(credentials, "k2v", REGION).add_auth(request)
     assert "x-amz-content-sha256" not in request.headers, "botocore names no hash, which is the point of this scenario"
     answer = SESSION.send(request.prepare())
     return answer.status_code, dict(answer.headers), answer.content
@@ -36,9 +40,9 @@ def changed_on_the_way():
     partition.call("GET", partition.item("a"), expect=(404,))
 
 
-def presigned(method, url, expires=60):
+def presigned(method, url, expires=60, credentials=CREDENTIALS):
     request = AWSRequest(method, url)
-    SigV4QueryAuth(CREDENTIALS, "k2v", REGION, expires=expires).add_auth(request)
+    SigV4QueryAuth(credentials, "k2v", REGION, expires=expires).add_auth(request)
     return request.url
 
 
@@ -63,8 +67,24 @@ def presigned_addresses():
     scenario.check(fetched(presigned("GET", partition.item("a b"), expires=604_801))[0], 400)
 
 
+def temporary_credentials():
+    """Credentials that are derived here work under their prefix, in headers and in presigned addresses, and nowhere else."""
+    policy = {"expires": int(time.time()) + 3600, "bucket": os.environ["K2V_BUCKET"], "prefix": "änn/", "read": True, "write": True}
+    token = base64.urlsafe_b64encode(json.dumps(policy).encode()).decode().rstrip("=")
+    secret = hmac.new(CREDENTIALS.secret_key.encode(), f"troupe-delegation-v1\n{token}".encode(), "sha256").hexdigest()
+    credentials = Credentials(CREDENTIALS.access_key, secret, token)
+    own, other = (scenario.Partition(functools.partial(send, credentials=credentials), pk) for pk in ["änn/notes", "bob/notes"])
+    scenario.many_at_once(own)
+    own.put("a", b"mine")
+    other.put("a", b"not mine", expect=(403,))
+    statuses = [fetched(presigned("GET", partition.item("a"), credentials=credentials))[0] for partition in [own, other]]
+    scenario.check(statuses, [200, 403])
+
+
 scenario.run(send, "botocore")
 changed_on_the_way()
 print("botocore: changed_on_the_way")
 presigned_addresses()
 print("botocore: presigned_addresses")
+temporary_credentials()
+print("botocore: temporary_credentials")
