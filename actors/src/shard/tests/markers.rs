@@ -65,7 +65,10 @@ impl Replica {
                         self.rows.insert(sort_key.as_str().to_owned(), stored);
                     }
                     Write::PutShardMeta { meta, .. } => self.meta = Some(meta),
-                    Write::RemoveItem { .. } | Write::PutControl { .. } | Write::Recount { .. } => {
+                    Write::RemoveItem { .. }
+                    | Write::PutRegister { .. }
+                    | Write::PutControl { .. }
+                    | Write::Recount { .. } => {
                         panic!("nothing is removed")
                     }
                 }

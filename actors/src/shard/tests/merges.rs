@@ -79,7 +79,9 @@ impl Replica {
                         self.rows.remove(&ItemKey { partition: partition.hash, sort_key });
                     }
                     Write::PutShardMeta { meta, .. } => self.meta = Some(meta),
-                    Write::PutControl { .. } | Write::Recount { .. } => panic!("a shard has no such row"),
+                    Write::PutRegister { .. } | Write::PutControl { .. } | Write::Recount { .. } => {
+                        panic!("a shard has no such row")
+                    }
                 }
             }
             effects.extend(self.step(persisted(batch.0)));
