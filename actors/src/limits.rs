@@ -144,6 +144,16 @@ pub const PAGE_BYTES_MAX: usize = 256 << 10;
 /// Items that one page of a range read takes from a snapshot.
 pub const PAGE_ITEMS_MAX: usize = 1000;
 
+/// Items that one take may ask for. It deletes them in one conditional batch. Beyond it: 400.
+pub const TAKE_ITEMS_MAX: usize = CONDITIONAL_ITEMS_MAX;
+
+/// How often a take reads again after other writers have changed its items. Takes at one node do not compete, so this is
+/// reached only if writers keep replacing the head of the range. Beyond it: 503, not applied.
+pub const TAKE_ATTEMPTS_MAX: usize = 16;
+
+/// How long a take may look for items, in seconds, all attempts together. Beyond it: 503, not applied.
+pub const TAKE_SEARCH_TIMEOUT_S: u64 = 10;
+
 /// Partitions that one source contributes to a page of ReadIndex.
 pub const INDEX_PAGE_ROWS_MAX: usize = 500;
 

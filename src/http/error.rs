@@ -14,6 +14,7 @@ use actix_web::http::StatusCode;
 use actix_web::http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use troupe_actors::causality::{MarkerError, TokenError};
 use troupe_actors::ids::KeyError;
+use troupe_actors::limits::TAKE_ITEMS_MAX;
 use troupe_actors::replication::ReadError;
 use troupe_actors::shard::{PollError, WriteError};
 
@@ -159,6 +160,12 @@ pub(crate) enum ApiError {
     /// A read or a poll failed.
     #[error("{}", read_message(.0))]
     Read(#[from] ReadError),
+    /// A take asks for no items, or for too many.
+    #[error("the 'limit' of a take must be 1 to {TAKE_ITEMS_MAX}")]
+    TakeLimit,
+    /// The deletion of a take was not acknowledged.
+    #[error("the outcome of the take is unknown: items may have been deleted without being returned")]
+    TakeUnknown(WriteError),
     /// Part of a batch was stored.
     #[error("part of the batch may have been stored, and part not: send it again")]
     PartlyWritten,
@@ -189,6 +196,7 @@ impl ApiError {
                 RouteError::NoBucket
                 | RouteError::NoPartition
                 | RouteError::Keywords
+                | RouteError::Take
                 | RouteError::BatchOnPartition { .. }
                 | RouteError::Method { .. } => INVALID,
             },
@@ -211,6 +219,7 @@ impl ApiError {
             | E::Json(_)
             | E::Base64
             | E::IfField
+            | E::TakeLimit
             | E::ConditionalBatch { .. }
             | E::TooManyElements { .. }
             | E::BodyIncomplete => INVALID,
@@ -229,6 +238,7 @@ impl ApiError {
             | E::UnprovenBodiesBusy
             | E::ShareUsedUp
             | E::AnswersBusy
+            | E::TakeUnknown(_)
             | E::PartlyWritten
             | E::PartlyDeleted => UNAVAILABLE,
         }
@@ -265,7 +275,7 @@ impl ApiError {
         if let ApiError::Read(ReadError::Store(error)) = self {
             return Some(error.to_string());
         }
-        if let ApiError::Write(error) = self {
+        if let ApiError::Write(error) | ApiError::TakeUnknown(error) = self {
             return std::error::Error::source(error).map(ToString::to_string);
         }
         None

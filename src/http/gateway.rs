@@ -317,7 +317,7 @@ impl Gateway {
             Call::InsertBatch | Call::ReadBatch | Call::DeleteBatch | Call::PollRange => {
                 (body, ApiError::BodyTooLarge { bytes_max: body })
             }
-            Call::ReadItem | Call::PollItem | Call::DeleteItem | Call::ReadIndex => {
+            Call::Take | Call::ReadItem | Call::PollItem | Call::DeleteItem | Call::ReadIndex => {
                 let unused = UNUSED_BODY_BYTES_MAX.min(body);
                 (unused, ApiError::BodyTooLarge { bytes_max: unused })
             }
@@ -363,7 +363,7 @@ fn bytes_when_parsed(call: Call, body: &[u8]) -> usize {
             let bounds = (2 * body.len()).min(queries * 2 * SORT_KEY_BYTES_MAX);
             body.len() + bounds + queries * ELEMENT_BYTES
         }
-        Call::InsertItem | Call::PollRange => body.len(),
+        Call::InsertItem | Call::PollRange | Call::Take => body.len(),
         Call::ReadItem | Call::PollItem | Call::DeleteItem | Call::ReadIndex => 0,
     }
 }

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-/// Longest body that is read for a call that needs none, only to check it against its signed digest.
+/// Longest body that is read for a call that needs none, only to check it against its signed digest. It
+/// also bounds the body of a take, which holds three keys at most.
 /// Beyond it: 413 `EntityTooLarge`.
 pub(crate) const UNUSED_BODY_BYTES_MAX: usize = 64 << 10;
 
@@ -30,13 +31,13 @@ pub(crate) const ELEMENT_BYTES: usize = 400;
 /// Most items of one InsertBatch. A row takes some 200 bytes of memory until it is written. Beyond it: 400.
 pub(crate) const BATCH_ITEMS_MAX: usize = 200_000;
 
-/// Most items of an InsertBatch that has a condition. The conditional writes of a shard are decided in turn, so a longer
-/// batch would delay the others. Beyond it: 400.
-pub(crate) const CONDITIONAL_ITEMS_MAX: usize = 1000;
-
 /// Most queries of one ReadBatch or DeleteBatch. A query takes some 200 bytes of memory until it is answered.
 /// Beyond it: 400.
 pub(crate) const BATCH_QUERIES_MAX: usize = 50_000;
+
+/// Bytes that a take expects of each item that it asks for, up to those of one page, and reserves for its response. If the
+/// first item is larger, the take reserves more and starts again.
+pub(crate) const TAKE_BYTES_PER_ITEM: usize = 32 << 10;
 
 /// The timeout of a poll that names none, in seconds.
 pub(crate) const POLL_TIMEOUT_S_DEFAULT: u64 = 300;
@@ -69,8 +70,9 @@ mod tests {
         LEFTOVER_TIMEOUT,
     };
     use troupe_actors::limits::{
-        BATCH_BYTES_MAX, CONCURRENT_VALUES_MAX_DEFAULT, ITEM_BYTES_MAX_DEFAULT, LANE_BYTES_MAX,
-        MARKER_BYTES_MAX, PARTITION_KEY_BYTES_MAX, SHARD_BYTES_IN_FLIGHT_MAX, SHARD_COUNT, TOKEN_BYTES_MAX,
+        BATCH_BYTES_MAX, CONCURRENT_VALUES_MAX_DEFAULT, CONDITIONAL_ITEMS_MAX, ITEM_BYTES_MAX_DEFAULT,
+        LANE_BYTES_MAX, MARKER_BYTES_MAX, PAGE_BYTES_MAX, PARTITION_KEY_BYTES_MAX, SHARD_BYTES_IN_FLIGHT_MAX,
+        SHARD_COUNT, TAKE_ITEMS_MAX, TOKEN_BYTES_MAX,
     };
 
     /// The numbers in the second column of the table's row about `what`.
@@ -98,6 +100,8 @@ mod tests {
         check(page, "a large answer or a poll's that waits for room", &[SHARE_TIMEOUT.as_secs()]);
         check(page, "items of an InsertBatch", &[BATCH_ITEMS_MAX as u64]);
         check(page, "items of an InsertBatch with a condition", &[CONDITIONAL_ITEMS_MAX as u64]);
+        let take = [TAKE_ITEMS_MAX as u64, PAGE_BYTES_MAX as u64 >> 10];
+        check(page, "items of a take", &take);
         check(page, "queries of a ReadBatch or DeleteBatch", &[BATCH_QUERIES_MAX as u64]);
         check(page, "concurrent values of one item", &[CONCURRENT_VALUES_MAX_DEFAULT as u64]);
         let mib = |bytes: usize| bytes as u64 >> 20;

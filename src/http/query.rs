@@ -18,6 +18,7 @@ pub(crate) struct Query<'a> {
     pub(crate) has_search: bool,
     pub(crate) has_delete: bool,
     pub(crate) has_poll_range: bool,
+    pub(crate) has_take: bool,
     pub(crate) has_tokens: bool,
 }
 
@@ -55,6 +56,7 @@ impl<'a> Query<'a> {
                 "search" => raise(&mut query.has_search, "search", value)?,
                 "delete" => raise(&mut query.has_delete, "delete", value)?,
                 "poll_range" => raise(&mut query.has_poll_range, "poll_range", value)?,
+                "take" => raise(&mut query.has_take, "take", value)?,
                 "tokens" => raise(&mut query.has_tokens, "tokens", value)?,
                 _ => !unknown.insert(name.clone()),
             };

@@ -25,6 +25,8 @@ pub(crate) enum Call {
     DeleteBatch,
     /// The changes of a range, as soon as there are any.
     PollRange,
+    /// The first items of a range, which are deleted in the same step.
+    Take,
 }
 
 /// What a key must be allowed to do.
@@ -43,7 +45,9 @@ impl Call {
             Call::ReadItem | Call::PollItem | Call::ReadIndex | Call::ReadBatch | Call::PollRange => {
                 Access::Read
             }
-            Call::InsertItem | Call::DeleteItem | Call::InsertBatch | Call::DeleteBatch => Access::Write,
+            Call::InsertItem | Call::DeleteItem | Call::InsertBatch | Call::DeleteBatch | Call::Take => {
+                Access::Write
+            }
         }
     }
 
@@ -77,8 +81,13 @@ pub(crate) enum RouteError {
     /// Two keywords that contradict each other.
     #[error("the query says both 'search' and 'delete': send one of them")]
     Keywords,
+    /// `?take` on another call.
+    #[error(
+        "'take' needs POST on a partition, and no other keyword: send POST /<bucket>/<partition key>?take"
+    )]
+    Take,
     /// A batch was sent to a partition.
-    #[error("{method} on a partition needs '?poll_range': send a batch to /<bucket>")]
+    #[error("{method} on a partition needs '?poll_range' or '?take': send a batch to /<bucket>")]
     BatchOnPartition { method: String },
     /// No call has this method.
     #[error("{method} is not a K2V method: use GET, HEAD, PUT, DELETE, POST or SEARCH")]
@@ -110,7 +119,10 @@ pub(crate) fn route(method: &str, target: &Target<'_>, query: &Query<'_>) -> Res
         Some("") => query.sort_key.is_some() || query.has_poll_range,
         Some(_) => true,
     };
+    let has_other_keyword = query.has_poll_range || query.has_search || query.has_delete;
     match (method, has_partition) {
+        ("POST", true) if query.has_take && !has_other_keyword => Ok(Call::Take),
+        _ if query.has_take => Err(RouteError::Take),
         ("GET" | "HEAD", true) if query.causality_token.is_some() => Ok(Call::PollItem),
         ("GET" | "HEAD", true) => Ok(Call::ReadItem),
         ("GET" | "HEAD", false) => Ok(Call::ReadIndex),

@@ -17,7 +17,7 @@ pub(crate) enum CallKind {
 }
 
 /// By [`CallKind::index`], as Garage names them.
-const NAMES: [&str; 11] = [
+const NAMES: [&str; 12] = [
     "ReadItem",
     "PollItem",
     "InsertItem",
@@ -29,6 +29,7 @@ const NAMES: [&str; 11] = [
     "PollRange",
     "Options",
     "Unknown",
+    "Take",
 ];
 
 impl CallKind {
@@ -48,6 +49,7 @@ impl CallKind {
             CallKind::Call(Call::ReadBatch) => 6,
             CallKind::Call(Call::DeleteBatch) => 7,
             CallKind::Call(Call::PollRange) => 8,
+            CallKind::Call(Call::Take) => 11,
             CallKind::Options => 9,
             CallKind::Unknown => 10,
         }

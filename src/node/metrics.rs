@@ -29,7 +29,8 @@ pub(super) fn write(view: &StoreView, out: &mut Exposition) {
         "Seconds that lanes spent on these groups, syncs included.",
         sum(|commits| commits.took.as_secs_f64()),
     );
-    let ReplicaCounts { hedges, repairs, quorum_failures } = view.replicas.counts();
+    let ReplicaCounts { hedges, repairs, quorum_failures, conditional_writes, conditions_failed } =
+        view.replicas.counts();
     counter(
         "troupe_hedges_total",
         "Reads that asked one more replica because others were slow.",
@@ -40,6 +41,16 @@ pub(super) fn write(view: &StoreView, out: &mut Exposition) {
         "troupe_quorum_failures_total",
         "Reads and writes of items that too few replicas answered.",
         quorum_failures as f64,
+    );
+    counter(
+        "troupe_conditional_writes_total",
+        "Writes and batches with a condition.",
+        conditional_writes as f64,
+    );
+    counter(
+        "troupe_conditions_failed_total",
+        "Conditional writes that were refused with 412.",
+        conditions_failed as f64,
     );
 }
 

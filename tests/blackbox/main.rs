@@ -61,6 +61,7 @@ mod snapshots;
 mod spread;
 mod starts;
 mod stop;
+mod take;
 mod temporary_credentials;
 mod tls;
 mod tokens;

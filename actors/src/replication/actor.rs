@@ -5,11 +5,12 @@ use super::index::core::PartitionsPage;
 use super::local_replica::{self, PageReply, PageRequest, Vote};
 use super::message::{
     ChangedKeysAnswer, ChangesAnswer, DigestAnswer, Message, MessageError, PageAnswer, PageRows,
-    PartitionRow, PartitionsAnswer, RegisterAnswer, StateAnswer, SubscribeAnswer, WireClock, WireHash,
-    WireItem, WireSince, WireState, WireWrite, WriteAnswer,
+    PartitionRow, PartitionsAnswer, RegisterAnswer, StateAnswer, SubscribeAnswer, TakeAnswer, WireClock,
+    WireHash, WireItem, WireSince, WireState, WireWrite, WriteAnswer,
 };
 use super::range_read::cursor::PageLimits;
 use super::router::Router;
+use super::take::shell::take_here;
 use super::write::shell::{WriteMode, Writer};
 use crate::causality::SeenMarker;
 use crate::ids::{ItemKey, NodeId, PartitionHash, SortKey};
@@ -146,6 +147,9 @@ impl Inner {
                     Err(ReadError::Store(error)) => Err(failed(error)),
                     Err(_) => Err(Refusal::Stopping),
                 }
+            }
+            Message::Take(take) => {
+                Ok(TakeAnswer::encode(take_here(&self.router, &take.open().map_err(malformed)?).await))
             }
             Message::Unsubscribe { .. } | Message::Signal { .. } => Err(Refusal::NotServed),
         }

@@ -14,6 +14,7 @@
 
 mod answer;
 mod range;
+mod take;
 #[cfg(test)]
 mod tests;
 mod write;
@@ -23,6 +24,7 @@ pub use answer::{
     StateAnswer, SubscribeAnswer, WireClock, WireHash, WireItem, WireSince, WireState,
 };
 pub use range::{WireRange, WireSelection};
+pub use take::{TakeAnswer, WireTake};
 pub use write::{RegisterAnswer, WireWrite, WriteAnswer, Written};
 
 use crate::ids::{ActorId, BucketId, ItemKey, PartitionHash, ShardIndex, SortKey};
@@ -145,6 +147,8 @@ pub enum Message<'a> {
         /// The request.
         request: RegisterRequest,
     },
+    /// Run a take. Answered by a [`TakeAnswer`].
+    Take(#[serde(borrow)] WireTake<'a>),
 }
 
 /// The form of a page's items.
@@ -246,6 +250,7 @@ impl<'a> Message<'a> {
             Message::Register { shard, .. } => Some(*shard),
             Message::Coordinate { .. }
             | Message::Check { .. }
+            | Message::Take(_)
             | Message::PartitionsPage { .. }
             | Message::Subscribe { .. }
             | Message::Unsubscribe { .. }
@@ -285,6 +290,7 @@ impl<'a> Message<'a> {
             Message::Changes { marker, .. } => within(marker.len() <= MARKER_PAIRS_MAX, "pairs of a marker"),
             Message::ItemDigest { .. }
             | Message::ItemState { .. }
+            | Message::Take(_)
             | Message::Subscribe { .. }
             | Message::Unsubscribe { .. }
             | Message::Signal { .. } => Ok(()),

@@ -12,6 +12,7 @@
 //! | [`index`] | lists a bucket's partitions with exact counters |
 //! | [`poll`] | subscribes to commits, for polls of items and of ranges |
 //! | [`range_poll`] | reads what changed in a range since a seen marker |
+//! | [`take`] | reads the first items of a range and deletes them on a condition |
 //! | `repair` | sends a merged state to a stale replica, or replaces a damaged row |
 //!
 //! The shells reach replicas through the `router`. This node's own replica is read by [`local_replica`], for its own shells
@@ -33,6 +34,7 @@ mod repair;
 mod replicas;
 mod router;
 mod stats;
+pub mod take;
 #[cfg(test)]
 mod tests;
 pub mod write;

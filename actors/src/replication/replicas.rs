@@ -11,6 +11,7 @@ use super::range_read::cursor::{PageBudget, PageLimits};
 use super::repair::damaged_row::{self, ReplaceRowError};
 use super::router::{Layouts, Router};
 use super::stats::ReplicaCounts;
+use super::take::{self, TakeQuery, Taken};
 use super::write::shell::Writer;
 use super::{item_read, range_read};
 use crate::causality::{Item, SeenMarker};
@@ -62,7 +63,12 @@ impl Replicas {
         shard: ShardIndex,
         writes: Arc<Vec<ItemWrite>>,
     ) -> Result<Vec<Receipt>, WriteError> {
-        Writer::new(&self.router).write(layout, shard, writes).await
+        let is_conditional = writes.iter().any(|write| write.condition.is_some());
+        let outcome = Writer::new(&self.router).write(layout, shard, writes).await;
+        if is_conditional {
+            self.router.counts().written_conditionally(outcome.as_ref().err());
+        }
+        outcome
     }
 
     /// Writes each part of a batch without conditions as [`Replicas::write`] does. Returns the outcomes in the order of the
@@ -82,6 +88,14 @@ impl Replicas {
     /// The error that [`Replicas::write`] would return.
     pub async fn check_all(&self, layout: &Layout, parts: &[BatchPart]) -> Result<(), WriteError> {
         Writer::new(&self.router).check_all(layout, parts).await
+    }
+
+    /// Reads the first items of a range and deletes them, so that no other take returns the same values.
+    ///
+    /// # Errors
+    /// [`WriteError`] says whether items may have been deleted.
+    pub async fn take(&self, query: &TakeQuery) -> Result<Taken, WriteError> {
+        take::shell::take(&self.router, query).await
     }
 
     /// Reads an item at a quorum and passes it to `render`, which may borrow from a snapshot. An item without siblings does

@@ -6,6 +6,7 @@ use super::message::Message;
 use super::nearest::nearest_first;
 use super::poll::remote::RemoteSubscriptions;
 use super::stats::Counts;
+use super::take::claims::Claims;
 use crate::ids::{NodeId, ShardIndex};
 use crate::layout::Layout;
 use crate::limits::{HEDGE_MS, HEDGE_MS_DEFAULT, REPLICA_READ_TIMEOUT_S};
@@ -31,6 +32,7 @@ pub(crate) struct Router {
     leader_queues: LeaderQueues,
     runtime: Handle,
     counts: Counts,
+    claims: Claims,
 }
 
 impl Router {
@@ -47,6 +49,7 @@ impl Router {
             leader_queues: LeaderQueues::default(),
             runtime,
             counts: Counts::default(),
+            claims: Claims::default(),
         }
     }
 
@@ -76,6 +79,10 @@ impl Router {
 
     pub(super) fn counts(&self) -> &Counts {
         &self.counts
+    }
+
+    pub(super) fn claims(&self) -> &Claims {
+        &self.claims
     }
 
     /// Runs a task that continues when the request that started it is dropped.

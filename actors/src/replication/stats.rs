@@ -9,6 +9,8 @@ pub(super) struct Counts {
     hedges: AtomicU64,
     repairs: AtomicU64,
     quorum_failures: AtomicU64,
+    conditional_writes: AtomicU64,
+    conditions_failed: AtomicU64,
 }
 
 /// The counters at one moment.
@@ -20,6 +22,10 @@ pub struct ReplicaCounts {
     pub repairs: u64,
     /// Reads and writes of items that too few replicas answered.
     pub quorum_failures: u64,
+    /// Requests with a condition that this node's clients sent. Takes are not included.
+    pub conditional_writes: u64,
+    /// Those of them that were refused because a condition did not hold.
+    pub conditions_failed: u64,
 }
 
 impl Counts {
@@ -44,12 +50,21 @@ impl Counts {
         }
     }
 
+    pub(super) fn written_conditionally(&self, error: Option<&WriteError>) {
+        self.conditional_writes.fetch_add(1, Ordering::Relaxed);
+        if let Some(WriteError::ConditionFailed(_)) = error {
+            self.conditions_failed.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
     pub(super) fn now(&self) -> ReplicaCounts {
         let of = |count: &AtomicU64| count.load(Ordering::Relaxed);
         ReplicaCounts {
             hedges: of(&self.hedges),
             repairs: of(&self.repairs),
             quorum_failures: of(&self.quorum_failures),
+            conditional_writes: of(&self.conditional_writes),
+            conditions_failed: of(&self.conditions_failed),
         }
     }
 }
@@ -67,6 +82,18 @@ mod tests {
         counts.written(&Err(WriteError::Unknown(UnknownCause::Replicas)));
         counts.hedged();
         counts.repaired(2);
-        assert_eq!(counts.now(), ReplicaCounts { hedges: 1, repairs: 2, quorum_failures: 2 });
+        counts.written_conditionally(None);
+        counts.written_conditionally(Some(&WriteError::NoCoordinator));
+        counts.written_conditionally(Some(&WriteError::ConditionFailed(Vec::new())));
+        assert_eq!(
+            counts.now(),
+            ReplicaCounts {
+                hedges: 1,
+                repairs: 2,
+                quorum_failures: 2,
+                conditional_writes: 3,
+                conditions_failed: 1
+            }
+        );
     }
 }

@@ -6,6 +6,7 @@ use super::insert_batch::parse_insert_batch;
 use super::poll_range::parse_poll_range;
 use super::read_batch::parse_read_batch;
 use super::read_index::parse_read_index;
+use super::take::parse_take;
 use crate::http::grant::Grant;
 use crate::http::query::Query;
 use crate::http::route::{Target, route};
@@ -21,6 +22,7 @@ pub(crate) fn parse_bodies(body: &[u8], bucket: BucketId, tokens: &TokenKey) {
     let _ = parse_delete_batch(body, grant).map_err(|e| e.to_string());
     if let Ok(partition) = grant.partition("pk") {
         let _ = parse_poll_range(body, &partition, tokens).map_err(|e| e.to_string());
+        let _ = parse_take(body, partition).map_err(|e| e.to_string());
     }
 }
 

@@ -8,7 +8,7 @@ use crate::http::base64::BASE64;
 use crate::http::error::ApiError;
 use crate::http::grant::Grant;
 use crate::http::json::push_string;
-use crate::http::limits::{BATCH_ITEMS_MAX, CONDITIONAL_ITEMS_MAX};
+use crate::http::limits::BATCH_ITEMS_MAX;
 use crate::http::preconditions::parse_condition;
 use actix_web::HttpResponse;
 use actix_web::http::header::CONTENT_TYPE;
@@ -19,6 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use troupe_actors::causality::{Context, TokenKey, Value};
 use troupe_actors::ids::{Partition, ShardIndex, SortKey};
+use troupe_actors::limits::CONDITIONAL_ITEMS_MAX;
 use troupe_actors::shard::{BatchPart, ItemWrite, Receipt, WriteError};
 
 pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {

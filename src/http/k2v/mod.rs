@@ -20,6 +20,7 @@ mod read_index;
 mod read_item;
 mod request;
 mod service;
+mod take;
 
 pub(crate) use item_version::ItemVersion;
 pub(crate) use service::{Admitted, Outcome, Service};
@@ -42,6 +43,7 @@ pub(crate) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
         Call::InsertBatch => insert_batch::serve(service, request),
         Call::ReadBatch => read_batch::serve(service, request),
         Call::DeleteBatch => delete_batch::serve(service, request),
+        Call::Take => take::serve(service, request),
         Call::PollRange => poll_range::serve(service, request),
     }
 }
