@@ -222,6 +222,30 @@ pub const SUBSCRIBE_TIMEOUT_MS: u64 = 5_000;
 /// How long a replica waits before it retries a commit signal that found the link's queue full, in milliseconds.
 pub const SIGNAL_RETRY_MS: u64 = 20;
 
+/// Bytes of one bucket's change log on one node: some 150,000 changes of short keys. Beyond it the oldest changes are
+/// dropped, and an event stream that has not read them yet starts over with a `reset`.
+pub const CHANGE_LOG_BYTES_MAX: usize = 16 << 20;
+
+/// Bytes of all change logs of one node. If it is too little for [`CHANGE_LOG_BYTES_MAX`] each, they get equal parts.
+pub const CHANGE_LOGS_BYTES_MAX: usize = 64 << 20;
+
+/// What an entry of a change log is charged besides the text of its keys, in bytes: its slot and two allocations.
+pub const CHANGE_BYTES_FIXED: usize = 80;
+
+/// How long a change log is kept without a subscriber, in seconds; at most twice as long. A client that reconnects
+/// later gets a `reset`.
+pub const CHANGE_LOG_LINGER_S: u64 = 900;
+
+/// Entries that one read of a change log scans, which bounds how long a commit waits for the log's lock.
+pub const CHANGE_LOG_SCAN_MAX: usize = 4096;
+
+/// Bytes of changes that a watch reads in one step, from all logs together. Each log may exceed its part by one entry.
+pub const CHANGE_PAGE_BYTES_MAX: usize = 48 << 10;
+
+/// How often a node that watches a bucket looks for another layout, and retries a log that it cannot read, in
+/// milliseconds.
+pub const WATCH_CHECK_MS: u64 = 500;
+
 /// Items that one index listing repairs when it finds that replicas differ. Anti-entropy repairs the rest.
 pub const COUNT_REPAIRS_MAX: usize = 64;
 

@@ -1,6 +1,7 @@
 //! Cross-origin requests: what a bucket's CORS rules let browsers do, by the semantics of S3.
 
 use super::error::ApiError;
+use super::k2v::LAST_EVENT_ID;
 use actix_web::HttpResponse;
 use actix_web::http::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
@@ -65,7 +66,9 @@ fn allows(rule: &CorsRule, origin: &str, method: &str) -> bool {
 
 fn allows_header(rule: &CorsRule, name: &str) -> bool {
     let name = name.to_ascii_lowercase();
-    rule.allowed_headers.iter().any(|pattern| matches_pattern(&pattern.to_ascii_lowercase(), &name))
+    // An `EventSource` adds this header by itself when it reconnects.
+    name == LAST_EVENT_ID.as_str()
+        || rule.allowed_headers.iter().any(|pattern| matches_pattern(&pattern.to_ascii_lowercase(), &name))
 }
 
 /// Whether `text` matches a pattern with at most one `*` wildcard.

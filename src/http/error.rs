@@ -197,6 +197,7 @@ impl ApiError {
                 | RouteError::NoPartition
                 | RouteError::Keywords
                 | RouteError::Take
+                | RouteError::Watch
                 | RouteError::BatchOnPartition { .. }
                 | RouteError::Method { .. } => INVALID,
             },

@@ -27,7 +27,7 @@ use super::sigv4::{
     self, Authenticated, Authentication, RequestHead, SigV4Error, VerifierConfig, authenticate, diagnose,
 };
 use crate::budget::limits::UNCOUNTED_BYTES_MAX;
-use crate::budget::{Budget, BudgetExhausted, Owner, Share};
+use crate::budget::{BudgetExhausted, Owner, Share};
 use crate::edge::{self, Principal, Purpose, ShareUsedUp};
 use crate::metrics::{CallKind, Denials, Top};
 use actix_http::{Request, Response};
@@ -58,8 +58,6 @@ pub(crate) struct Gateway {
     pub(crate) verifier: VerifierConfig,
     /// Longest body in bytes.
     pub(crate) body_bytes_max: usize,
-    /// Memory for requests.
-    pub(crate) requests: Arc<Budget>,
 }
 
 impl sigv4::SignerKey for AccessKey {
@@ -99,7 +97,7 @@ impl Gateway {
         let mut trail = Trail::default();
         let begun = {
             let payload = std::mem::replace(request.parts_mut().1, Payload::None);
-            let mut body = UnreadBody::new(payload, request.headers(), &self.requests);
+            let mut body = UnreadBody::new(payload, request.headers(), &self.service.requests);
             let begun = self.begin(request.request(), &mut body, &mut trail).await;
             body.drain().await;
             begun
@@ -203,6 +201,7 @@ impl Gateway {
             body: &body.bytes,
             control: &control,
             top: &self.top,
+            region: &self.verifier.region,
             first_partition: &trail.first_partition,
         };
         let begun = k2v::serve(&self.service, &admitted);
@@ -317,7 +316,12 @@ impl Gateway {
             Call::InsertBatch | Call::ReadBatch | Call::DeleteBatch | Call::PollRange => {
                 (body, ApiError::BodyTooLarge { bytes_max: body })
             }
-            Call::Take | Call::ReadItem | Call::PollItem | Call::DeleteItem | Call::ReadIndex => {
+            Call::Take
+            | Call::ReadItem
+            | Call::PollItem
+            | Call::DeleteItem
+            | Call::ReadIndex
+            | Call::Watch => {
                 let unused = UNUSED_BODY_BYTES_MAX.min(body);
                 (unused, ApiError::BodyTooLarge { bytes_max: unused })
             }
@@ -364,7 +368,7 @@ fn bytes_when_parsed(call: Call, body: &[u8]) -> usize {
             body.len() + bounds + queries * ELEMENT_BYTES
         }
         Call::InsertItem | Call::PollRange | Call::Take => body.len(),
-        Call::ReadItem | Call::PollItem | Call::DeleteItem | Call::ReadIndex => 0,
+        Call::ReadItem | Call::PollItem | Call::DeleteItem | Call::ReadIndex | Call::Watch => 0,
     }
 }
 

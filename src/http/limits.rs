@@ -48,6 +48,38 @@ pub(crate) const POLL_TIMEOUT_S_MIN: u64 = 1;
 /// The longest wait of a poll in seconds: a longer one is lowered to it.
 pub(crate) const POLL_TIMEOUT_S_MAX: u64 = 600;
 
+/// Partitions that one watch may list. Each adds a seen marker to the event id: with three replicas, the id stays below
+/// 5 KiB and passes the header limits of proxies. Beyond it: 400.
+pub(crate) const WATCH_PARTITIONS_MAX: usize = 64;
+
+/// What a listed partition of a watch takes in memory besides its key, in bytes: its subscriptions and its marker.
+pub(crate) const WATCHED_PARTITION_BYTES: usize = 2 << 10;
+
+/// Change logs, one for each node, that the event id of a bucket's watch names. It keeps the id below 8 KiB. With more
+/// nodes, a client that resumes may get a `reset`.
+pub(crate) const WATCH_LOGS_MAX: usize = 256;
+
+/// Bytes of partition keys that a watch takes from the index at a time.
+pub(crate) const WATCH_INDEX_BYTES_MAX: usize = 16 << 10;
+
+/// Items whose last event a bucket's watch remembers, at 8 bytes each. An item that it has forgotten may be sent once
+/// for each replica.
+pub(crate) const WATCH_SENT_ITEMS: usize = 1024;
+
+/// The longest silence of an event stream, well below the 60 s after which proxies give up. An idle stream also checks
+/// its grant this often.
+pub(crate) const WATCH_KEEP_ALIVE: Duration = Duration::from_secs(15);
+
+/// How often a watch renews the seen markers of quiet partitions: far more often than they expire.
+pub(crate) const WATCH_MARKER_RENEWAL: Duration = Duration::from_secs(900);
+
+/// How often a watch repeats a read that found too few replicas, which covers the loss of a node in mid-read. Beyond
+/// it: an `error` event with `ServiceUnavailable`.
+pub(crate) const WATCH_RETRIES_MAX: u32 = 5;
+
+/// The pause before each of these retries.
+pub(crate) const WATCH_RETRY_PAUSE: Duration = Duration::from_millis(500);
+
 /// How long a stopping node still accepts connections that were being established.
 pub(crate) const HANDSHAKE: Duration = Duration::from_millis(100);
 
@@ -114,6 +146,8 @@ mod tests {
         check(page, "seen marker", &[MARKER_BYTES_MAX as u64, 64]);
         let poll = [POLL_TIMEOUT_S_MIN, POLL_TIMEOUT_S_MAX, POLL_TIMEOUT_S_DEFAULT];
         check(page, "timeout of a poll", &poll);
+        check(page, "partitions that a watch lists", &[WATCH_PARTITIONS_MAX as u64]);
+        check(page, "silence of an event stream", &[WATCH_KEEP_ALIVE.as_secs()]);
         check(page, "head of a request", &[HEAD_TIMEOUT.as_secs()]);
         let leftover = [LEFTOVER_BYTES_MAX as u64 >> 20, LEFTOVER_TIMEOUT.as_secs()];
         check(page, "rest of a body that a refused request does not need", &leftover);

@@ -27,6 +27,8 @@ pub(crate) enum Call {
     PollRange,
     /// The first items of a range, which are deleted in the same step.
     Take,
+    /// The changes of partitions or of a bucket, as a stream of events.
+    Watch,
 }
 
 /// What a key must be allowed to do.
@@ -42,18 +44,21 @@ impl Call {
     /// The permission that the call takes.
     pub(crate) fn access(self) -> Access {
         match self {
-            Call::ReadItem | Call::PollItem | Call::ReadIndex | Call::ReadBatch | Call::PollRange => {
-                Access::Read
-            }
+            Call::ReadItem
+            | Call::PollItem
+            | Call::ReadIndex
+            | Call::Watch
+            | Call::ReadBatch
+            | Call::PollRange => Access::Read,
             Call::InsertItem | Call::DeleteItem | Call::InsertBatch | Call::DeleteBatch | Call::Take => {
                 Access::Write
             }
         }
     }
 
-    /// Whether it is a long poll.
+    /// Whether it waits for changes.
     pub(crate) fn is_poll(self) -> bool {
-        matches!(self, Call::PollItem | Call::PollRange)
+        matches!(self, Call::PollItem | Call::PollRange | Call::Watch)
     }
 }
 
@@ -89,6 +94,9 @@ pub(crate) enum RouteError {
     /// A batch was sent to a partition.
     #[error("{method} on a partition needs '?poll_range' or '?take': send a batch to /<bucket>")]
     BatchOnPartition { method: String },
+    /// A watch with another method, or of a path that names a partition.
+    #[error("'?watch' needs GET /<bucket>: name partitions in the parameter 'partitions'")]
+    Watch,
     /// No call has this method.
     #[error("{method} is not a K2V method: use GET, HEAD, PUT, DELETE, POST or SEARCH")]
     Method { method: String },
@@ -119,10 +127,12 @@ pub(crate) fn route(method: &str, target: &Target<'_>, query: &Query<'_>) -> Res
         Some("") => query.sort_key.is_some() || query.has_poll_range,
         Some(_) => true,
     };
-    let has_other_keyword = query.has_poll_range || query.has_search || query.has_delete;
+    let has_other_keyword = query.has_poll_range || query.has_search || query.has_delete || query.has_watch;
     match (method, has_partition) {
         ("POST", true) if query.has_take && !has_other_keyword => Ok(Call::Take),
         _ if query.has_take => Err(RouteError::Take),
+        ("GET", false) if query.has_watch => Ok(Call::Watch),
+        _ if query.has_watch => Err(RouteError::Watch),
         ("GET" | "HEAD", true) if query.causality_token.is_some() => Ok(Call::PollItem),
         ("GET" | "HEAD", true) => Ok(Call::ReadItem),
         ("GET" | "HEAD", false) => Ok(Call::ReadIndex),
@@ -165,6 +175,7 @@ mod tests {
         check("DELETE /b/pk?sort_key=sk", Ok(Call::DeleteItem));
         check("GET /b", Ok(Call::ReadIndex));
         check("GET /b/?prefix=x", Ok(Call::ReadIndex));
+        check("GET /b?watch=&prefix=x", Ok(Call::Watch));
         check("POST /b", Ok(Call::InsertBatch));
         check("SEARCH /b", Ok(Call::ReadBatch));
         check("POST /b?search", Ok(Call::ReadBatch));
@@ -182,6 +193,8 @@ mod tests {
         check("get /b/pk", Err(RouteError::Method { method: "get".to_owned() }));
         check("POST /b/pk", Err(RouteError::BatchOnPartition { method: "POST".to_owned() }));
         check("SEARCH /b/pk", Err(RouteError::BatchOnPartition { method: "SEARCH".to_owned() }));
+        check("HEAD /b?watch", Err(RouteError::Watch));
+        check("GET /b/pk?watch", Err(RouteError::Watch));
         check("PUT /b", Err(RouteError::NoPartition));
         check("SEARCH /b?poll_range", Err(RouteError::NoPartition));
         check("POST /b?search&delete", Err(RouteError::Keywords));

@@ -77,7 +77,7 @@ impl K2vStop {
         }
     }
 
-    /// Accepts nothing more, answers waiting polls with 304, and gives the rest time to finish.
+    /// Accepts nothing more, answers waiting polls with 304, ends event streams, and gives the rest time to finish.
     pub async fn stop(&self) {
         self.signal.stop();
         self.handle.stop(true).await;
@@ -98,6 +98,7 @@ pub(crate) fn bind(addr: &ListenAddr, config: &Config, parts: K2vParts) -> io::R
             control: parts.control,
             stopping,
             answers: budgets.answers,
+            requests: Arc::clone(&budgets.requests),
         },
         top: parts.top,
         denials: Arc::clone(&parts.metrics.denials),
@@ -106,7 +107,6 @@ pub(crate) fn bind(addr: &ListenAddr, config: &Config, parts: K2vParts) -> io::R
             clock_window: config.requests.clock_window,
         },
         body_bytes_max: config.requests.body_bytes_max,
-        requests: Arc::clone(&budgets.requests),
     };
     let slow = SlowLog {
         after: config.requests.slow_request,

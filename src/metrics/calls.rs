@@ -17,7 +17,7 @@ pub(crate) enum CallKind {
 }
 
 /// By [`CallKind::index`], as Garage names them.
-const NAMES: [&str; 12] = [
+const NAMES: [&str; 13] = [
     "ReadItem",
     "PollItem",
     "InsertItem",
@@ -30,6 +30,7 @@ const NAMES: [&str; 12] = [
     "Options",
     "Unknown",
     "Take",
+    "Watch",
 ];
 
 impl CallKind {
@@ -52,6 +53,7 @@ impl CallKind {
             CallKind::Call(Call::Take) => 11,
             CallKind::Options => 9,
             CallKind::Unknown => 10,
+            CallKind::Call(Call::Watch) => 12,
         }
     }
 }

@@ -67,3 +67,4 @@ mod tls;
 mod tokens;
 mod transport;
 mod unstated_payload;
+mod watch;

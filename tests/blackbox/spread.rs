@@ -3,7 +3,7 @@
 use std::process::Command;
 
 /// The files whose tests are repeated.
-const CALLS: [&str; 9] = [
+const CALLS: [&str; 10] = [
     "items::",
     "concurrent::",
     "tokens::",
@@ -13,6 +13,7 @@ const CALLS: [&str; 9] = [
     "index::",
     "poll_item::",
     "poll_range::",
+    "watch::calls::",
 ];
 
 #[test]

@@ -40,6 +40,7 @@ mod slow_clients;
 mod snapshots;
 mod top;
 mod trust;
+mod watch;
 mod workers;
 
 use harness::cluster;

@@ -89,6 +89,14 @@ check_calls() { # NAME
     watch=$!
     await is_watched "$1"
     kill "$watch"
+    # A proxy that buffers would hold these few bytes back.
+    curl --silent --no-buffer --aws-sigv4 "aws:amz:$AWS_REGION:k2v" --user "$AWS_ACCESS_KEY_ID:$AWS_SECRET_ACCESS_KEY" \
+        "$K2V_ENDPOINT/$K2V_BUCKET?prefix=$1-events&watch=" >"$1-events.log" &
+    watch=$!
+    await grep -qs '^event: ready' "$1-events.log"
+    "$cli" put "$1-events" news value
+    await grep -q '"sk":"news"' "$1-events.log"
+    kill "$watch"
 }
 
 is_watched() { # PARTITION

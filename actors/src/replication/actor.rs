@@ -1,21 +1,22 @@
 //! Answers the requests of other nodes: reads through [`local_replica`], writes and subscriptions through the shards.
 
+use super::bucket_watch::shell::subscribe_to_log;
 use super::error::ReadError;
 use super::index::core::PartitionsPage;
 use super::local_replica::{self, PageReply, PageRequest, Vote};
 use super::message::{
     ChangedKeysAnswer, ChangesAnswer, DigestAnswer, Message, MessageError, PageAnswer, PageRows,
     PartitionRow, PartitionsAnswer, RegisterAnswer, StateAnswer, SubscribeAnswer, TakeAnswer, WireClock,
-    WireHash, WireItem, WireSince, WireState, WireWrite, WriteAnswer,
+    WireHash, WireItem, WireSince, WireState, WireWatched, WireWrite, WriteAnswer, encode,
 };
 use super::range_read::cursor::PageLimits;
 use super::router::Router;
 use super::take::shell::take_here;
 use super::write::shell::{WriteMode, Writer};
 use crate::causality::SeenMarker;
-use crate::ids::{ItemKey, NodeId, PartitionHash, SortKey};
+use crate::ids::{BucketId, ItemKey, NodeId, PartitionHash, SortKey};
 use crate::limits::SIGNAL_RETRY_MS;
-use crate::shard::{BatchPart, Changes, PollError, Since, Subscription, Watched, WriteError};
+use crate::shard::{BatchPart, Changes, PollError, Since, Watched, WriteError};
 use crate::store::StoreError;
 use crate::store::range::KeyRange;
 use crate::transport::{NotSent, PeerService, Refusal, Subsystem};
@@ -130,7 +131,11 @@ impl Inner {
                 page.map(encode_partitions).map_err(failed)
             }
             Message::Subscribe { poll, watched } => {
-                Ok(self.subscribe(from, poll, watched.open().map_err(malformed)?).await.encode())
+                self.subscribe(from, poll, watched).await.map_err(malformed)
+            }
+            Message::ChangeLog { bucket, from, prefix, bytes_max } => {
+                let page = shards.change_logs().read(bucket, from, prefix, bytes_max as usize);
+                page.map(|page| encode(&page)).ok_or(Refusal::NotServed)
             }
             Message::Changes { partition, range, marker } => {
                 let range = range.open().map_err(malformed)?;
@@ -200,13 +205,49 @@ impl Inner {
         Ok(ChangesAnswer { may_vote, reach: marker.seen.first().copied(), since }.encode())
     }
 
-    async fn subscribe(&self, from: NodeId, poll: u64, watched: Watched) -> SubscribeAnswer {
+    async fn subscribe(
+        &self,
+        from: NodeId,
+        poll: u64,
+        watched: WireWatched<'_>,
+    ) -> Result<Vec<u8>, MessageError> {
+        let answer = match watched {
+            WireWatched::Bucket { bucket } => self.subscribe_to_bucket(from, poll, bucket),
+            WireWatched::Item { .. } | WireWatched::Range { .. } => {
+                self.subscribe_at_shard(from, poll, watched.open()?).await
+            }
+        };
+        Ok(answer.encode())
+    }
+
+    /// A change log has every commit since it began, so it counts even if a replica has lost earlier data.
+    fn subscribe_to_bucket(&self, from: NodeId, poll: u64, bucket: BucketId) -> SubscribeAnswer {
+        let (router, mut appended) = (Arc::clone(&self.router), subscribe_to_log(&self.router, bucket));
+        self.keep_signalling(from, poll, async move {
+            while appended.changed().await.is_ok() {
+                signal(&router, from, poll).await;
+            }
+        });
+        SubscribeAnswer::Subscribed { may_vote: true }
+    }
+
+    /// Runs `signals` until the subscription ends.
+    fn keep_signalling(&self, to: NodeId, poll: u64, signals: impl Future<Output = ()> + Send + 'static) {
+        let earlier = self.subscribers().insert((to, poll), self.router.spawn(signals).abort_handle());
+        earlier.as_ref().map(AbortHandle::abort);
+    }
+
+    async fn subscribe_at_shard(&self, from: NodeId, poll: u64, watched: Watched) -> SubscribeAnswer {
         let (shards, shard) = (self.router.shards(), watched.shard());
         match shards.subscribe(watched).await {
             Ok(subscription) => {
-                let task = self.router.spawn(signal(Arc::clone(&self.router), from, poll, subscription));
-                let earlier = self.subscribers().insert((from, poll), task.abort_handle());
-                earlier.as_ref().map(AbortHandle::abort);
+                let router = Arc::clone(&self.router);
+                self.keep_signalling(from, poll, async move {
+                    loop {
+                        subscription.changed().await;
+                        signal(&router, from, poll).await;
+                    }
+                });
                 SubscribeAnswer::Subscribed { may_vote: shards.may_vote(shard) }
             }
             Err(PollError::TooMany) => SubscribeAnswer::TooMany,
@@ -219,17 +260,14 @@ impl Inner {
     }
 }
 
-/// Signals every commit to the node `to`. If the link's queue is full, one later signal stands for all commits until then.
+/// Signals a commit to the node `to`. If the link's queue is full, one later signal stands for all commits until then.
 /// If the link is down, the other node notices that itself.
-async fn signal(router: Arc<Router>, to: NodeId, poll: u64, subscription: Subscription) {
-    loop {
-        subscription.changed().await;
-        let body = Bytes::from(Message::Signal { poll }.encode());
-        while let Err(error) = router.peers().tell(to, Subsystem::Replication, body.clone()) {
-            match error {
-                NotSent::QueueFull => tokio::time::sleep(Duration::from_millis(SIGNAL_RETRY_MS)).await,
-                NotSent::NoLink | NotSent::TooLong | NotSent::Stopping => break,
-            }
+async fn signal(router: &Router, to: NodeId, poll: u64) {
+    let body = Bytes::from(Message::Signal { poll }.encode());
+    while let Err(error) = router.peers().tell(to, Subsystem::Replication, body.clone()) {
+        match error {
+            NotSent::QueueFull => tokio::time::sleep(Duration::from_millis(SIGNAL_RETRY_MS)).await,
+            NotSent::NoLink | NotSent::TooLong | NotSent::Stopping => break,
         }
     }
 }

@@ -29,10 +29,10 @@ pub use write::{RegisterAnswer, WireWrite, WriteAnswer, Written};
 
 use crate::ids::{ActorId, BucketId, ItemKey, PartitionHash, ShardIndex, SortKey};
 use crate::limits::{
-    CONDITIONAL_ITEMS_MAX, MARKER_PAIRS_MAX, PAGE_BYTES_MAX, PAGE_ITEMS_MAX, REPLICATION_BATCH_ITEMS_MAX,
-    SHARD_COUNT,
+    CHANGE_PAGE_BYTES_MAX, CONDITIONAL_ITEMS_MAX, MARKER_PAIRS_MAX, PAGE_BYTES_MAX, PAGE_ITEMS_MAX,
+    REPLICATION_BATCH_ITEMS_MAX, SHARD_COUNT,
 };
-use crate::shard::{RegisterRequest, Watched};
+use crate::shard::{LogPosition, RegisterRequest, Watched};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
@@ -149,6 +149,17 @@ pub enum Message<'a> {
     },
     /// Run a take. Answered by a [`TakeAnswer`].
     Take(#[serde(borrow)] WireTake<'a>),
+    /// Requests a page of a bucket's change log. Answered by a [`crate::shard::LogPage`].
+    ChangeLog {
+        /// The bucket, whose log the sender has subscribed to.
+        bucket: BucketId,
+        /// Where the page begins. Without a position, the answer names the end of the log.
+        from: Option<LogPosition>,
+        /// Only partitions whose keys begin with it.
+        prefix: &'a str,
+        /// Bytes of changes at most. The change that exceeds it is the last one.
+        bytes_max: u32,
+    },
 }
 
 /// The form of a page's items.
@@ -180,6 +191,11 @@ pub enum WireWatched<'a> {
         #[serde(borrow)]
         range: WireRange<'a>,
     },
+    /// The change log of a bucket.
+    Bucket {
+        /// The bucket.
+        bucket: BucketId,
+    },
 }
 
 impl WireWatched<'_> {
@@ -199,7 +215,7 @@ impl WireWatched<'_> {
     /// Decodes it.
     ///
     /// # Errors
-    /// [`MessageError`] if a key or a bound is invalid.
+    /// [`MessageError`] if a key or a bound is invalid, or if it names a bucket, which no single shard serves.
     pub fn open(self) -> Result<Watched, MessageError> {
         match self {
             WireWatched::Item { partition, sort_key } => {
@@ -209,6 +225,7 @@ impl WireWatched<'_> {
             WireWatched::Range { partition, range } => {
                 Ok(Watched::Range(PartitionHash(partition), range.open()?))
             }
+            WireWatched::Bucket { .. } => Err(MessageError::Malformed),
         }
     }
 }
@@ -255,6 +272,7 @@ impl<'a> Message<'a> {
             | Message::Subscribe { .. }
             | Message::Unsubscribe { .. }
             | Message::Signal { .. }
+            | Message::ChangeLog { .. }
             | Message::Changes { .. } => None,
         }
     }
@@ -288,6 +306,9 @@ impl<'a> Message<'a> {
                 within((1..=PAGE_ITEMS_MAX as u32).contains(rows_max), "partitions")
             }
             Message::Changes { marker, .. } => within(marker.len() <= MARKER_PAIRS_MAX, "pairs of a marker"),
+            Message::ChangeLog { bytes_max, .. } => {
+                within(*bytes_max <= CHANGE_PAGE_BYTES_MAX as u32, "bytes")
+            }
             Message::ItemDigest { .. }
             | Message::ItemState { .. }
             | Message::Take(_)

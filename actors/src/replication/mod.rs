@@ -13,6 +13,7 @@
 //! | [`poll`] | subscribes to commits, for polls of items and of ranges |
 //! | [`range_poll`] | reads what changed in a range since a seen marker |
 //! | [`take`] | reads the first items of a range and deletes them on a condition |
+//! | [`bucket_watch`] | names the items that change in a whole bucket |
 //! | `repair` | sends a merged state to a stale replica, or replaces a damaged row |
 //!
 //! The shells reach replicas through the `router`. This node's own replica is read by [`local_replica`], for its own shells
@@ -20,6 +21,7 @@
 //! there is nothing to merge, so it passes borrowed items from a snapshot straight to the caller.
 
 mod actor;
+pub mod bucket_watch;
 pub mod conditional;
 mod error;
 pub mod index;

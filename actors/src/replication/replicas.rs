@@ -1,6 +1,7 @@
 //! The entry point for all reads and writes.
 
 use super::actor::ReplicaService;
+use super::bucket_watch::shell::BucketWatch;
 use super::conditional::shell::finish_idle_proposals;
 use super::error::ReadError;
 use super::index::shell::IndexPages;
@@ -18,9 +19,10 @@ use crate::causality::{Item, SeenMarker};
 use crate::cluster_time::ClusterClock;
 use crate::ids::{BucketId, ItemKey, NodeId, Partition, ShardIndex, SortKey};
 use crate::layout::Layout;
-use crate::shard::{BatchPart, ItemWrite, Receipt, Shards, Watched, WriteError};
+use crate::shard::{BatchPart, ItemWrite, LogPosition, Receipt, Shards, Watched, WriteError};
 use crate::store::range::KeyRange;
 use crate::transport::Peers;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The replicas of all shards, as one node reaches them. Cheap to clone. Every wait for another node has a deadline.
@@ -153,6 +155,24 @@ impl Replicas {
         seen: SeenMarker,
     ) -> Result<RangeChanges, ReadError> {
         RangeChanges::new(Arc::clone(&self.router), partition.clone(), range, seen).await
+    }
+
+    /// Watches the partitions of a bucket that begin with `prefix`, from the `positions` of an earlier watch.
+    pub fn watch_bucket(&self, bucket: BucketId, prefix: String, positions: &[LogPosition]) -> BucketWatch {
+        BucketWatch::new(&self.router, bucket, prefix, positions)
+    }
+
+    /// Starts to read items that a [`BucketWatch`] has named. They are read at every reachable replica, because a quorum
+    /// may still lack the commit that one of them has logged. The read's marker is empty.
+    ///
+    /// # Errors
+    /// [`ReadError::Unavailable`].
+    pub fn changed_items(
+        &self,
+        partition: &Partition,
+        keys: &BTreeSet<SortKey>,
+    ) -> Result<RangeChanges, ReadError> {
+        RangeChanges::of_keys(Arc::clone(&self.router), partition.clone(), keys)
     }
 
     /// Replaces this node's row of an item, if it is damaged, by the merged states of all other replicas.

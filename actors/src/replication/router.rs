@@ -1,5 +1,6 @@
 //! How this node reaches the replicas of a shard: which ones, in which order, and with which deadline.
 
+use super::bucket_watch::shell::WatchedBuckets;
 use super::conditional::core::leaders;
 use super::conditional::shell::LeaderQueues;
 use super::message::Message;
@@ -30,6 +31,7 @@ pub(crate) struct Router {
     layouts: Layouts,
     subscriptions: RemoteSubscriptions,
     leader_queues: LeaderQueues,
+    watched_buckets: WatchedBuckets,
     runtime: Handle,
     counts: Counts,
     claims: Claims,
@@ -47,6 +49,7 @@ impl Router {
             layouts,
             subscriptions,
             leader_queues: LeaderQueues::default(),
+            watched_buckets: WatchedBuckets::default(),
             runtime,
             counts: Counts::default(),
             claims: Claims::default(),
@@ -75,6 +78,10 @@ impl Router {
 
     pub(super) fn leader_queues(&self) -> &LeaderQueues {
         &self.leader_queues
+    }
+
+    pub(super) fn watched_buckets(&self) -> &WatchedBuckets {
+        &self.watched_buckets
     }
 
     pub(super) fn counts(&self) -> &Counts {

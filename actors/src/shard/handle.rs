@@ -2,6 +2,7 @@
 
 use super::actor::{ShardActor, ShardServices};
 use super::batch_sender::BatchSender;
+use super::change_log::ChangeLogs;
 use super::mailbox::{ChangesRequest, Mailbox, ShardRequest, SubscribeRequest, TrySendError};
 use super::published::PublishedShard;
 use super::reply::{ReplyTo, Tally, WriteOutcome};
@@ -51,6 +52,7 @@ struct ShardsInner {
     stores: Vec<Arc<dyn Store>>,
     pollers: Arc<AtomicUsize>,
     next_poll: AtomicU64,
+    change_logs: Arc<ChangeLogs>,
     votes: OnceLock<Votes>,
     quotas: OnceLock<QuotaLookup>,
     row_checker: Arc<RowChecker>,
@@ -87,6 +89,7 @@ impl Shards {
             pollers: Arc::default(),
             status_changed: watch::Sender::default(),
             next_poll: AtomicU64::new(0),
+            change_logs: Arc::default(),
             votes: OnceLock::new(),
             quotas: OnceLock::new(),
             row_checker: Arc::default(),
@@ -122,7 +125,7 @@ impl Shards {
                     inner.status_changed.clone(),
                     Arc::clone(&inner.proposal_accepted),
                 )),
-                Arc::new(Mailbox::default()),
+                Arc::new(Mailbox::new(Arc::clone(&inner.change_logs))),
             );
             // An empty shard needs no row check. A damaged one may still have items that no partition accounts for.
             if !is_damaged && !store.digests().holds_any(shard) {
@@ -134,6 +137,7 @@ impl Shards {
             let services = ShardServices { store, lane, poller_gauge, row_checker };
             by_arbiter[shard.index() % arbiters.len()].push((shard, core, services, published, mailbox));
         }
+        inner.change_logs.seed(rng.next_u64());
         for (arbiter, shards) in arbiters.iter().zip(by_arbiter) {
             let peers = Arc::clone(peers);
             arbiter.spawn_fn(move || {
@@ -560,6 +564,11 @@ impl Shards {
         let request = ShardRequest::Changes(Box::new(ChangesRequest { partition, range, marker, answer }));
         self.mailbox(partition.shard()).send(request).await.map_err(|_| PollError::Stopping)?;
         answered.await.unwrap_or(Err(PollError::Stopping))
+    }
+
+    /// The keys of this node's commits, for the buckets that are watched.
+    pub fn change_logs(&self) -> &Arc<ChangeLogs> {
+        &self.inner.change_logs
     }
 
     /// The number of pollers on this node.

@@ -9,6 +9,7 @@
 //! queues therefore share one lock and reuse their few slots. Three Tokio channels per shard touched new memory with
 //! every message, and a shard spent a fifteenth of its time waiting for that memory.
 
+use super::change_log::ChangeLogs;
 use super::reply::ReplyTo;
 use super::{
     BatchId, Changes, Event, ItemWrite, PollError, PollId, RegisterReply, RegisterRequest, Removal, States,
@@ -19,6 +20,7 @@ use crate::ids::{NodeId, Partition, PartitionHash, SortKey};
 use crate::layout::Layout;
 use crate::limits::{SHARD_REQUESTS_MAX, SHARD_YIELD_BYTES, SHARD_YIELD_MESSAGES};
 use crate::request_timing::TimedWrite;
+use crate::store::Write;
 use crate::store::lane::{OnPersisted, Persisted};
 use crate::store::range::KeyRange;
 use crate::store::totals::Growth;
@@ -121,6 +123,8 @@ pub(super) struct Mailbox {
     state: Mutex<QueueState>,
     /// Wakes senders that found the request queue full.
     has_capacity: Notify,
+    /// Receives the keys of the shard's commits.
+    change_logs: Arc<ChangeLogs>,
 }
 
 #[derive(Default)]
@@ -158,6 +162,10 @@ impl TrySendError {
 pub(super) struct ShardStopped;
 
 impl Mailbox {
+    pub(super) fn new(change_logs: Arc<ChangeLogs>) -> Mailbox {
+        Mailbox { change_logs, ..Mailbox::default() }
+    }
+
     /// Queues a request, unless the queue is full.
     pub(super) fn try_send(&self, request: ShardRequest) -> Result<(), TrySendError> {
         let mut state = self.state();
@@ -240,6 +248,10 @@ impl Mailbox {
 }
 
 impl OnPersisted for Mailbox {
+    fn committed(&self, writes: &[Write]) {
+        self.change_logs.record(writes);
+    }
+
     fn persisted(&self, persisted: Persisted) {
         let mut state = self.state();
         if !state.is_stopped {

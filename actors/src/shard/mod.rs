@@ -16,6 +16,7 @@
 mod acceptor;
 mod actor;
 mod batch_sender;
+mod change_log;
 mod changes;
 pub mod clock;
 mod completeness;
@@ -47,6 +48,7 @@ mod write;
 
 pub use self::core::{ReadItem, ReadRow, Removal, ShardCore, ShardLimits, Staged};
 pub use acceptor::{RegisterPromise, RegisterReply, RegisterRequest};
+pub use change_log::{ChangeLogs, LogId, LogPage, LogPosition};
 pub use changes::{Changes, Since, Unseen};
 pub use clock::{Moment, PeerSide, ShardClock};
 #[cfg(test)]

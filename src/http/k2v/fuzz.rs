@@ -33,6 +33,7 @@ pub(crate) fn parse_request_line(raw_path: &str, raw_query: &str, accept: &str) 
     for method in ["GET", "PUT", "POST", "SEARCH", "DELETE", "HEAD", accept] {
         let _ = route(method, &target, &query).map_err(|error| error.to_string());
     }
+    super::watch::parse_untrusted(&query);
     if let Ok(listing) = parse_read_index(&query) {
         let _ = listing.range().map_err(|error| error.to_string());
     }

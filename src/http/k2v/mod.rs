@@ -21,9 +21,11 @@ mod read_item;
 mod request;
 mod service;
 mod take;
+mod watch;
 
 pub(crate) use item_version::ItemVersion;
 pub(crate) use service::{Admitted, Outcome, Service};
+pub(crate) use watch::LAST_EVENT_ID;
 
 use super::error::ApiError;
 use super::route::Call;
@@ -44,6 +46,7 @@ pub(crate) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
         Call::ReadBatch => read_batch::serve(service, request),
         Call::DeleteBatch => delete_batch::serve(service, request),
         Call::Take => take::serve(service, request),
+        Call::Watch => watch::serve(service, request),
         Call::PollRange => poll_range::serve(service, request),
     }
 }

@@ -11,9 +11,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 use troupe_actors::control::Control;
 use troupe_actors::ids::{NodeId, ShardIndex};
-use troupe_actors::replication::Replicas;
 use troupe_actors::replication::poll::core::{Effect, Event, PollCore};
 use troupe_actors::replication::poll::shell::{QuorumSubscription, WakeReason};
+use troupe_actors::replication::{ReadError, Replicas};
 use troupe_actors::shard::Watched;
 
 /// How long a poll waits.
@@ -52,21 +52,25 @@ impl PollTerms {
 }
 
 /// Subscriptions, and the read set that they were made for.
-struct Subscribed {
+pub(super) struct Subscribed {
     subscription: QuorumSubscription,
     read_set: Arc<[NodeId]>,
     layout_changes: watch::Receiver<()>,
 }
 
 impl Subscribed {
-    async fn new(replicas: &Replicas, control: &Control, watched: &Watched) -> Result<Subscribed, ApiError> {
+    pub(super) async fn new(
+        replicas: &Replicas,
+        control: &Control,
+        watched: &Watched,
+    ) -> Result<Subscribed, ReadError> {
         let layout_changes = control.layout_changes();
         let read_set = Arc::clone(&control.snapshot().layout.read_set(watched.shard()).nodes);
         Ok(Subscribed { subscription: replicas.subscribe(watched.clone()).await?, read_set, layout_changes })
     }
 
     /// Waits for a commit or a lost subscription. A new read set counts as lost: writes will soon stop reaching the old one.
-    async fn next_event(&mut self, control: &Control, shard: ShardIndex) -> Event {
+    pub(super) async fn next_event(&mut self, control: &Control, shard: ShardIndex) -> Event {
         let moved = async {
             while control.snapshot().layout.read_set(shard).nodes == self.read_set {
                 if self.layout_changes.changed().await.is_err() {

@@ -40,6 +40,8 @@ pub(crate) struct Service {
     pub(crate) stopping: Stopping,
     /// Memory for answers.
     pub(crate) answers: Arc<Budget>,
+    /// Memory for requests.
+    pub(crate) requests: Arc<Budget>,
 }
 
 /// A request that may be served: signed by a key with the permission, its body read and compared with its digest.
@@ -58,6 +60,8 @@ pub(crate) struct Admitted<'r> {
     pub(crate) body: &'r [u8],
     /// The control plane that the request was authorised by.
     pub(crate) control: &'r ControlSnapshot,
+    /// The node's region, which every error names.
+    pub(crate) region: &'r str,
     /// Where its operations are counted.
     pub(crate) top: &'r Top,
     /// The first partition that was counted, for the log.
@@ -66,7 +70,7 @@ pub(crate) struct Admitted<'r> {
 
 /// What became of a request whose body was read.
 pub(crate) enum Outcome {
-    /// It needs no replica.
+    /// Its head needs no replica.
     Now(HttpResponse),
     /// It waits for replicas. It holds nothing of the request that it does not need: polls wait long.
     Later(LocalBoxFuture<'static, Result<HttpResponse, ApiError>>),

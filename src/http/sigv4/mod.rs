@@ -167,6 +167,14 @@ fn verify<'a, H: HeaderSource + ?Sized, K: SignerKey>(
     }
 }
 
+/// The last second in which a presigned URL with this query is valid, since 1970; `None` if it is not presigned.
+pub(crate) fn presigned_until_s(raw_query: &str) -> Option<u64> {
+    let mut query = CanonicalQuery::default();
+    query.read(raw_query).ok()?;
+    let claim = Claim::from_query(&query).ok()?;
+    u64::try_from(claim.date.unix_s() + i64::from(claim.expires_s?)).ok()
+}
+
 /// An unknown key costs the same HMACs, under a secret that no client has.
 fn signer<'a, K: SignerKey>(
     key: Option<&'a K>,

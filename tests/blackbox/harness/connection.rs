@@ -60,6 +60,11 @@ impl Connection {
         Response::read(&mut self.reader, request.method == "HEAD")
     }
 
+    /// For a response that is read piece by piece.
+    pub(crate) fn into_reader(self) -> BufReader<TcpStream> {
+        self.reader
+    }
+
     /// Sets the timeout of each read and each write.
     pub(crate) fn set_timeout(&self, timeout: Duration) -> io::Result<()> {
         let stream = self.reader.get_ref();

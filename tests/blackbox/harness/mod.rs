@@ -6,6 +6,7 @@ pub(crate) mod bystander;
 #[allow(dead_code, reason = "the tests of clusters use all of it, the others only start one")]
 pub(crate) mod cluster;
 pub(crate) mod connection;
+pub(crate) mod events;
 pub(crate) mod flood;
 pub(crate) mod home;
 pub(crate) mod k2v;

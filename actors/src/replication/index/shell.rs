@@ -111,7 +111,7 @@ impl IndexPages {
 }
 
 /// The replica sets that are read, and their reachable nodes, the nearest first.
-fn read_sets(router: &Router, layout: &Layout) -> (ReadSets, Vec<NodeId>) {
+pub(crate) fn read_sets(router: &Router, layout: &Layout) -> (ReadSets, Vec<NodeId>) {
     let mut sets = ReadSets { sets: Vec::new(), by_shard: Vec::new() };
     for shard in ShardIndex::all() {
         let set = layout.read_set(shard);

@@ -9,6 +9,7 @@
 //! subscribe      0 subscribed | 1 too many | 2 stopping
 //! changes        marker's pair 0 | 1 (actor, time) ‖ 0 everything | 1 [key] | 2 as the rows say | 3 marker expired
 //! changed keys   no vote ‖ upto 0 | 1 key ‖ [key]
+//! change log     no vote ‖ continuous bool ‖ [(partition key, sort key)] ‖ log ‖ offset ‖ end bool
 //! ```
 
 use super::{MessageError, decode, encode};

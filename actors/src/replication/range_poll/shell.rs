@@ -17,7 +17,7 @@ use crate::replication::range_read::merge::MergedPage;
 use crate::replication::range_read::shell::{PageFailure, merged_page};
 use crate::replication::repair::read_repair::read_repair;
 use crate::replication::router::Router;
-use crate::shard::PollError;
+use crate::shard::{Changes, PollError, Since};
 use crate::store::range::KeyRange;
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -66,6 +66,32 @@ impl RangeChanges {
         } else {
             // Boxed, so that a waiting poll does not carry the memory for it.
             State::Quorum(Box::pin(start(&router, &layout, &partition, rest, seen)).await?)
+        };
+        Ok(RangeChanges { router, partition, state, has_emitted_marker: false })
+    }
+
+    /// A read as if every replica had reported `keys` as its changes.
+    pub(crate) fn of_keys(
+        router: Arc<Router>,
+        partition: Partition,
+        keys: &BTreeSet<SortKey>,
+    ) -> Result<RangeChanges, ReadError> {
+        let (layout, shard) = (router.layout(), partition.shard());
+        let (rest, seen) = (KeyRange::all(), SeenMarker::default());
+        let state = if router.is_sole(&layout, shard) {
+            let since = Since::Recent(keys.iter().cloned().collect());
+            let changes = Changes { marker: seen.clone(), since, unseen: None };
+            State::Sole { reader: Box::new(ChangesReader::new(rest.clone(), changes)), rest, seen }
+        } else {
+            let (nodes, quorum) = router.readers(&layout, shard);
+            if nodes.len() < quorum {
+                return Err(ReadError::Unavailable);
+            }
+            let since = RowsSince::Recent(keys.iter().map(|key| key.as_str().to_owned()).collect());
+            let replicas =
+                nodes.into_iter().map(|node| ReplicaChanges { node, reach: None, since: since.clone() });
+            let quorums = PollQuorums::of(&layout, shard);
+            State::Quorum(Box::new(ChangesRead::new(rest, seen, replicas.collect(), quorums)))
         };
         Ok(RangeChanges { router, partition, state, has_emitted_marker: false })
     }

@@ -82,7 +82,10 @@ impl LaneActor {
                 None
             }
             Effect::Answer(batch, outcome) => {
-                let Persist { batch, permit, done, .. } = batch.payload;
+                let Persist { batch, permit, done, writes, .. } = batch.payload;
+                if outcome.is_ok() {
+                    done.committed(&writes);
+                }
                 done.persisted(Persisted { batch, outcome, permit });
                 None
             }

@@ -95,6 +95,9 @@ pub struct Persist {
 
 /// Receives the outcomes of batches. It runs on the lane's thread and must not block.
 pub trait OnPersisted: fmt::Debug + Send + Sync {
+    /// Shows the writes of a batch that snapshots now contain, before its outcome is delivered.
+    fn committed(&self, _writes: &[Write]) {}
+
     /// Delivers one outcome.
     fn persisted(&self, persisted: Persisted);
 }

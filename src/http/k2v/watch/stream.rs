@@ -1,0 +1,158 @@
+//! The response of a watch: pages of events at the client's pace, until the client, the grant or the node ends.
+//!
+//! Nothing is queued for a slow client. The next page is read only when the connection has taken the previous one, and
+//! then shows the items as they are by that time.
+
+use super::events::{push_comment, push_error};
+use crate::budget::Share;
+use crate::http::error::ApiError;
+use crate::http::grant::{Grant, check_serving};
+use crate::http::k2v::pages::{PageEnd, Pages, next_page};
+use crate::http::k2v::service::{Admitted, Service};
+use crate::http::limits::{WATCH_KEEP_ALIVE, WATCH_RETRIES_MAX, WATCH_RETRY_PAUSE};
+use crate::http::response_budget::ResponseBudget;
+use crate::http::sigv4::{SigV4Error, presigned_until_s};
+use crate::http::stop::Stopping;
+use actix_web::HttpResponse;
+use actix_web::body::MessageBody;
+use actix_web::http::header::{CACHE_CONTROL, CONTENT_TYPE};
+use bytes::Bytes;
+use futures_util::stream::unfold;
+use std::convert::Infallible;
+use tokio::time::{Instant, sleep, timeout_at};
+use troupe_actors::clock::wall_now;
+use troupe_actors::control::Control;
+use troupe_actors::replication::ReadError;
+
+/// Writes events. [`PageEnd::Last`] means that nothing is left for now. After any error, the events that were written
+/// are valid, and the next page continues without a gap.
+pub(super) trait EventSource: Pages {
+    /// Waits until there may be another page. Cancelling it loses nothing.
+    fn changed(&mut self) -> impl Future<Output = ()>;
+
+    /// The memory for the keys that it has yet to read, in bytes.
+    fn pending_bytes(&self) -> usize;
+}
+
+/// A 200 response that sends the events of `source`.
+pub(super) fn respond(service: &Service, request: &Admitted<'_>, source: impl EventSource) -> HttpResponse {
+    let uri = request.head.uri();
+    let stream = EventStream {
+        source,
+        state: State::Reading,
+        failures: 0,
+        share: None,
+        memory: service.response_budget(request),
+        grant: request.grant.clone(),
+        presigned_until_s: presigned_until_s(uri.query().unwrap_or_default()),
+        control: service.control.clone(),
+        stopping: service.stopping.clone(),
+        region: request.region.to_owned(),
+        raw_path: uri.path().to_owned(),
+    };
+    let chunks = unfold(Box::new(stream), async |mut stream| {
+        let chunk = stream.next_chunk().await?;
+        Some((Ok::<_, Infallible>(chunk), stream))
+    });
+    HttpResponse::Ok()
+        .insert_header((CONTENT_TYPE, "text/event-stream"))
+        // Proxies must neither cache nor compress the stream, and nginx must not buffer it.
+        .insert_header((CACHE_CONTROL, "no-store, no-transform"))
+        .insert_header(("x-accel-buffering", "no"))
+        // A stream ends only for a reason that also ends the use of its connection.
+        .force_close()
+        .streaming(chunks)
+}
+
+struct EventStream<S> {
+    source: S,
+    state: State,
+    /// Pages that found too few replicas, since the source last caught up.
+    failures: u32,
+    /// For the chunk that is being sent.
+    share: Option<Share>,
+    memory: ResponseBudget,
+    grant: Grant,
+    presigned_until_s: Option<u64>,
+    control: Control,
+    stopping: Stopping,
+    region: String,
+    raw_path: String,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    Reading,
+    CaughtUp,
+    Over,
+}
+
+impl<S: EventSource> EventStream<S> {
+    /// `None` ends the response.
+    async fn next_chunk(&mut self) -> Option<Bytes> {
+        // The previous chunk was sent. No share is held while waiting for one.
+        self.share = None;
+        if self.state == State::Over {
+            return None;
+        }
+        let (mut out, mut stopping) = (Vec::new(), self.stopping.clone());
+        let filled = tokio::select! {
+            biased;
+            () = stopping.wait() => return None,
+            filled = self.fill(&mut out) => filled,
+        };
+        // Checked after the read, so that the chunk holds nothing that was written after a revocation.
+        if let Err(error) = self.check_grant().and(filled) {
+            let body = error.response(&self.region, &self.raw_path).into_body().try_into_bytes();
+            out = Vec::new();
+            push_error(&mut out, &body.unwrap_or_default());
+            self.state = State::Over;
+        }
+        Some(out.into())
+    }
+
+    /// Writes events, or a comment if there are none for [`WATCH_KEEP_ALIVE`].
+    async fn fill(&mut self, out: &mut Vec<u8>) -> Result<(), ApiError> {
+        let keep_alive_at = Instant::now() + WATCH_KEEP_ALIVE;
+        loop {
+            if self.state == State::CaughtUp {
+                // The source is also asked at a timeout, so that it can renew the client's position.
+                let _ = timeout_at(keep_alive_at, self.source.changed()).await;
+            } else {
+                tokio::task::yield_now().await;
+            }
+            self.state = State::Reading;
+            // Boxed, so that an idle stream does not carry the memory for it.
+            match Box::pin(next_page(&mut self.source, out, &self.memory)).await {
+                Ok((end, mut share)) => {
+                    if end == PageEnd::Last {
+                        (self.state, self.failures) = (State::CaughtUp, 0);
+                    }
+                    if !out.is_empty() {
+                        share.settle(out.len() + self.source.pending_bytes());
+                        self.share = Some(share);
+                        return Ok(());
+                    }
+                }
+                Err(ApiError::Read(ReadError::Unavailable)) if self.failures < WATCH_RETRIES_MAX => {
+                    self.failures += 1;
+                    sleep(WATCH_RETRY_PAUSE).await;
+                }
+                Err(error) => return Err(error),
+            }
+            if Instant::now() >= keep_alive_at {
+                push_comment(out);
+                return Ok(());
+            }
+        }
+    }
+
+    /// The error that the same request would get now.
+    fn check_grant(&self) -> Result<(), ApiError> {
+        if self.presigned_until_s.is_some_and(|until_s| wall_now().0 / 1000 > until_s) {
+            return Err(SigV4Error::Expired.into());
+        }
+        check_serving(&self.control)?;
+        self.grant.check(&self.control)
+    }
+}

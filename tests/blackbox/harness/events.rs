@@ -1,0 +1,164 @@
+//! A client of server-sent events that keeps a copy of what it watches, as an application would.
+
+use super::{Client, Connection, Request, Response};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::io::{BufRead, BufReader, Read};
+use std::net::TcpStream;
+
+/// The values of each item that has one, by partition key and sort key.
+pub(crate) type Contents = BTreeMap<(String, String), Value>;
+
+/// One open stream, and what the client knows from it and from the streams before it.
+pub(crate) struct Follower {
+    reader: BufReader<TcpStream>,
+    unparsed: Vec<u8>,
+    pub(crate) head: Response,
+    pub(crate) copy: Contents,
+    pub(crate) last_id: Option<String>,
+    /// The events of this stream so far: `reset *`, `reset pk`, `item pk/sk`, `ready`, `error code`.
+    pub(crate) events: Vec<String>,
+}
+
+impl Client {
+    /// An unsigned watch with these further parameters.
+    pub(crate) fn watch_request(&self, query: &[(&str, &str)]) -> Request {
+        self.request("GET", None, &[&[("watch", "")], query].concat())
+    }
+
+    pub(crate) fn watch(&self, query: &[(&str, &str)]) -> Follower {
+        Follower::open(Connection::open(self.addr).unwrap(), &self.sign(self.watch_request(query)))
+    }
+
+    /// What reads return of the whole bucket.
+    pub(crate) fn contents(&self) -> Contents {
+        let index = self.index(&[]).expect(200).json();
+        let partitions = index["partitionKeys"].as_array().unwrap().iter();
+        let queries: Vec<Value> = partitions.map(|row| json!({ "partitionKey": row["pk"] })).collect();
+        let mut contents = Contents::new();
+        for page in self.search(&Value::Array(queries)).expect(200).json().as_array().unwrap() {
+            for item in page["items"].as_array().unwrap() {
+                contents.insert((text(&page["partitionKey"]), text(&item["sk"])), item["v"].clone());
+            }
+        }
+        contents
+    }
+}
+
+impl Follower {
+    pub(crate) fn open(connection: Connection, signed: &Request) -> Follower {
+        Follower::try_open(connection, signed).expect("the watch is accepted")
+    }
+
+    /// `None` if the request is refused.
+    pub(crate) fn try_open(mut connection: Connection, signed: &Request) -> Option<Follower> {
+        connection.send(&signed.to_bytes()).unwrap();
+        let mut reader = connection.into_reader();
+        let head = Response::read(&mut reader, true).ok().filter(|head| head.status == 200)?;
+        let (unparsed, events) = (Vec::new(), Vec::new());
+        Some(Follower { reader, unparsed, head, copy: Contents::new(), last_id: None, events })
+    }
+
+    /// Disconnects, runs `meanwhile`, and resumes through `client`.
+    pub(crate) fn resume(
+        self,
+        client: &Client,
+        query: &[(&str, &str)],
+        meanwhile: impl FnOnce(),
+    ) -> Follower {
+        let Follower { reader, copy, last_id, .. } = self;
+        drop(reader);
+        meanwhile();
+        let request = client.watch_request(query).with("last-event-id", last_id.as_deref().unwrap());
+        let connection = Connection::open(client.addr).unwrap();
+        Follower { copy, last_id, ..Follower::open(connection, &client.sign(request)) }
+    }
+
+    /// Reads up to this event, and returns the events of that stretch.
+    #[track_caller]
+    pub(crate) fn until(&mut self, event: &str) -> Vec<String> {
+        let first = self.events.len();
+        while self.events[first..].last().is_none_or(|last| last != event) {
+            assert!(self.next_event().is_some(), "the stream ended without {event}: {:?}", self.events);
+        }
+        self.events[first..].to_vec()
+    }
+
+    /// Reads until the copy equals `contents`.
+    #[track_caller]
+    pub(crate) fn until_equal(&mut self, contents: &Contents) {
+        while self.copy != *contents {
+            assert!(
+                self.next_event().is_some(),
+                "{:?} instead of {contents:?}: {:?}",
+                self.copy,
+                self.events
+            );
+        }
+    }
+
+    /// Applies the next event and returns its data; `None` at the end of the stream, or after two minutes of comments.
+    pub(crate) fn next_event(&mut self) -> Option<Value> {
+        let (mut name, mut data, mut id, mut comments) = (String::new(), None, None, 0);
+        while comments < 8 {
+            let line = self.line()?;
+            match line.split_once(": ") {
+                Some(("event", value)) => value.clone_into(&mut name),
+                Some(("data", value)) => data = Some(serde_json::from_str::<Value>(value).unwrap()),
+                Some(("id", value)) => id = Some(value.to_owned()),
+                Some(("", _)) => comments += 1,
+                _ => {
+                    assert_eq!(line, "");
+                    self.last_id = id.take().or(self.last_id.take());
+                    if let Some(data) = data.take() {
+                        self.apply(&name, &data);
+                        return Some(data);
+                    }
+                }
+            }
+        }
+        None
+    }
+
+    fn apply(&mut self, name: &str, data: &Value) {
+        let event = match name {
+            "item" => {
+                let key = (text(&data["pk"]), text(&data["sk"]));
+                let event = format!("item {}/{}", key.0, key.1);
+                if data["v"] == json!([null]) {
+                    self.copy.remove(&key);
+                } else {
+                    self.copy.insert(key, data["v"].clone());
+                }
+                event
+            }
+            "reset" => {
+                self.copy.retain(|(pk, _), _| data["pk"].as_str().is_some_and(|dropped| dropped != pk));
+                format!("reset {}", data["pk"].as_str().unwrap_or("*"))
+            }
+            "error" => format!("error {}", text(&data["code"])),
+            _ => name.to_owned(),
+        };
+        self.events.push(event);
+    }
+
+    fn line(&mut self) -> Option<String> {
+        loop {
+            if let Some(end) = memchr::memchr(b'\n', &self.unparsed) {
+                let rest = self.unparsed.split_off(end + 1);
+                self.unparsed.pop();
+                return Some(String::from_utf8(std::mem::replace(&mut self.unparsed, rest)).unwrap());
+            }
+            let mut size = String::new();
+            self.reader.read_line(&mut size).ok()?;
+            let size = usize::from_str_radix(size.trim(), 16).ok().filter(|size| *size > 0)?;
+            let mut chunk = vec![0; size + 2];
+            self.reader.read_exact(&mut chunk).ok()?;
+            self.unparsed.extend_from_slice(&chunk[..size]);
+        }
+    }
+}
+
+fn text(value: &Value) -> String {
+    value.as_str().expect("a string").to_owned()
+}

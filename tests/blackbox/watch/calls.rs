@@ -1,0 +1,128 @@
+//! What a watch sends, on one node and through any node of a cluster.
+
+use super::{LISTED, WHOLE};
+use crate::harness::{Client, base64, check_error, shared_node};
+use crate::index::in_own_bucket;
+use serde_json::{Value, json};
+
+fn delete(client: &Client, pk: &str, sk: &str) {
+    client.delete(pk, sk, Some(&client.read(pk, sk).token)).expect(204);
+}
+
+#[test]
+fn a_stream_lists_the_present_items_and_then_sends_each_change_with_a_usable_token() {
+    let node = shared_node();
+    for query in [LISTED, WHOLE] {
+        let client = in_own_bucket(&node, "watched");
+        client.fill("a", &["1", "deleted"]);
+        delete(&client, "a", "deleted");
+        let mut follower = client.watch(query);
+        assert_eq!(follower.until("ready")[0], "reset *");
+        assert_eq!(follower.copy, client.contents());
+
+        client.put("b", "line\nbreak", None, "new").expect(204);
+        let item = std::iter::from_fn(|| follower.next_event()).find(|item| item["pk"] == "b").unwrap();
+        assert_eq!((&item["sk"], &item["v"]), (&json!("line\nbreak"), &json!([base64("new")])));
+        assert_eq!(item["etag"].as_str(), client.get("b", "line\nbreak").header("etag"));
+        let replaced = client.write("b", "line\nbreak", item["ct"].as_str(), "newer");
+        assert!(replaced.holds(&[Some("newer")]));
+        delete(&client, "a", "1");
+        follower.until_equal(&client.contents());
+    }
+}
+
+#[test]
+fn a_stream_resumes_with_what_changed_meanwhile_also_in_new_and_emptied_partitions() {
+    let (node, is_cluster) = (shared_node(), std::env::var_os("TROUPE_TEST_CLUSTER").is_some());
+    for query in [&[("partitions", r#"["emptied","new","quiet"]"#)], WHOLE] {
+        let client = in_own_bucket(&node, "watched");
+        let keys: Vec<String> = (0..100).map(|number| number.to_string()).collect();
+        client.fill("quiet", &keys.iter().map(String::as_str).collect::<Vec<_>>());
+        client.fill("emptied", &["1"]);
+        let mut follower = client.watch(query);
+        follower.until("ready");
+        let mut follower = follower.resume(&client, query, || {
+            delete(&client, "emptied", "1");
+            client.fill("new", &["2"]);
+        });
+        let mut events = follower.until("ready");
+        // A replica of a cluster that receives a write late reports it again.
+        events.retain(|event| !(is_cluster && event.starts_with("item quiet/")));
+        events.sort();
+        events.dedup();
+        assert_eq!(events, ["item emptied/1", "item new/2", "ready"]);
+        assert_eq!(follower.copy, client.contents());
+    }
+}
+
+#[test]
+fn a_stream_shows_only_its_partitions_or_its_prefix() {
+    let node = shared_node();
+    for query in [[("partitions", r#"["u/ann/1","u/ann/2"]"#)], [("prefix", "u/ann/")]] {
+        let client = in_own_bucket(&node, "watched");
+        ["u/ann/1", "u/anna"].iter().for_each(|pk| client.fill(pk, &["before"]));
+        let mut follower = client.watch(&query);
+        follower.until("ready");
+        ["u/an", "u/ann/2"].iter().for_each(|pk| client.fill(pk, &["after"]));
+        follower.until("item u/ann/2/after");
+        let partitions: Vec<&str> = follower.copy.keys().map(|(pk, _)| pk.as_str()).collect();
+        assert_eq!(partitions, ["u/ann/1", "u/ann/2"]);
+    }
+}
+
+#[test]
+fn a_client_that_reconnects_after_every_few_events_still_gets_the_whole_bucket() {
+    let node = shared_node();
+    let client = in_own_bucket(&node, "watched");
+    let item =
+        |number: u32| json!({ "pk": format!("p{}", number / 2), "sk": number.to_string(), "v": base64("x") });
+    client.insert_batch(&Value::Array((0..20).map(item).collect())).expect(204);
+    let mut follower = client.watch(WHOLE);
+    for connection in 0.. {
+        assert!(connection < 50, "the listing does not advance");
+        while follower.events.len() < 5 && follower.events.last().is_none_or(|event| event != "ready") {
+            follower.next_event().unwrap();
+        }
+        if follower.events.last().unwrap() == "ready" {
+            break;
+        }
+        follower = follower.resume(&client, WHOLE, || ());
+    }
+    assert_eq!(follower.copy, client.contents());
+}
+
+#[test]
+fn an_id_resumes_only_what_it_was_issued_for() {
+    let node = shared_node();
+    let client = in_own_bucket(&node, "watched");
+    ["a", "c"].iter().for_each(|pk| client.fill(pk, &["1"]));
+    let id_of = |query| {
+        let mut follower = client.watch(query);
+        follower.until("ready");
+        follower.last_id.unwrap()
+    };
+    let first_events =
+        |query: (&str, &str), id: &str| client.watch(&[query, ("last_event_id", id)]).until("ready");
+    let (listed, prefixed) = (id_of(LISTED), id_of(&[("prefix", "a")]));
+    let events = first_events(("partitions", r#"["c","a"]"#), &listed);
+    assert!(events.contains(&"reset c".to_owned()) && events.contains(&"item c/1".to_owned()), "{events:?}");
+    assert_eq!(events.iter().filter(|event| event.starts_with("reset")).count(), 1);
+    assert_ne!(first_events(("prefix", "a"), &prefixed)[0], "reset *");
+    for (query, id) in [(("prefix", ""), prefixed.as_str()), (("prefix", "a"), &listed), (LISTED[0], "é~.-")]
+    {
+        assert_eq!(first_events(query, id)[0], "reset *");
+    }
+}
+
+#[test]
+fn a_watch_with_wrong_parameters_is_refused_before_it_begins() {
+    let client = shared_node().client();
+    let check =
+        |query: &[(&str, &str)], code| _ = check_error(&client.call(client.watch_request(query)), 400, code);
+    let many = json!((0..65).map(|number| number.to_string()).collect::<Vec<_>>()).to_string();
+    for list in ["", "a", "[]", "[1]", r#"[""]"#, &many] {
+        check(&[("partitions", list)], "InvalidRequest");
+    }
+    check(&[LISTED[0], ("prefix", "a")], "InvalidRequest");
+    check(&[("prefix", &"k".repeat(1025))], "KeyTooLong");
+}

@@ -1,0 +1,72 @@
+//! Event streams while nodes die and return.
+
+use crate::cluster::Cluster;
+use crate::harness::events::Follower;
+use crate::harness::{Client, base64};
+use serde_json::{Value, json};
+
+const QUERIES: [&[(&str, &str)]; 2] = [&[("partitions", r#"["p0","p1","p2","p3","p4","p5"]"#)], &[]];
+
+/// Deletes one partition, and writes to two others, of which one is new in the first rounds.
+fn change(client: &Client, round: usize) {
+    let pk = |offset: usize| format!("p{}", (round + offset) % 6);
+    let item = |offset| json!({ "pk": pk(offset), "sk": round.to_string(), "v": base64("x") });
+    client.insert_batch(&Value::Array([1, 2].map(item).into())).expect(204);
+    client.delete_batch(&json!([{ "partitionKey": pk(0) }])).expect(200);
+}
+
+fn check_follow(followers: &mut [Follower], client: &Client) {
+    let contents = client.contents();
+    for follower in followers {
+        follower.until_equal(&contents);
+        assert!(!follower.events.iter().any(|event| event.starts_with("reset")), "{:?}", follower.events);
+    }
+}
+
+fn resume(followers: [Follower; 2], client: &Client) -> [Follower; 2] {
+    let mut queries = QUERIES.into_iter();
+    followers.map(|follower| {
+        let mut follower = follower.resume(client, queries.next().unwrap(), || ());
+        follower.until("ready");
+        assert_eq!(follower.copy, client.contents(), "{:?}", follower.events);
+        follower
+    })
+}
+
+#[test]
+fn followers_end_up_equal_to_the_store_without_starting_over_while_nodes_are_killed_in_turn() {
+    let mut cluster = Cluster::start(3);
+    cluster.wait_until_all_are_linked();
+    change(&cluster.client(0), 0);
+    let mut followers = QUERIES.map(|query| cluster.client(0).watch(query));
+    for follower in &mut followers {
+        follower.until("ready");
+        follower.events.clear();
+    }
+    change(&cluster.client(1), 1);
+    check_follow(&mut followers, &cluster.client(2));
+
+    // The node that serves the streams dies.
+    cluster.kill(0);
+    change(&cluster.client(2), 2);
+    followers = resume(followers, &cluster.client(1));
+    check_follow(&mut followers, &cluster.client(2));
+
+    // It returns with an empty change log, which the next streams take up.
+    cluster.start_node(0);
+    cluster.wait_until_served(0);
+    cluster.wait_until_all_are_linked();
+    cluster.wait_until_compared(0);
+    followers = resume(followers, &cluster.client(0));
+
+    // Another replica dies under the open streams.
+    cluster.kill(2);
+    change(&cluster.client(1), 3);
+    check_follow(&mut followers, &cluster.client(0));
+
+    // Without a quorum a stream ends with an error, and does not claim to be up to date.
+    cluster.kill(1);
+    for follower in &mut followers {
+        follower.until("error ServiceUnavailable");
+    }
+}
