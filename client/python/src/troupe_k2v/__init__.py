@@ -1,0 +1,42 @@
+"""A client for the K2V API of Troupe. Start with `Bucket.from_env()`, or `AsyncBucket.from_env()` for asyncio."""
+
+from ._asyncio import AsyncBucket, AsyncPartition
+from ._blocking import Bucket, Partition
+from ._errors import (
+    Conflict,
+    Denied,
+    FailedCondition,
+    InvalidRequest,
+    K2VError,
+    OutcomeUnknown,
+    PreconditionFailed,
+    Unavailable,
+)
+from ._items import Change, Content, Item, ItemChanged, PartitionInfo, Ready, Reset, Value, Version, Write
+from ._signing import Credentials
+
+__all__ = [
+    "AsyncBucket",
+    "AsyncPartition",
+    "Bucket",
+    "Change",
+    "Conflict",
+    "Content",
+    "Credentials",
+    "Denied",
+    "FailedCondition",
+    "InvalidRequest",
+    "Item",
+    "ItemChanged",
+    "K2VError",
+    "OutcomeUnknown",
+    "Partition",
+    "PartitionInfo",
+    "PreconditionFailed",
+    "Ready",
+    "Reset",
+    "Unavailable",
+    "Value",
+    "Version",
+    "Write",
+]

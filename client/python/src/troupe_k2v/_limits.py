@@ -1,0 +1,40 @@
+"""All limits and defaults of the client. Times are in seconds."""
+
+TIMEOUT = 30.0
+"""How long a node may be silent during a call. Then the attempt has failed."""
+
+CONNECT_TIMEOUT = 3.0
+"""How long connecting may take, and a probe: long enough for one lost SYN."""
+
+ATTEMPTS_MAX = 5
+"""Attempts per call, including the first. The caller sees the error of the last one."""
+
+BACKOFF_BASE = 0.1
+"""The longest first pause between attempts. It doubles each time."""
+
+BACKOFF_MAX = 5.0
+"""No pause between attempts is longer."""
+
+SILENCE_MAX = 1.0
+"""If one of several endpoints has not answered for this long, a write that cannot be repeated waits for a probe."""
+
+WATCH_SILENCE_MAX = 45.0
+"""A watch reconnects if it receives nothing for this long, not even the comments that keep it alive."""
+
+UPDATE_ROUNDS_MAX = 64
+"""How often `update` and `resolve` write before they give up against other writers."""
+
+UPDATE_BACKOFF_BASE = 0.01
+"""The longest first pause between their rounds: about one write. It doubles each time."""
+
+UPDATE_BACKOFF_MAX = 1.0
+"""No pause between their rounds is longer."""
+
+PAGE_SIZE = 1000
+"""How many entries a listing asks for at a time."""
+
+RESPONSE_BYTES_MAX = 64 << 20
+"""The largest response or event. Listings then ask for smaller pages, and other calls fail with `ResponseTooLarge`."""
+
+PRESIGNED_SECONDS_MAX = 604_800
+"""The longest life of a presigned URL that a server accepts."""

@@ -1,0 +1,51 @@
+"""Walks through a listing, one request at a time."""
+
+from collections.abc import Callable
+from typing import Generic, TypeVar
+
+from ._effects import Emit, Steps, Stream
+from ._errors import InvalidRequest, Unavailable
+
+T = TypeVar("T")
+
+
+class Pager(Generic[T]):
+    """`fetch` takes the first key and the size of a page, and returns its entries and the key of the next page."""
+
+    def __init__(
+        self,
+        fetch: Callable[[str | None, int], Steps[tuple[list[T], str | None]]],
+        start: str | None,
+        limit: int | None,
+        page_size: int,
+    ) -> None:
+        if page_size < 1 or (limit is not None and limit < 0):
+            raise InvalidRequest("page_size must be at least 1, and limit at least 0")
+        self._fetch = fetch
+        self._start = start
+        self._remaining = limit
+        self._page_size = page_size
+
+    def next_page(self) -> Steps[list[T]]:
+        """The next entries. The list is empty only at the end."""
+        while self._remaining != 0:
+            size = min(self._page_size, self._remaining or self._page_size)
+            try:
+                page, self._start = yield from self._fetch(self._start, size)
+            except Unavailable as error:
+                if error.code != "ResponseTooLarge" or size == 1:
+                    raise
+                self._page_size = max(1, size // 4)
+                continue
+            if self._start is None:
+                self._remaining = 0
+            elif self._remaining is not None:
+                self._remaining = max(0, self._remaining - len(page))
+            if page:
+                return page
+        return []
+
+    def entries(self) -> Stream[T]:
+        while page := (yield from self.next_page()):
+            for entry in page:
+                yield Emit(entry)

@@ -1,0 +1,109 @@
+"""AWS Signature Version 4, and temporary credentials."""
+
+import base64
+import hashlib
+import hmac
+import json
+import time
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from urllib.parse import quote
+
+from ._errors import InvalidRequest
+from ._items import encode_text
+
+ALGORITHM = "AWS4-HMAC-SHA256"
+
+
+@dataclass(frozen=True)
+class Credentials:
+    """An access key. Temporary credentials also have a session token."""
+
+    access_key_id: str
+    secret_access_key: str = field(repr=False)
+    session_token: str | None = field(default=None, repr=False)
+
+
+def percent_encode(text: str) -> str:
+    return quote(encode_text(text), safe="")
+
+
+def canonical_query(query: Iterable[tuple[str, str]]) -> str:
+    pairs = sorted((percent_encode(name), percent_encode(value)) for name, value in query)
+    return "&".join(f"{name}={value}" for name, value in pairs)
+
+
+@dataclass(frozen=True)
+class Signer:
+    """Signs requests at one moment. A path is given as it is sent, and header names are in lower case."""
+
+    credentials: Credentials
+    region: str
+    unix_seconds: float
+    service: str = "k2v"
+
+    def headers(
+        self, method: str, path: str, query: Iterable[tuple[str, str]], headers: Mapping[str, str], body_hash: str
+    ) -> dict[str, str]:
+        """`headers`, which include `host`, with the date, the session token and the signature over all of them."""
+        signed = {**headers, "x-amz-date": self._date}
+        if self.credentials.session_token:
+            signed["x-amz-security-token"] = self.credentials.session_token
+        signature = self._signature(method, path, query, signed, body_hash)
+        names = ";".join(sorted(signed))
+        credential = f"{self.credentials.access_key_id}/{self._scope}"
+        signed["authorization"] = f"{ALGORITHM} Credential={credential}, SignedHeaders={names}, Signature={signature}"
+        return signed
+
+    def query(
+        self,
+        method: str,
+        path: str,
+        query: Iterable[tuple[str, str]],
+        headers: Mapping[str, str],
+        body_hash: str,
+        seconds: int,
+    ) -> str:
+        """The query string of a presigned URL that is valid for `seconds`."""
+        signed = [
+            *query,
+            ("X-Amz-Algorithm", ALGORITHM),
+            ("X-Amz-Credential", f"{self.credentials.access_key_id}/{self._scope}"),
+            ("X-Amz-Date", self._date),
+            ("X-Amz-Expires", str(seconds)),
+            ("X-Amz-SignedHeaders", ";".join(sorted(headers))),
+        ]
+        if self.credentials.session_token:
+            signed.append(("X-Amz-Security-Token", self.credentials.session_token))
+        return f"{canonical_query(signed)}&X-Amz-Signature={self._signature(method, path, signed, headers, body_hash)}"
+
+    @property
+    def _date(self) -> str:
+        return time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(self.unix_seconds))
+
+    @property
+    def _scope(self) -> str:
+        return f"{self._date[:8]}/{self.region}/{self.service}/aws4_request"
+
+    def _signature(
+        self, method: str, path: str, query: Iterable[tuple[str, str]], headers: Mapping[str, str], body_hash: str
+    ) -> str:
+        names = sorted(headers)
+        lines = "".join(f"{name}:{' '.join(headers[name].split())}\n" for name in names)
+        # The path is encoded once more, and never normalised.
+        request = "\n".join([method, quote(path), canonical_query(query), lines, ";".join(names), body_hash])
+        key = f"AWS4{self.credentials.secret_access_key}".encode()
+        for part in self._scope.split("/"):
+            key = hmac.digest(key, part.encode(), "sha256")
+        text = "\n".join([ALGORITHM, self._date, self._scope, hashlib.sha256(request.encode()).hexdigest()])
+        return hmac.digest(key, text.encode(), "sha256").hex()
+
+
+def derive(parent: Credentials, policy: Mapping[str, object]) -> Credentials:
+    """The temporary credentials that `policy` describes."""
+    if parent.session_token:
+        raise InvalidRequest("temporary credentials cannot delegate: use the access key itself")
+    document = encode_text(json.dumps(policy, ensure_ascii=False, separators=(",", ":")))
+    token = base64.urlsafe_b64encode(document).rstrip(b"=").decode()
+    secret = hmac.digest(parent.secret_access_key.encode(), f"troupe-delegation-v1\n{token}".encode(), "sha256")
+    return Credentials(parent.access_key_id, secret.hex(), token)

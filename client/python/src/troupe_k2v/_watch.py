@@ -1,0 +1,95 @@
+"""Follows the server's event stream, across lost connections and nodes."""
+
+import json
+from collections.abc import Callable, Iterator, Mapping
+
+import httpx
+
+from . import _limits as limits
+from . import _wire as wire
+from ._calls import Call, Caller, Safety, backoff, is_transient, parsing
+from ._effects import Emit, Receive, Stream
+from ._errors import K2VError, Unavailable
+from ._items import Change, ItemChanged, Ready, Reset
+
+
+class EventParser:
+    """Parses one connection's server-sent events. `cursor` is the id of the last complete one."""
+
+    def __init__(self, cursor: str | None) -> None:
+        self.cursor = self._id = cursor
+        self._line = bytearray()
+        self._name = b""
+        self._data = bytearray()
+
+    def feed(self, chunk: bytes) -> Iterator[tuple[bytes, bytes]]:
+        """The name and the data of each event that `chunk` completes."""
+        *ends, rest = chunk.split(b"\n")
+        for end in ends:
+            line, self._line = bytes(self._line + end).removesuffix(b"\r"), bytearray()
+            field, _, value = line.partition(b":")
+            value = value.removeprefix(b" ")
+            if not line:
+                name, data = self._name, bytes(self._data)
+                self.cursor, self._name, self._data = self._id, b"", bytearray()
+                if data:
+                    yield name, data
+            elif field == b"event":
+                self._name = value
+            elif field == b"data":
+                self._data += value + b"\n"
+            elif field == b"id":
+                self._id = value.decode(errors="replace") or None
+        self._line += rest
+        if len(self._line) + len(self._data) > limits.RESPONSE_BYTES_MAX:
+            raise Unavailable(f"an event exceeds {limits.RESPONSE_BYTES_MAX} bytes", code="ResponseTooLarge")
+
+
+def follow(
+    caller: Caller, scope: Mapping[str, str], cursor: str | None, on_interruption: Callable[[K2VError], object] | None
+) -> Stream[Change]:
+    is_established, failures = False, 0
+    while True:
+        query = {"watch": "", **scope, **({"last_event_id": cursor} if cursor else {})}
+        call = Call("GET", Safety.READ, query=query, headers={"accept": "text/event-stream"})
+        parser, endpoint = EventParser(cursor), None
+        try:
+            endpoint = yield from caller.open_stream(call)
+            is_established = True
+            while (chunk := (yield Receive())) is not None:
+                for name, data in parser.feed(chunk):
+                    with parsing(call):
+                        change = _change(name, data, parser.cursor)
+                    if isinstance(change, Ready):
+                        failures = 0
+                    if change:
+                        yield Emit(change)
+            interruption: K2VError = Unavailable("the node ended the stream")
+        except httpx.RequestError as error:
+            interruption = Unavailable(f"the stream broke off: {error!r}")
+        except K2VError as error:
+            # Before the first connection, a failure may mean a wrong address. Skipping an event would lose a change.
+            if not is_established or not is_transient(error) or (endpoint and error.code == "InvalidResponse"):
+                raise
+            interruption = error
+        if endpoint:
+            caller.avoid(endpoint)
+        if on_interruption:
+            on_interruption(interruption)
+        cursor, failures = parser.cursor, failures + 1
+        yield backoff(failures, limits.BACKOFF_BASE, limits.BACKOFF_MAX)
+
+
+def _change(name: bytes, data: bytes, cursor: str | None) -> Change | None:
+    if name == b"item":
+        entry = json.loads(data)
+        return ItemChanged(wire.listed_item(entry["pk"], entry), cursor)
+    if name == b"reset":
+        return Reset(json.loads(data)["pk"], cursor)
+    if name == b"ready":
+        return Ready(cursor)
+    if name == b"error":
+        # If the cause lasts, the next connection is refused with a status, which gives the error its class.
+        body = json.loads(data)
+        raise Unavailable(f"the node ended the stream: {body['message']}", code=body["code"])
+    return None
