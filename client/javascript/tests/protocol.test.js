@@ -1,0 +1,96 @@
+// What needs no cluster: the signatures of AWS's test suite, and answers that a sound node does not give.
+
+import assert from 'node:assert/strict'
+import { createHash } from 'node:crypto'
+import { readFileSync, readdirSync } from 'node:fs'
+import { createServer } from 'node:net'
+import { test } from 'node:test'
+import { Bucket, Denied, OutcomeUnknown, Signer, Unavailable } from 'troupe-k2v'
+
+const VECTORS = new URL('../../../tests/vectors/sigv4/', import.meta.url)
+const KEY = { accessKeyId: 'id', secretAccessKey: 'secret' }
+const ITEM = { headers: { 'x-garage-causality-token': 't', etag: '"e"' } }
+
+/** Runs `body` with a bucket whose requests `answer` gets. */
+async function answeredBy(answer, body, credentials = KEY) {
+  const real = globalThis.fetch
+  globalThis.fetch = async (url, request) => answer(new URL(url), request)
+  try {
+    await body(new Bucket({ bucket: 'b', endpoints: 'http://one,http://two', credentials }))
+  } finally {
+    globalThis.fetch = real
+  }
+}
+
+test('signatures are those of the vectors', async () => {
+  // K2V does not normalise paths, and always signs the session token.
+  const names = readdirSync(VECTORS).filter((name) => /^(get|post)-/.test(name) && !/-normalized$|sts-header-after/.test(name))
+  assert.equal(names.length, 30)
+  for (const name of names) {
+    const file = (file) => readFileSync(new URL(`${name}/${file}`, VECTORS), 'utf8')
+    const context = JSON.parse(file('context.json'))
+    const [head, body = ''] = file('request.txt').split('\n\n')
+    const [first, ...lines] = head.replaceAll('\n ', ' ').trimEnd().split('\n')
+    const [, method, path, search] = /^(\S+) ([^?]*)\??(.*) HTTP/.exec(first)
+    const [query, bodyHash] = [[...new URLSearchParams(search)], createHash('sha256').update(body).digest('hex')]
+    const headers = {}
+    for (const line of lines) {
+      const [, header, value] = /^([^:]*):(.*)/.exec(line)
+      headers[header.toLowerCase()] = [headers[header.toLowerCase()] ?? [], value].flat().join(',')
+    }
+    const [accessKeyId, secretAccessKey, sessionToken] = Object.values(context.credentials)
+    const credentials = { accessKeyId, secretAccessKey, sessionToken }
+    const signer = new Signer(credentials, context.region, new Date(context.timestamp), context.service)
+    const presigned = await signer.query(method, path, query, headers, bodyHash, context.expiration_in_seconds)
+    assert.equal(presigned.slice(-64), file('query-signature.txt'), name)
+    if (context.sign_body) headers['x-amz-content-sha256'] = bodyHash
+    const { authorization } = await signer.headers(method, path, query, headers, bodyHash)
+    assert.equal(authorization.slice(-64), file('header-signature.txt'), name)
+  }
+})
+
+test('a malformed answer is an error of the right class', () =>
+  answeredBy(() => new Response('<html>'), async (kv) => {
+    await assert.rejects(kv.partition('p').get('a'), Unavailable)
+    await assert.rejects(kv.partition('p').items().next(), Unavailable)
+    await assert.rejects(kv.partition('p').take(), OutcomeUnknown)
+  }))
+
+test('a write to the only endpoint was certainly not applied if its connection is refused', async () => {
+  const server = createServer()
+  await new Promise((resolve) => server.listen(0, '127.0.0.1', resolve))
+  const kv = new Bucket({ bucket: 'b', endpoints: `http://127.0.0.1:${server.address().port}`, credentials: KEY })
+  await new Promise((resolve) => server.close(resolve))
+  await assert.rejects(kv.partition('p').create('a', '1'), Unavailable)
+})
+
+test('a listing asks for less after an answer that is too large', () => {
+  const endless = () => new ReadableStream({ pull: (controller) => controller.enqueue(new Uint8Array(1 << 20)) })
+  const page = JSON.stringify([{ items: [{ sk: 'a', v: [''] }], nextStart: null }])
+  const answer = (_, { body }) => new Response(JSON.parse(new TextDecoder().decode(body))[0].limit > 250 ? endless() : page)
+  return answeredBy(answer, async (kv) => assert.equal((await kv.partition('p').items().next()).value.sortKey, 'a'))
+})
+
+test('a watch resumes from the last complete event', () => {
+  const resumed = []
+  const events = ': alive\r\n\r\nevent: ready\r\ndata: {}\r\nid: 1\r\n\r\nid: 2\n\nid: 3\nevent: item\ndata: {"pk'
+  const answer = (url) => {
+    if (resumed.push([url.host, url.searchParams.get('last_event_id')]) === 2) return new Response('', { status: 403 })
+    const singleBytes = ReadableStream.from([...events].map((character) => Uint8Array.of(character.charCodeAt(0))))
+    return new Response(singleBytes, { headers: { 'content-type': 'text/event-stream' } })
+  }
+  return answeredBy(answer, async (kv) => {
+    const watch = kv.watch({ since: '0' })
+    assert.deepEqual((await watch.next()).value, { kind: 'ready', cursor: '1' })
+    await assert.rejects(watch.next(), Denied)
+    assert.deepEqual(resumed, [['one', '0'], ['two', '2']])
+  })
+})
+
+test('expired credentials are renewed by their function', () => {
+  let issued = 0
+  const expired = () => new Response('{"code": "ExpiredToken"}', { status: 403 })
+  const answer = (_, { headers }) => (headers['x-amz-security-token'] === '1' ? expired() : new Response('["eA=="]', ITEM))
+  const read = async (kv) => assert.deepEqual([(await kv.partition('p').get('a')).text(), issued], ['x', 2])
+  return answeredBy(answer, (kv) => read(kv).then(() => read(kv)), () => ({ ...KEY, sessionToken: `${++issued}` }))
+})

@@ -1,0 +1,830 @@
+// @ts-self-types="./troupe-k2v.d.ts"
+// A client for the K2V API of Troupe, on fetch and Web Crypto. troupe-k2v.d.ts documents everything that is exported.
+
+// --- Limits. Times are in milliseconds.
+
+/** How long a node may be silent during a call. Then the attempt has failed. */
+const TIMEOUT = 30_000
+/** How long a probe may take: long enough for one lost SYN. */
+const PROBE_TIMEOUT = 3_000
+/** Attempts per call, including the first. The caller sees the error of the last one. */
+const ATTEMPTS_MAX = 5
+/** The bound of the random pause between attempts doubles from `base` up to `longest`. */
+const BACKOFF = { base: 100, longest: 5_000 }
+/** If one of several endpoints has not answered for this long, a write that cannot be repeated waits for a probe. */
+const SILENCE_MAX = 1_000
+/** A watch reconnects if it receives nothing for this long, not even the comments that keep it alive. */
+const WATCH_SILENCE_MAX = 45_000
+/** How often `update` and `resolve` write before they give up against other writers. */
+const UPDATE_ROUNDS_MAX = 64
+/** The pauses between their rounds. The first is about as long as a write. */
+const UPDATE_BACKOFF = { base: 10, longest: 1_000 }
+/** How many entries a listing asks for at a time. */
+const PAGE_SIZE = 1_000
+/** The largest response or event. Listings then ask for smaller pages, and other calls fail with `ResponseTooLarge`. */
+const RESPONSE_BYTES_MAX = 64 << 20
+/** The longest life of a presigned URL that a server accepts. */
+const PRESIGNED_SECONDS_MAX = 604_800
+
+// --- Errors
+
+export class K2VError extends Error {
+  constructor(message, { code = '', status, ...options } = {}) {
+    super(message, options)
+    this.code = code
+    this.status = status
+  }
+}
+
+export class InvalidRequest extends K2VError {
+  name = 'InvalidRequest'
+}
+
+export class Denied extends K2VError {
+  name = 'Denied'
+}
+
+export class PreconditionFailed extends K2VError {
+  name = 'PreconditionFailed'
+
+  constructor(message, failed) {
+    super(message, { code: 'PreconditionFailed', status: 412 })
+    this.failed = failed
+  }
+}
+
+export class Unavailable extends K2VError {
+  name = 'Unavailable'
+}
+
+export class OutcomeUnknown extends K2VError {
+  name = 'OutcomeUnknown'
+}
+
+export class Conflict extends K2VError {
+  name = 'Conflict'
+}
+
+// --- Buckets and partitions
+
+export class Bucket {
+  #caller
+
+  constructor({ bucket, endpoints, credentials, region = 'garage', timeout = TIMEOUT }) {
+    if (!bucket || !endpoints?.length || !credentials) {
+      throw new InvalidRequest('a Bucket needs the options `bucket`, `endpoints` and `credentials`')
+    }
+    this.name = bucket
+    const list = typeof endpoints === 'string' ? endpoints.split(',') : endpoints
+    this.#caller = new Caller(bucket, list.map(parseEndpoint), credentials, region, timeout)
+  }
+
+  static fromEnv(options = {}) {
+    const optional = (name) => (globalThis.Deno ? Deno.env.get(name) : globalThis.process?.env[name])?.trim() || undefined
+    const required = (name) => {
+      if (optional(name)) return optional(name)
+      throw new InvalidRequest(`${name} is not set: \`troupe dev\` prints the variables that a client needs`)
+    }
+    return new Bucket({
+      ...options,
+      endpoints: options.endpoints ?? required('K2V_ENDPOINT'),
+      bucket: options.bucket ?? required('K2V_BUCKET'),
+      region: options.region ?? optional('AWS_REGION'),
+      credentials: options.credentials ?? {
+        accessKeyId: required('AWS_ACCESS_KEY_ID'),
+        secretAccessKey: required('AWS_SECRET_ACCESS_KEY'),
+        sessionToken: optional('AWS_SESSION_TOKEN'),
+      },
+    })
+  }
+
+  partition(key) {
+    return new Partition(this.#caller, checkKey(key))
+  }
+
+  async write(writes, { signal } = {}) {
+    const entries = Array.from(writes, batchEntry)
+    const safety = entries.every((entry) => entry.ct && !entry.if) ? REPEATABLE_WRITE : SINGLE_WRITE
+    const call = { method: 'POST', safety, query: { tokens: '' }, body: jsonBytes(entries), signal }
+    return this.#caller.call(call, ({ text }) => JSON.parse(text).map(({ ct, etag }) => ({ token: ct, etag })))
+  }
+
+  async read(keys, { signal } = {}) {
+    const queries = Array.from(keys, ([partitionKey, start]) => ({ partitionKey, start, singleItem: true, etags: true }))
+    const first = ({ partitionKey, items }) => (items.length ? new Item(partitionKey, items[0]) : undefined)
+    return this.#caller.call(search(queries, signal), ({ text }) => JSON.parse(text).map(first))
+  }
+
+  async *partitions({ prefix, end, reverse, signal, ...paging } = {}) {
+    const parse = ({ text }) => {
+      const { partitionKeys, nextStart } = JSON.parse(text)
+      return [partitionKeys.map(({ pk, ...counters }) => ({ partitionKey: pk, ...counters })), nextStart]
+    }
+    const fetchPage = (start, limit) =>
+      this.#caller.call({ method: 'GET', safety: READ, query: { prefix, start, end, reverse, limit }, signal }, parse)
+    for await (const page of paginate(fetchPage, paging)) yield* page
+  }
+
+  watch(scope = {}, options = {}) {
+    if (Array.isArray(scope)) return follow(this.#caller, { partitions: JSON.stringify(scope.map(checkKey)) }, options)
+    if (scope?.constructor !== Object) throw new InvalidRequest('a watch takes an array of partition keys, or options')
+    return follow(this.#caller, { prefix: scope.prefix || undefined }, { ...scope, ...options })
+  }
+
+  async delegate({ expiresIn, prefix, read = true, write = false }) {
+    const { accessKeyId, secretAccessKey, sessionToken: parentToken } = await this.#caller.credentials()
+    if (parentToken) throw new InvalidRequest('temporary credentials cannot delegate: use the access key itself')
+    const expires = Math.floor(Date.now() / 1000) + wholeSeconds(expiresIn)
+    const policy = jsonBytes({ expires, bucket: this.name, prefix: prefix || undefined, read, write })
+    const sessionToken = toBase64(policy).replaceAll('+', '-').replaceAll('/', '_').replaceAll('=', '')
+    const secret = await hmac(utf8(secretAccessKey), `troupe-delegation-v1\n${sessionToken}`)
+    return { accessKeyId, secretAccessKey: hex(secret), sessionToken }
+  }
+}
+
+class Partition {
+  #caller
+
+  constructor(caller, key) {
+    this.#caller = caller
+    this.key = key
+  }
+
+  async get(sortKey, { signal } = {}) {
+    const query = { sort_key: checkKey(sortKey) }
+    const headers = { accept: 'application/json' }
+    const call = { method: 'GET', safety: READ, partitionKey: this.key, query, headers, signal }
+    return this.#caller.call(call, (answer) => {
+      const { token, etag } = version(answer)
+      const v = answer.status === 404 ? [] : JSON.parse(answer.text)
+      const times = answer.headers.get('x-troupe-expires')?.split(',')
+      const expires = times?.map((time) => (time.trim() === 'never' ? null : Number(time)))
+      return new Item(this.key, { sk: sortKey, v, expires, ct: token, etag })
+    })
+  }
+
+  async put(sortKey, value, { token, ...options } = {}) {
+    const body = encodeValue(value)
+    token ??= (await this.get(sortKey, options)).token
+    return this.#write(sortKey, body, { [TOKEN]: token }, options)
+  }
+
+  async insert(sortKey, value, options) {
+    return this.#write(sortKey, encodeValue(value), {}, options)
+  }
+
+  async delete(sortKey, { token, etag, signal } = {}) {
+    if (etag !== undefined) return this.#write(sortKey, null, { 'if-match': etag }, { signal })
+    if (token === undefined) {
+      const item = await this.get(sortKey, { signal })
+      if (!item.exists) return { token: item.token, etag: item.etag }
+      token = item.token
+    }
+    return this.#write(sortKey, null, { [TOKEN]: token }, { signal })
+  }
+
+  async create(sortKey, value, options) {
+    return this.#write(sortKey, encodeValue(value), { 'if-none-match': '*' }, options)
+  }
+
+  async replace(sortKey, value, { etag, ...options } = {}) {
+    if (!etag) throw new InvalidRequest('replace needs the option `etag`')
+    return this.#write(sortKey, encodeValue(value), { 'if-match': etag }, options)
+  }
+
+  async update(sortKey, change, options = {}) {
+    for (let rounds = 1; ; rounds++) {
+      const item = await this.get(sortKey, options)
+      const value = await change(item)
+      try {
+        await this.#write(sortKey, value === null ? null : encodeValue(value), { 'if-match': item.etag }, options)
+        return value
+      } catch (error) {
+        if (!(error instanceof PreconditionFailed) || rounds === UPDATE_ROUNDS_MAX) throw error
+      }
+      await backoff(rounds, UPDATE_BACKOFF, options.signal)
+    }
+  }
+
+  async resolve(sortKey, merge, { signal } = {}) {
+    for (let rounds = 0; rounds < UPDATE_ROUNDS_MAX; rounds++) {
+      const item = await this.get(sortKey, { signal })
+      if (item.values.length + Number(item.hasTombstone) <= 1) return item
+      const value = await merge(item)
+      const expires = value === null || item.expires.includes(null) ? undefined : Math.max(...item.expires)
+      await this.#write(sortKey, value === null ? null : encodeValue(value), { [TOKEN]: item.token }, { signal }, expires)
+      if (rounds) await backoff(rounds, UPDATE_BACKOFF, signal)
+    }
+    throw new Conflict(`other writers keep adding values to ${JSON.stringify(sortKey)}`)
+  }
+
+  async take({ prefix, start, end, reverse, limit, signal } = {}) {
+    const body = jsonBytes({ prefix, start, end, reverse, limit })
+    const call = { method: 'POST', safety: SINGLE_WRITE, partitionKey: this.key, query: { take: '' }, body, signal }
+    return this.#caller.call(call, ({ text }) => JSON.parse(text).items.map((entry) => new Content(this.key, entry)))
+  }
+
+  async deleteRange({ prefix, start, end, signal } = {}) {
+    const body = jsonBytes([{ partitionKey: this.key, prefix, start, end }])
+    const call = { method: 'POST', safety: SINGLE_WRITE, query: { delete: '' }, body, signal }
+    return this.#caller.call(call, ({ text }) => JSON.parse(text)[0].deletedItems)
+  }
+
+  pages({ prefix, end, reverse, conflictsOnly, signal, ...paging } = {}) {
+    const parse = ({ text }) => {
+      const [{ items, nextStart }] = JSON.parse(text)
+      return [items.map((entry) => new Item(this.key, entry)), nextStart]
+    }
+    const query = { partitionKey: this.key, prefix, end, reverse, conflictsOnly, etags: true }
+    return paginate((start, limit) => this.#caller.call(search([{ ...query, start, limit }], signal), parse), paging)
+  }
+
+  async *items(options) {
+    for await (const page of this.pages(options)) yield* page
+  }
+
+  watch(options = {}) {
+    return follow(this.#caller, { partitions: JSON.stringify([this.key]) }, options)
+  }
+
+  async presign(sortKey, { method = 'GET', expiresIn = 3600 } = {}) {
+    const seconds = wholeSeconds(expiresIn)
+    if (seconds > PRESIGNED_SECONDS_MAX) {
+      throw new InvalidRequest(`a presigned URL is valid for at most ${PRESIGNED_SECONDS_MAX} seconds`)
+    }
+    return this.#caller.presign(method, this.key, checkKey(sortKey), seconds)
+  }
+
+  /** Writes `body`, or deletes if it is null. */
+  #write(sortKey, body, headers, { expiresIn, signal } = {}, expires = undefined) {
+    const ttl = body && expiresIn !== undefined ? wholeSeconds(expiresIn) : undefined
+    const query = { sort_key: checkKey(sortKey), ttl, expires }
+    const safety = TOKEN in headers ? REPEATABLE_WRITE : SINGLE_WRITE
+    const method = body ? 'PUT' : 'DELETE'
+    return this.#caller.call({ method, safety, partitionKey: this.key, query, headers, body, signal }, version)
+  }
+}
+
+/** `fetchPage` takes the first key and the size of a page, and returns its entries and the key of the next page. */
+async function* paginate(fetchPage, { start, limit = Infinity, pageSize = PAGE_SIZE }) {
+  if (!(pageSize >= 1 && limit >= 0)) throw new InvalidRequest('pageSize must be at least 1, and limit at least 0')
+  while (limit > 0) {
+    const size = Math.min(pageSize, limit)
+    let page
+    try {
+      ;[page, start] = await fetchPage(start, size)
+    } catch (error) {
+      if (error?.code !== 'ResponseTooLarge' || size === 1) throw error
+      pageSize = Math.ceil(size / 4)
+      continue
+    }
+    limit = start == null ? 0 : limit - page.length
+    if (page.length) yield page
+  }
+}
+
+// --- Items and values
+
+class Content {
+  constructor(partitionKey, { sk, v, expires }) {
+    this.partitionKey = partitionKey
+    this.sortKey = sk
+    this.values = v.filter((value) => value !== null).map(fromBase64)
+    this.expires = v.flatMap((value, index) => (value === null ? [] : [expires?.[index] ?? null]))
+    this.hasTombstone = v.includes(null)
+  }
+
+  get exists() {
+    return this.values.length > 0
+  }
+
+  value() {
+    if (this.values.length <= 1) return this.values[0]
+    const what = `${JSON.stringify(this.sortKey)} has ${this.values.length} concurrent values`
+    throw new Conflict(`${what}: use \`values\` or \`resolve\``)
+  }
+
+  text() {
+    return this.value() && decodeText(this.value())
+  }
+
+  texts() {
+    return this.values.map(decodeText)
+  }
+
+  json(fallback) {
+    return this.exists ? JSON.parse(this.text()) : fallback
+  }
+}
+
+class Item extends Content {
+  constructor(partitionKey, entry) {
+    super(partitionKey, entry)
+    this.token = entry.ct
+    this.etag = entry.etag
+  }
+}
+
+function encodeValue(value) {
+  if (typeof value === 'string') return utf8(value)
+  // A copy: the caller may change its buffer between the signature and the last attempt.
+  if (value instanceof ArrayBuffer) return new Uint8Array(value).slice()
+  if (ArrayBuffer.isView(value)) return new Uint8Array(value.buffer, value.byteOffset, value.byteLength).slice()
+  // JSON would silently turn these into `null` or `{}`.
+  const isLossy = [Blob, Map, Set, Promise].some((type) => value instanceof type)
+  if (value == null || isLossy || (typeof value === 'number' && !Number.isFinite(value))) {
+    throw new InvalidRequest(`${value} is not a value: pass bytes, a string or JSON data`)
+  }
+  try {
+    return jsonBytes(value)
+  } catch (cause) {
+    throw new InvalidRequest('the value is not bytes, a string or JSON data', { cause })
+  }
+}
+
+function batchEntry({ partitionKey, sortKey, value, token, condition, expiresIn }) {
+  if (value === null && !token && !condition) {
+    throw new InvalidRequest(`deleting ${JSON.stringify(sortKey)} in a batch needs a token or a condition`)
+  }
+  const v = value === null ? null : toBase64(encodeValue(value))
+  const ttl = expiresIn === undefined ? undefined : wholeSeconds(expiresIn)
+  return { pk: checkKey(partitionKey), sk: checkKey(sortKey), v, ct: token, if: condition, ttl }
+}
+
+function version({ headers }) {
+  const [token, etag] = [headers.get(TOKEN), headers.get('etag')]
+  if (!token || !etag) throw new TypeError('the causality token or the ETag is missing')
+  return { token, etag }
+}
+
+function checkKey(key) {
+  if (typeof key !== 'string' || !key) throw new InvalidRequest('a key must be a string that is not empty')
+  return wellFormed(key)
+}
+
+function wholeSeconds(seconds) {
+  if (Number.isFinite(seconds) && seconds > 0) return Math.ceil(seconds)
+  throw new InvalidRequest(`expiresIn must be a positive number of seconds, not ${seconds}`)
+}
+
+// --- Watching
+
+/** Follows the server's event stream, across lost connections and nodes. */
+async function* follow(caller, scope, { since, signal, onInterruption }) {
+  let [cursor, isEstablished, failures] = [since, false, 0]
+  while (!signal?.aborted) {
+    const query = { watch: '', ...scope, last_event_id: cursor || undefined }
+    const call = { method: 'GET', safety: READ, query, headers: { accept: 'text/event-stream' }, signal }
+    let exchange
+    try {
+      exchange = await caller.openStream(call)
+      isEstablished = true
+      for await (const event of serverSentEvents(exchange.text(), cursor)) {
+        if (signal?.aborted) return
+        const change = parsing(call, () => parseChange(event))
+        cursor = event.cursor
+        if (change?.kind === 'ready') failures = 0
+        if (change) yield change
+      }
+      throw new Unavailable('the node ended the stream')
+    } catch (error) {
+      if (signal?.aborted) return
+      // Before the first connection, a failure may mean a wrong address. Skipping an event would lose a change.
+      if (!isEstablished || !isTransient(error) || (exchange && error.code === 'InvalidResponse')) throw error
+      if (exchange) caller.avoid(exchange.endpoint)
+      onInterruption?.(error)
+    } finally {
+      exchange?.close()
+    }
+    // The pause fails only if the signal is aborted, which ends the loop.
+    await backoff(++failures, BACKOFF, signal).catch(() => {})
+  }
+}
+
+async function* serverSentEvents(chunks, cursor) {
+  let [line, name, data] = ['', '', '']
+  for await (const chunk of chunks) {
+    const ends = chunk.split('\n')
+    const rest = ends.pop()
+    for (const end of ends) {
+      const [, field, value] = /^([^:\r]*):? ?([^\r]*)/.exec(line + end)
+      if (field === 'event') name = value
+      else if (field === 'data') data += `${value}\n`
+      else if (field === 'id') cursor = value || undefined
+      else if (line + end === '' || line + end === '\r') {
+        yield { name, data, cursor }
+        name = data = ''
+      }
+      line = ''
+    }
+    line += rest
+    if (line.length + data.length > RESPONSE_BYTES_MAX) {
+      throw new Unavailable(`an event exceeds ${RESPONSE_BYTES_MAX} bytes`, { code: 'ResponseTooLarge' })
+    }
+  }
+}
+
+function parseChange({ name, data, cursor }) {
+  if (!['item', 'reset', 'ready', 'error'].includes(name)) return undefined
+  const body = JSON.parse(data)
+  if (name === 'item') return { kind: name, item: new Item(body.pk, body), cursor }
+  if (name === 'reset') return { kind: name, partitionKey: body.pk, cursor }
+  if (name === 'ready') return { kind: name, cursor }
+  // If the cause lasts, the next connection is refused with a status, which gives the error its class.
+  throw new Unavailable(`the node ended the stream: ${body.message}`, { code: body.code })
+}
+
+// --- Calls: endpoints, retries, and the classes of failures
+
+const TOKEN = 'x-garage-causality-token'
+
+// What repeating a call that may have been received can do.
+/** Nothing. */
+const READ = 'read'
+/** At worst, it stores the same value twice. */
+const REPEATABLE_WRITE = 'repeatable write'
+/** It may add a sibling, fail because of its own first attempt, or take more items. */
+const SINGLE_WRITE = 'single write'
+
+function search(queries, signal) {
+  return { method: 'POST', safety: READ, query: { search: '' }, body: jsonBytes(queries), signal }
+}
+
+function parseEndpoint(text) {
+  try {
+    const { protocol, origin, host, href } = new URL(text)
+    if (/^https?:$/.test(protocol) && href === `${origin}/`) return { origin, host, answeredAt: -Infinity }
+  } catch {
+    // Refused below.
+  }
+  throw new InvalidRequest('an endpoint must look like http://localhost:3904, without a path or a user')
+}
+
+/** Makes the calls to one bucket. They stay with one endpoint until it fails, and then move to the next. */
+class Caller {
+  #bucket
+  #endpoints
+  #current
+  #source
+  #credentials
+  #region
+  #timeout
+
+  constructor(bucket, endpoints, credentials, region, timeout) {
+    this.#bucket = bucket
+    this.#endpoints = endpoints
+    this.#current = endpoints[0]
+    this.#source = credentials
+    this.#region = region
+    this.#timeout = timeout
+  }
+
+  /** Makes a call, and parses its successful answer. */
+  async call(call, parse) {
+    const answer = await this.#repeat(call, async (endpoint) => {
+      const answer = await (await this.#send(endpoint, call, this.#timeout)).answer()
+      const isMissingItem = call.safety === READ && answer.status === 404 && answer.headers.has(TOKEN)
+      if (answer.ok || isMissingItem) return answer
+      throw refusal(call, answer)
+    })
+    return parsing(call, () => parse(answer))
+  }
+
+  /** Makes a call, and returns its `Exchange` with the body unread. */
+  openStream(call) {
+    return this.#repeat(call, async (endpoint) => {
+      const exchange = await this.#send(endpoint, call, WATCH_SILENCE_MAX)
+      if (!exchange.response.ok) throw refusal(call, await exchange.answer())
+      if (exchange.response.headers.get('content-type')?.startsWith('text/event-stream')) return exchange
+      exchange.close()
+      throw new Unavailable(`${endpoint.origin} does not serve event streams`, { code: 'InvalidResponse' })
+    })
+  }
+
+  /** Moves on from an endpoint that failed, unless another call has done so. */
+  avoid(endpoint) {
+    endpoint.answeredAt = -Infinity
+    if (this.#current !== endpoint) return
+    this.#current = this.#endpoints[(this.#endpoints.indexOf(endpoint) + 1) % this.#endpoints.length]
+  }
+
+  /** The credentials. Concurrent calls share one request to a function that provides them. */
+  async credentials() {
+    if (typeof this.#source !== 'function') return this.#source
+    this.#credentials ??= (async () => this.#source())().catch((cause) => {
+      this.#credentials = undefined
+      throw cause instanceof K2VError ? cause : new Unavailable(`there are no credentials: ${cause}`, { cause })
+    })
+    return this.#credentials
+  }
+
+  async presign(method, partitionKey, sortKey, seconds) {
+    const { origin, host } = this.#current
+    const path = this.#path(partitionKey)
+    const signer = new Signer(await this.credentials(), this.#region, new Date())
+    return `${origin}${path}?${await signer.query(method, path, [['sort_key', sortKey]], { host }, 'UNSIGNED-PAYLOAD', seconds)}`
+  }
+
+  async #repeat(call, attempt) {
+    let unknown
+    for (let attempts = 1; ; attempts++) {
+      const endpoint = this.#current
+      try {
+        if (call.safety === SINGLE_WRITE) await this.#probe(endpoint, call.signal)
+        return await attempt(endpoint)
+      } catch (error) {
+        if (!(error instanceof K2VError)) throw error
+        if (error instanceof OutcomeUnknown) unknown = error
+        if (isTransient(error)) this.avoid(endpoint)
+        const isRenewable = error.code === 'ExpiredToken' && typeof this.#source === 'function'
+        if (isRenewable) this.#credentials = undefined
+        const mayRepeat = (isTransient(error) || isRenewable) && !(unknown && call.safety === SINGLE_WRITE)
+        // A later refusal does not undo an attempt that may have been applied.
+        if (!mayRepeat || attempts === ATTEMPTS_MAX) throw unknown ?? error
+      }
+      if (attempts % this.#endpoints.length === 0) await backoff(attempts, BACKOFF, call.signal)
+    }
+  }
+
+  /** Throws `Unavailable` if the endpoint is silent. A write that was sent to it could not fail over any more. */
+  async #probe(endpoint, signal) {
+    if (this.#endpoints.length === 1 || performance.now() - endpoint.answeredAt <= SILENCE_MAX) return
+    const probe = search([], signal)
+    const answer = await (await this.#send(endpoint, probe, Math.min(this.#timeout, PROBE_TIMEOUT))).answer()
+    if (answer.status >= 500) throw refusal(probe, answer)
+  }
+
+  async #send(endpoint, call, timeout) {
+    const path = this.#path(call.partitionKey)
+    const query = Object.entries(call.query).filter(([, value]) => value != null)
+    const bodyHash = await sha256(call.body ?? new Uint8Array())
+    const signer = new Signer(await this.credentials(), this.#region, new Date())
+    const unsigned = { ...call.headers, host: endpoint.host, 'x-amz-content-sha256': bodyHash }
+    // `fetch` sets the host itself.
+    const { host: _, ...headers } = await signer.headers(call.method, path, query, unsigned, bodyHash)
+    if (!Object.values(headers).every((value) => /^[ -~]*$/.test(value))) {
+      throw new InvalidRequest('tokens, ETags, the region and the access key id must be printable ASCII')
+    }
+    const exchange = new Exchange(endpoint, call, timeout)
+    await exchange.send(`${endpoint.origin}${path}${query.length ? '?' : ''}${canonicalQuery(query)}`, headers)
+    endpoint.answeredAt = performance.now()
+    return exchange
+  }
+
+  #path(partitionKey) {
+    if (partitionKey === '.' || partitionKey === '..') {
+      const why = `fetch removes "${partitionKey}" from a URL, so it cannot be the partition key of this call`
+      throw new InvalidRequest(`${why}: use the bucket's \`read\` and \`write\``)
+    }
+    return `/${percentEncode(this.#bucket)}${partitionKey === undefined ? '' : `/${percentEncode(partitionKey)}`}`
+  }
+}
+
+/** One request and its response. It is aborted by the caller's signal, or if the node is silent for `timeout`. */
+class Exchange {
+  #call
+  #timeout
+  #controller = new AbortController()
+
+  constructor(endpoint, call, timeout) {
+    this.endpoint = endpoint
+    this.#call = call
+    this.#timeout = timeout
+  }
+
+  async send(url, headers) {
+    const { method, body, safety, signal } = this.#call
+    signal?.throwIfAborted()
+    const request = { method, headers, body, cache: 'no-store', redirect: 'manual', signal: this.#controller.signal }
+    // Deno sends a request again if its connection breaks, unless the body is a stream.
+    if (globalThis.Deno && safety === SINGLE_WRITE) request.body = ReadableStream.from(body?.length ? [body] : [])
+    this.response = await this.#await(fetch(url, request))
+  }
+
+  /** The body, piece by piece. */
+  async *text() {
+    const [reader, decoder] = [this.response.body?.getReader(), new TextDecoder()]
+    while (reader) {
+      const { done, value } = await this.#await(reader.read())
+      if (done) return
+      yield decoder.decode(value, { stream: true })
+    }
+  }
+
+  /** The status, the headers and the whole body. */
+  async answer() {
+    let text = ''
+    for await (const chunk of this.text()) {
+      text += chunk
+      if (text.length <= RESPONSE_BYTES_MAX) continue
+      this.close()
+      throw lost(this.#call, `the answer exceeds ${RESPONSE_BYTES_MAX} bytes`, { code: 'ResponseTooLarge' })
+    }
+    const { ok, status, headers } = this.response
+    return { ok, status, headers, text }
+  }
+
+  close() {
+    this.#controller.abort()
+  }
+
+  async #await(promise) {
+    const { signal } = this.#call
+    const abort = () => this.close()
+    const timer = setTimeout(() => this.#controller.abort(new Error(`silent for ${this.#timeout} ms`)), this.#timeout)
+    signal?.addEventListener('abort', abort)
+    if (signal?.aborted) abort()
+    try {
+      return await promise
+    } catch (cause) {
+      signal?.throwIfAborted()
+      const message = `${this.endpoint.origin} did not answer: ${cause.cause?.message || cause.message}`
+      throw !this.response && wasNotSent(cause) ? new Unavailable(message, { cause }) : lost(this.#call, message, { cause })
+    } finally {
+      clearTimeout(timer)
+      signal?.removeEventListener('abort', abort)
+    }
+  }
+}
+
+/** Whether `fetch` failed while it connected. Node.js and Deno reveal that, and browsers do not. */
+function wasNotSent(error) {
+  const causes = error.cause?.errors ?? [error.cause]
+  const isConnecting = (cause) => ['connect', 'getaddrinfo'].includes(cause?.syscall) || cause?.code === 'UND_ERR_CONNECT_TIMEOUT'
+  return causes.every(isConnecting) || `${error.message} ${error.cause?.message}`.includes('client error (Connect)')
+}
+
+/** Whether another attempt may succeed. A full store and a response that is too large stay as they are. */
+function isTransient(error) {
+  const isFailure = error instanceof Unavailable || error instanceof OutcomeUnknown
+  return isFailure && error.status !== 507 && error.code !== 'ResponseTooLarge'
+}
+
+/** The error of a call that the server may have carried out. */
+function lost(call, message, details) {
+  if (call.safety === READ) return new Unavailable(message, details)
+  return new OutcomeUnknown(`the write may or may not be stored: ${message}`, details)
+}
+
+/** Turns the exceptions of parsing a malformed answer into an error of the right class. */
+function parsing(call, parse) {
+  try {
+    return parse()
+  } catch (cause) {
+    if (cause instanceof K2VError) throw cause
+    throw lost(call, `the answer is not what a Troupe node sends: ${cause.message}`, { code: 'InvalidResponse', cause })
+  }
+}
+
+function refusal(call, { status, headers, text }) {
+  let [code, message, failed] = ['', `the answer has the status ${status}`, []]
+  try {
+    const body = JSON.parse(text)
+    if (body.code) [code, message] = [body.code, `${status} ${body.code}: ${body.message}`]
+    failed = (body.failed ?? []).map(({ pk, sk, ct, etag }) => ({ partitionKey: pk, sortKey: sk, token: ct, etag }))
+  } catch {
+    // A proxy's error page: the status is enough.
+  }
+  if (status === 412) {
+    const { partitionKey, query: { sort_key: sortKey } } = call
+    if (sortKey) failed = [{ partitionKey, sortKey, token: headers.get(TOKEN), etag: headers.get('etag') }]
+    return new PreconditionFailed(message, failed)
+  }
+  const details = { code, status }
+  if (status === 401 || status === 403) return new Denied(message, details)
+  if ([408, 429, 507].includes(status) || headers.get('x-troupe-applied') === 'no') return new Unavailable(message, details)
+  if (status >= 500 && status !== 501) return lost(call, message, details)
+  return new InvalidRequest(message, details)
+}
+
+/** A random pause whose bound doubles with each failure, so that clients that failed together return apart. */
+function backoff(failures, { base, longest }, signal) {
+  return new Promise((resolve, reject) => {
+    signal?.throwIfAborted()
+    const end = () => {
+      clearTimeout(timer)
+      signal?.removeEventListener('abort', end)
+      signal?.aborted ? reject(signal.reason) : resolve()
+    }
+    const timer = setTimeout(end, Math.random() * Math.min(longest, base * 2 ** (failures - 1)))
+    signal?.addEventListener('abort', end)
+  })
+}
+
+// --- AWS Signature Version 4
+
+const ALGORITHM = 'AWS4-HMAC-SHA256'
+
+export class Signer {
+  #credentials
+  #date
+  #scope
+
+  constructor(credentials, region, date, service = 'k2v') {
+    this.#credentials = credentials
+    this.#date = date.toISOString().replace(/[-:]|\.\d+/g, '')
+    this.#scope = `${this.#date.slice(0, 8)}/${region}/${service}/aws4_request`
+  }
+
+  async headers(method, path, query, headers, bodyHash) {
+    const { accessKeyId, sessionToken } = this.#credentials
+    const signed = { ...headers, 'x-amz-date': this.#date }
+    if (sessionToken) signed['x-amz-security-token'] = sessionToken
+    const fields = [
+      `Credential=${accessKeyId}/${this.#scope}`,
+      `SignedHeaders=${Object.keys(signed).sort().join(';')}`,
+      `Signature=${await this.#signature(method, path, query, signed, bodyHash)}`,
+    ]
+    return { ...signed, authorization: `${ALGORITHM} ${fields.join(', ')}` }
+  }
+
+  async query(method, path, query, headers, bodyHash, seconds) {
+    const { accessKeyId, sessionToken } = this.#credentials
+    const signed = [
+      ...query,
+      ['X-Amz-Algorithm', ALGORITHM],
+      ['X-Amz-Credential', `${accessKeyId}/${this.#scope}`],
+      ['X-Amz-Date', this.#date],
+      ['X-Amz-Expires', seconds],
+      ['X-Amz-SignedHeaders', Object.keys(headers).sort().join(';')],
+    ]
+    if (sessionToken) signed.push(['X-Amz-Security-Token', sessionToken])
+    return `${canonicalQuery(signed)}&X-Amz-Signature=${await this.#signature(method, path, signed, headers, bodyHash)}`
+  }
+
+  async #signature(method, path, query, headers, bodyHash) {
+    const names = Object.keys(headers).sort()
+    const lines = names.map((name) => `${name}:${String(headers[name]).trim().replace(/\s+/g, ' ')}\n`).join('')
+    // The path is encoded once more, and never normalised.
+    const uri = path.split('/').map(percentEncode).join('/')
+    const request = [method, uri, canonicalQuery(query), lines, names.join(';'), bodyHash].join('\n')
+    let key = utf8(`AWS4${this.#credentials.secretAccessKey}`)
+    for (const part of this.#scope.split('/')) key = await hmac(key, part)
+    return hex(await hmac(key, [ALGORITHM, this.#date, this.#scope, await sha256(utf8(request))].join('\n')))
+  }
+}
+
+function canonicalQuery(query) {
+  const compare = (a, b) => Number(a > b) - Number(a < b)
+  const pairs = query.map((pair) => pair.map((part) => percentEncode(String(part))))
+  pairs.sort((a, b) => compare(a[0], b[0]) || compare(a[1], b[1]))
+  return pairs.map((pair) => pair.join('=')).join('&')
+}
+
+function subtle() {
+  if (globalThis.crypto?.subtle) return crypto.subtle
+  throw new InvalidRequest('Web Crypto is missing: a page must come from https or localhost, and Node.js must be 20 or newer')
+}
+
+async function sha256(bytes) {
+  return hex(await subtle().digest('SHA-256', bytes))
+}
+
+async function hmac(secret, text) {
+  const key = await subtle().importKey('raw', secret, { name: 'HMAC', hash: 'SHA-256' }, false, ['sign'])
+  return subtle().sign('HMAC', key, utf8(text))
+}
+
+// --- Encodings
+
+function wellFormed(text) {
+  if (/\p{Surrogate}/u.test(text)) throw new InvalidRequest('a string has a lone surrogate, which UTF-8 cannot encode')
+  return text
+}
+
+function utf8(text) {
+  return new TextEncoder().encode(wellFormed(text))
+}
+
+function decodeText(bytes) {
+  return new TextDecoder('utf-8', { fatal: true, ignoreBOM: true }).decode(bytes)
+}
+
+function jsonBytes(data) {
+  const text = JSON.stringify(data)
+  if (text === undefined) throw new TypeError(`a ${typeof data} is not JSON data`)
+  return utf8(text)
+}
+
+function percentEncode(text) {
+  return encodeURIComponent(wellFormed(text)).replace(/[!'()*]/g, (c) => `%${c.charCodeAt(0).toString(16).toUpperCase()}`)
+}
+
+function hex(buffer) {
+  return Array.from(new Uint8Array(buffer), (byte) => byte.toString(16).padStart(2, '0')).join('')
+}
+
+function toBase64(bytes) {
+  // In pieces, because the number of arguments of a call is limited.
+  const piece = 8192
+  let binary = ''
+  for (let at = 0; at < bytes.length; at += piece) binary += String.fromCharCode.apply(null, bytes.subarray(at, at + piece))
+  return btoa(binary)
+}
+
+function fromBase64(text) {
+  const binary = atob(text)
+  const bytes = new Uint8Array(binary.length)
+  for (let at = 0; at < bytes.length; at++) bytes[at] = binary.charCodeAt(at)
+  return bytes
+}
