@@ -1,0 +1,221 @@
+"""Runs the suites of the Python and JavaScript clients, side by side, against one cluster of three real nodes.
+
+    cluster.py TROUPE COMMAND...    the program, and a shell command for each suite
+
+A suite finds the cluster in the variables of `from_env`, and a control server in TROUPE_TEST_CONTROL:
+
+    POST /kill             kills the first node with SIGKILL, once every suite has asked for that or has ended
+    POST /endpoint/FAULT   answers with the URL of a new endpoint that has a fault:
+        dead       refuses connections
+        silent     accepts connections, and never answers
+        refuse     answers the first write with 503 and `x-troupe-applied: no`
+        lose       passes the first write on, and closes the connection instead of answering
+        bad-gateway  passes the first write on, and answers 502
+"""
+
+import http.client
+import json
+import os
+import secrets
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, suppress
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+BUCKET = "clients"
+START_SECONDS_MAX = 180
+SUITE_SECONDS_MAX = 600
+CORS = [{"allowedOrigins": ["*"], "allowedMethods": ["GET", "PUT", "DELETE", "POST"], "allowedHeaders": ["*"]}]
+
+
+class Cluster:
+    def __init__(self, troupe: str, folder: Path, cleanup: ExitStack) -> None:
+        self.troupe, self.folder, self.cleanup = troupe, folder, cleanup
+        self.key = (f"GK{secrets.token_hex(12)}", secrets.token_hex(32))
+        self.k2v_ports = [self.reserve_port() for _ in range(3)]
+        rpc_ports, rpc_secret = [self.reserve_port() for _ in range(3)], secrets.token_hex(32)
+        self.nodes = [self.start_node(index, rpc_ports, rpc_secret) for index in range(3)]
+        (folder / "cors.json").write_text(json.dumps(CORS))
+        self.await_success(lambda: self.command(0, "bucket", "cors", BUCKET, "--set", str(folder / "cors.json")))
+        for index in range(3):
+            self.await_success(lambda index=index: self.command(index, "healthcheck") and self.has_cors(index))
+
+    def reserve_port(self) -> int:
+        """A port that refuses connections until a node listens on it, and that the system gives to no other program."""
+        holder = self.cleanup.enter_context(socket.socket())
+        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        holder.bind(("127.0.0.1", 0))
+        return holder.getsockname()[1]
+
+    def start_node(self, index: int, rpc_ports: list[int], rpc_secret: str) -> subprocess.Popen:
+        configuration = self.folder / f"{index}.toml"
+        configuration.touch(0o600)
+        configuration.write_text(f"""
+            metadata_dir = "{self.folder}/{index}"
+            replication_factor = 3
+            rpc_secret = "{rpc_secret}"
+            rpc_bind_addr = "127.0.0.1:{rpc_ports[index]}"
+            bootstrap_peers = {json.dumps([f"127.0.0.1:{port}" for port in rpc_ports])}
+            k2v_api.api_bind_addr = "127.0.0.1:{self.k2v_ports[index]}"
+            troupe = {{ bootstrap_expect = 3, zone = "zone{index}", capacity = "1G" }}
+        """)
+        environment = {"TROUPE_DEFAULT_BUCKET": BUCKET, "TROUPE_DEFAULT_KEY": ":".join(self.key)}
+        with open(self.folder / f"{index}.log", "wb") as log:
+            node = subprocess.Popen([self.troupe, "-c", configuration, "server"], env=environment, stderr=log)
+        self.cleanup.callback(node.wait)
+        self.cleanup.callback(node.kill)
+        return node
+
+    def command(self, index: int, *arguments: str) -> bool:
+        command = [self.troupe, "-c", self.folder / f"{index}.toml", *arguments]
+        return subprocess.run(command, env={}, capture_output=True).returncode == 0
+
+    def has_cors(self, index: int) -> bool:
+        headers = {"origin": "http://localhost", "access-control-request-method": "GET"}
+        return forward(self.k2v_ports[index], "OPTIONS", f"/{BUCKET}", headers, b"")[0] < 300
+
+    def await_success(self, attempt) -> None:
+        deadline = time.monotonic() + START_SECONDS_MAX
+        while not attempt():
+            if time.monotonic() > deadline or any(node.poll() is not None for node in self.nodes):
+                sys.exit(f"the cluster did not start:\n{self.logs()}")
+            time.sleep(0.2)
+
+    def logs(self) -> str:
+        lines = ((self.folder / f"{index}.log").read_text().splitlines()[-15:] for index in range(3))
+        return "\n\n".join("\n".join(tail) for tail in lines)
+
+
+def forward(port: int, method: str, path: str, headers: dict, body: bytes) -> tuple[int, list, bytes]:
+    connection = http.client.HTTPConnection("127.0.0.1", port)
+    try:
+        connection.request(method, path, body, headers)
+        response = connection.getresponse()
+        return response.status, response.getheaders(), response.read()
+    finally:
+        connection.close()
+
+
+class Handler(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+    disable_nagle_algorithm = True
+
+    def body(self) -> bytes:
+        if "transfer-encoding" not in self.headers:
+            return self.rfile.read(int(self.headers.get("content-length", 0)))
+        body = b""
+        while size := int(self.rfile.readline(), 16):
+            body += self.rfile.read(size + 2)[:-2]
+        self.rfile.readline()
+        return body
+
+    def answer(self, status: int, headers: list, body: bytes = b"") -> None:
+        self.send_response_only(status)
+        for name, value in headers:
+            if name.lower() not in ("content-length", "transfer-encoding"):
+                self.send_header(name, value)
+        self.send_header("content-length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+
+
+OPEN_TO_PAGES = [("access-control-allow-origin", "*"), ("access-control-expose-headers", "*")]
+
+
+class FaultyProxy(Handler):
+    def relay(self) -> None:
+        body, fault = self.body(), None
+        if self.command in ("PUT", "DELETE", "POST") and "?search" not in self.path:
+            fault, self.server.fault = self.server.fault, None
+        if fault == "refuse":
+            return self.answer(503, [*OPEN_TO_PAGES, ("x-troupe-applied", "no")])
+        headers = {name: value for name, value in self.headers.items() if name.lower() != "transfer-encoding"}
+        answer = forward(self.server.node_port, self.command, self.path, headers, body)
+        if fault == "lose":
+            self.close_connection = True
+        elif fault == "bad-gateway":
+            self.answer(502, OPEN_TO_PAGES, b"<h1>Bad Gateway</h1>")
+        else:
+            self.answer(*answer)
+
+    do_GET = do_PUT = do_DELETE = do_POST = do_OPTIONS = relay
+
+
+class Control(Handler):
+    def do_POST(self) -> None:
+        cluster = self.server.cluster
+        if self.path == "/kill":
+            self.server.arrived.set()
+            self.server.killed.wait()
+            return self.answer(200, OPEN_TO_PAGES)
+        fault = self.path.removeprefix("/endpoint/")
+        if fault == "dead":
+            port = cluster.reserve_port()
+        elif fault == "silent":
+            port = cluster.cleanup.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1]
+        else:
+            port = serve(FaultyProxy, fault=fault, node_port=cluster.k2v_ports[1])
+        self.answer(200, OPEN_TO_PAGES, f"http://127.0.0.1:{port}".encode())
+
+
+def serve(handler: type[Handler], **state) -> int:
+    server = ThreadingHTTPServer(("127.0.0.1", 0), handler)
+    vars(server).update(state)
+    threading.Thread(target=server.serve_forever, args=(None,), daemon=True).start()
+    return server.server_port
+
+
+def end_group(suite: subprocess.Popen) -> None:
+    with suppress(ProcessLookupError):
+        os.killpg(suite.pid, signal.SIGKILL)
+
+
+def run_suite(command: str, cluster: Cluster, arrived: threading.Event, killed: threading.Event) -> bool:
+    environment = {
+        **os.environ,
+        "K2V_ENDPOINT": ",".join(f"http://127.0.0.1:{port}" for port in cluster.k2v_ports),
+        "K2V_BUCKET": BUCKET,
+        "AWS_REGION": "garage",
+        "AWS_ACCESS_KEY_ID": cluster.key[0],
+        "AWS_SECRET_ACCESS_KEY": cluster.key[1],
+        "AWS_SESSION_TOKEN": "",
+        "TROUPE_TEST_CONTROL": f"http://127.0.0.1:{serve(Control, cluster=cluster, arrived=arrived, killed=killed)}",
+    }
+    with tempfile.TemporaryFile("w+") as output:
+        suite = subprocess.Popen(
+            command, shell=True, env=environment, stdout=output, stderr=output, start_new_session=True
+        )
+        cluster.cleanup.callback(end_group, suite)
+        with suppress(subprocess.TimeoutExpired):
+            suite.wait(SUITE_SECONDS_MAX)
+        arrived.set()
+        output.seek(0)
+        verdict = {0: "passed", None: "TIMED OUT"}.get(suite.returncode, "FAILED")
+        print(f"{verdict}: {command}\n{output.read()}", flush=True)
+    return suite.returncode == 0
+
+
+def main(troupe: str, *commands: str) -> None:
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
+    with ThreadPoolExecutor(len(commands)) as pool, tempfile.TemporaryDirectory() as folder, ExitStack() as cleanup:
+        cluster, killed = Cluster(troupe, Path(folder), cleanup), threading.Event()
+        arrivals = [threading.Event() for _ in commands]
+        suites = [pool.submit(run_suite, c, cluster, a, killed) for c, a in zip(commands, arrivals, strict=True)]
+        for arrived in arrivals:
+            arrived.wait()
+        cluster.nodes[0].kill()
+        cluster.nodes[0].wait()
+        killed.set()
+        if not all([suite.result() for suite in suites]):
+            sys.exit(f"a suite failed. The ends of the nodes' logs:\n{cluster.logs()}")
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
