@@ -416,6 +416,14 @@ pub const FREE_SPACE_PROBE_BYTES: u64 = 64 << 10;
 /// transactions writes this much before the replaced pages are free.
 pub const STORE_HEADROOM_BYTES: u64 = 1 << 20;
 
+/// Adjacent tombstones that the store records as a deleted run. A listing visits this many rows of a run before it
+/// skips the rest, and so does a commit that changes the run. It is part of the store's format.
+pub const DELETED_RUN_ROWS_MIN: usize = 32;
+
+/// Adjacent tombstones outside of any run that a commit passes in search of a run's end. There are that many only after
+/// the disk lost a run's row. The run then ends early, so that the lane is not held up.
+pub const DELETED_RUN_SEARCH_ROWS_MAX: usize = 1024;
+
 /// Bytes of the journals of all lanes together, or an eighth of a smaller disk. This bounds the memory for rows that
 /// are not in the tree yet (about the same size) and the recovery time. A larger journal would allow larger and cheaper
 /// writes to the tree. When it is full, writes wait for a checkpoint.
@@ -424,6 +432,10 @@ pub const JOURNAL_BYTES_MAX: u64 = 64 << 20;
 /// A checkpoint begins when the rows missing from the tree fill this fraction (1/n) of the journal. The rest takes the
 /// writes that arrive meanwhile.
 pub const CHECKPOINT_JOURNAL_PARTS: u64 = 4;
+
+/// A checkpoint also begins when this many rows of items were removed since the last one, as tombstone collection does.
+/// Until then, a scan passes each removal and the row that it hides.
+pub const CHECKPOINT_ITEM_REMOVALS: usize = 4_096;
 
 /// How long a row stays out of the tree when little is written, in milliseconds.
 pub const CHECKPOINT_INTERVAL_MS: u64 = 10_000;

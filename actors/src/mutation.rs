@@ -224,6 +224,10 @@ mutations! {
     SoleReplicaIgnoresTheProposal,
     /// A sole replica decides a write, and still accepts what a leader had evaluated before it.
     SoleReplicaKeepsItsPromise,
+    /// A commit leaves a deleted run as it is although it writes a value into it.
+    ValueLeftInDeletedRun,
+    /// A range read takes a tombstone that a replica omitted from its page for an item without a row.
+    OmittedTombstoneTakenForNoRow,
 }
 
 impl Mutation {
@@ -299,6 +303,7 @@ impl Mutation {
         Mutation::MarkerOfAnotherReplica,
         Mutation::MarkerOfReplicasNotRead,
         Mutation::ChangesReturnedBeforeTheRepair,
+        Mutation::OmittedTombstoneTakenForNoRow,
     ];
 }
 

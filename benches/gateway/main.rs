@@ -8,6 +8,7 @@
 
 mod bare;
 mod cluster;
+mod deletions;
 mod disk;
 mod footprint;
 mod load;
@@ -55,6 +56,9 @@ struct Options {
     /// Store this many items before anything is measured, and print what memory and disk they take
     #[arg(long, value_name = "ITEMS", default_value_t = 0)]
     stored: usize,
+    /// Deleted items in the queue of the workload `deletions`
+    #[arg(long, value_name = "ITEMS", default_value_t = 200_000)]
+    deleted: usize,
     /// Be the bare server, and write its port here
     #[arg(long, value_name = "FILE", hide = true)]
     bare_server: Option<PathBuf>,
@@ -63,8 +67,19 @@ struct Options {
     _is_benchmark: bool,
 }
 
+impl Options {
+    fn includes(&self, workload: &str) -> bool {
+        self.only.as_ref().is_none_or(|only| only.iter().any(|name| name == workload))
+    }
+}
+
 fn workloads() -> PossibleValuesParser {
-    Workload::ALL.iter().map(|workload| workload.name()).chain(["poll", "none"]).collect::<Vec<_>>().into()
+    Workload::ALL
+        .iter()
+        .map(|workload| workload.name())
+        .chain(["poll", deletions::NAME, "none"])
+        .collect::<Vec<_>>()
+        .into()
 }
 
 fn main() {
@@ -112,18 +127,20 @@ fn main() {
     );
     println!("|---|---|---|---|---|---|---|{}", against.1);
     for workload in Workload::ALL {
-        if options.only.as_ref().is_none_or(|only| only.iter().any(|name| name == workload.name())) {
+        if options.includes(workload.name()) {
             row(workload, &options, &node, other.as_ref(), bare.address);
         }
     }
-    let has_polls = options.only.as_ref().is_none_or(|only| only.iter().any(|name| name == "poll"));
-    if has_polls && is_single {
+    if options.includes("poll") && is_single {
         // A node that served nothing else has no freed memory to wait in.
         let fresh = node::start(Path::new(node::OWN), &folder.path().join("fresh"));
         store(Workload::Read, &fresh);
         let polls = 1000;
         let bytes = polls::memory_of_waiting_polls(&fresh, polls);
         println!("| {polls} waiting polls | {:.1} KiB each | | | | | |", bytes / 1024.0);
+    }
+    if options.includes(deletions::NAME) {
+        deletions::print(&options, &node);
     }
 }
 

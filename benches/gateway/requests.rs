@@ -6,9 +6,9 @@ use crate::sign::Signer;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-const VALUE: [u8; 256] = [b'v'; 256];
+pub(crate) const VALUE: [u8; 256] = [b'v'; 256];
 const PARTITIONS: usize = 1000;
-const BATCH: usize = 100;
+pub(crate) const BATCH: usize = 100;
 /// Requests of one measurement that each write a key of their own: more than a node manages in that time.
 const FRESH_PER_SECOND: f64 = 70_000.0;
 const FRESH_BATCHES_PER_SECOND: f64 = 6_000.0;
@@ -230,13 +230,13 @@ fn polled(node: &Node) -> String {
     format!("/{}/read0", node.bucket)
 }
 
-fn batch_body(names: impl Iterator<Item = (String, String)>) -> Vec<u8> {
+pub(crate) fn batch_body(names: impl Iterator<Item = (String, String)>) -> Vec<u8> {
     let value = STANDARD.encode(VALUE);
     let items: Vec<String> =
         names.map(|(pk, sk)| format!(r#"{{"pk":"{pk}","sk":"{sk}","ct":null,"v":"{value}"}}"#)).collect();
     format!("[{}]", items.join(",")).into_bytes()
 }
 
-fn signer(node: &Node) -> Signer {
+pub(crate) fn signer(node: &Node) -> Signer {
     Signer::new(&node.key_id, &node.secret, &node.region, &node.address.to_string())
 }

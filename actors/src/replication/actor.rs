@@ -114,7 +114,15 @@ impl Inner {
                 });
                 answer.map_err(failed)
             }
-            Message::ItemsPage { partition, selection, items_max, bytes_max, item_bytes_max, form } => {
+            Message::ItemsPage {
+                partition,
+                selection,
+                items_max,
+                bytes_max,
+                item_bytes_max,
+                form,
+                with_tombstones,
+            } => {
                 let limits = PageLimits {
                     items_max: items_max as usize,
                     bytes_max: bytes_max as usize,
@@ -122,7 +130,8 @@ impl Inner {
                     ..PageLimits::default()
                 };
                 let selection = &selection.open().map_err(malformed)?;
-                let request = PageRequest { partition: PartitionHash(partition), selection, limits };
+                let request =
+                    PageRequest { partition: PartitionHash(partition), selection, limits, with_tombstones };
                 local_replica::page(shards, request, form, |vote| encode_page(&vote)).map_err(failed)
             }
             Message::PartitionsPage { bucket, range, rows_max } => {

@@ -12,9 +12,10 @@ use super::range_read::cursor::{PageBudget, PageLimits, Selection, weight};
 use super::range_read::merge::{HashPage, ReplicaPage};
 use crate::causality::{Context, Item, SeenMarker};
 use crate::ids::{ActorId, BucketId, ItemKey, PartitionHash, ShardIndex};
+use crate::limits::PAGE_ITEMS_MAX;
 use crate::shard::{Shards, Unseen, View};
 use crate::store::range::KeyRange;
-use crate::store::{FailureCause, Snapshot, StoreError, StoredItem};
+use crate::store::{FailureCause, ScannedItem, Snapshot, StoreError, StoredItem};
 use std::borrow::Cow;
 use std::ops::ControlFlow;
 
@@ -43,6 +44,8 @@ pub(super) struct PageRequest<'r> {
     pub(super) partition: PartitionHash,
     pub(super) selection: &'r Selection,
     pub(super) limits: PageLimits,
+    /// See [`PageQuery::with_tombstones`].
+    pub(super) with_tombstones: bool,
 }
 
 /// One replica's page of items.
@@ -119,10 +122,12 @@ pub(super) fn page<T>(
     form: PageForm,
     take: impl FnOnce(Vote<PageReply<'_>>) -> T,
 ) -> Result<T, StoreError> {
-    let PageRequest { partition, selection, limits } = request;
+    let PageRequest { partition, selection, limits, with_tombstones } = request;
     let View { snapshot, clock, .. } = shards.view(partition.shard())?;
-    let query = PageQuery { selection, items_max: limits.items_max, unseen: None };
-    let mut page = items_page(&snapshot, partition, query, &mut PageBudget::new(limits))?;
+    let query = PageQuery { selection, items_max: limits.items_max, unseen: None, with_tombstones };
+    // The request limits the items that are listed. Omitted tombstones count only against a full page.
+    let mut budget = PageBudget::new(PageLimits { items_max: PAGE_ITEMS_MAX, ..limits });
+    let mut page = items_page(&snapshot, partition, query, &mut budget)?;
     let reply = match form {
         PageForm::States => match page.within(limits.item_bytes_max) {
             Ok(page) => PageReply::States(ReplicaPage { clock, page }),
@@ -160,7 +165,7 @@ pub(super) async fn changed_keys(
     }
     // Scan the rows instead of using the shard's list of recent commits: there may be newer commits by now.
     let snapshot = shards.rows(partition.shard())?;
-    let query = PageQuery { selection, items_max: limits.items_max, unseen };
+    let query = PageQuery { selection, items_max: limits.items_max, unseen, with_tombstones: true };
     let page = items_page(&snapshot, partition, query, &mut PageBudget::new(limits))?;
     let keys = page.items.into_iter().map(|(key, _)| key.into_owned()).collect();
     Ok(ChangedKeys { keys, upto: page.upto.map(Cow::into_owned) })
@@ -242,7 +247,7 @@ pub fn items_page<'s>(
         let weight = weight(&key, &stored.item);
         left.take(weight);
         let is_unseen = |unseen: Unseen| unseen.is_unseen(stored.changed) && stored.item.sibling_count() > 0;
-        if query.unseen.is_none_or(is_unseen) {
+        if query.unseen.is_none_or(is_unseen) && (query.with_tombstones || !stored.item.is_tombstone()) {
             items.push((key, stored.item));
         } else {
             budget.take(weight);
@@ -252,7 +257,7 @@ pub fn items_page<'s>(
     match query.selection {
         Selection::Range(range) => {
             let mut damaged = None;
-            snapshot.scan_items(partition, range, &mut |sort_key, row| {
+            let mut visit_row = |sort_key: &'s str, row: ScannedItem<'s>| {
                 let stored = match row {
                     Ok(stored) => stored,
                     Err(error) => {
@@ -266,7 +271,12 @@ pub fn items_page<'s>(
                     return ControlFlow::Break(());
                 }
                 ControlFlow::Continue(())
-            })?;
+            };
+            if query.with_tombstones {
+                snapshot.scan_items(partition, range, &mut visit_row)?;
+            } else {
+                snapshot.scan_items_skipping_runs(partition, range, &mut visit_row)?;
+            }
             if let Some(error) = damaged {
                 return Err(error);
             }

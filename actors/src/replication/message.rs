@@ -88,6 +88,8 @@ pub enum Message<'a> {
         item_bytes_max: u64,
         /// In which form.
         form: PageForm,
+        /// Whether to include items without a value.
+        with_tombstones: bool,
     },
     /// Partitions of a bucket with their counters, up to some key: answered by a [`PartitionsAnswer`].
     PartitionsPage {

@@ -10,7 +10,7 @@
 mod filter;
 
 use super::journal::record::{self, HEAD_BYTES};
-use super::rows::{Keyspace, RowBounds, RowChange};
+use super::rows::{Keyspace, RawRow, RowBounds, RowChange};
 use super::tree::SpaceNeed;
 use equivalent::{Comparable, Equivalent};
 use filter::BloomFilter;
@@ -113,9 +113,13 @@ impl Ord for RowRef {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Memtable {
     rows: OrdSet<RowRef>,
+    /// The rows of deleted runs once more, without removals. A long run may have absorbed thousands of shorter ones,
+    /// and a search for its beginning must not pass them all.
+    deleted_runs: OrdSet<RowRef>,
     records: Vector<Arc<[u8]>>,
     /// Bloom filter of the item keys.
     items: BloomFilter,
+    item_removals: usize,
     records_bytes: u64,
     need: SpaceNeed,
 }
@@ -128,9 +132,17 @@ impl Memtable {
             self.need = self.need.and(SpaceNeed::of(&row));
             if row.keyspace == Keyspace::Items {
                 self.items.add(row.key);
+                self.item_removals += usize::from(row.value.is_none());
             }
             let key = OrderedKey::new(record::ordered_key_at(record, at));
-            self.rows.insert(RowRef { key, record: number, at: at as u32 });
+            let row_ref = RowRef { key, record: number, at: at as u32 };
+            if row.keyspace == Keyspace::DeletedRuns {
+                match row.value {
+                    Some(_) => self.deleted_runs.insert(row_ref.clone()),
+                    None => self.deleted_runs.remove(&row_ref),
+                };
+            }
+            self.rows.insert(row_ref);
             at = next;
         }
         self.records.push_back(Arc::clone(record));
@@ -142,9 +154,14 @@ impl Memtable {
         self.rows.is_empty()
     }
 
+    /// How often the row of an item was removed.
+    pub(crate) fn item_removals(&self) -> usize {
+        self.item_removals
+    }
+
     /// Approximate memory use.
     pub(crate) fn bytes(&self) -> u64 {
-        self.records_bytes + self.rows.len() as u64 * ROW_OVERHEAD_BYTES
+        self.records_bytes + (self.rows.len() + self.deleted_runs.len()) as u64 * ROW_OVERHEAD_BYTES
     }
 
     /// The worst-case space that the rows take in the tree.
@@ -172,18 +189,14 @@ impl Memtable {
         keyspace: Keyspace,
         bounds: &RowBounds,
     ) -> impl DoubleEndedIterator<Item = RowChange<'t>> + use<'t> {
-        fn place(keyspace: Keyspace, bound: &Bound<Vec<u8>>) -> Bound<LookupKey<'_>> {
-            bound.as_ref().map(|key| LookupKey { keyspace: keyspace as u8, key })
-        }
-        let low = match &bounds.0 {
-            Bound::Unbounded => Bound::Included(LookupKey { keyspace: keyspace as u8, key: &[] }),
-            bound @ (Bound::Included(_) | Bound::Excluded(_)) => place(keyspace, bound),
-        };
-        let high = match &bounds.1 {
-            Bound::Unbounded => Bound::Excluded(LookupKey { keyspace: keyspace as u8 + 1, key: &[] }),
-            bound @ (Bound::Included(_) | Bound::Excluded(_)) => place(keyspace, bound),
-        };
-        self.between((low, high))
+        self.between(lookup_bounds(keyspace, bounds))
+    }
+
+    /// The last row of a deleted run between two bounds that this table does not remove.
+    pub(crate) fn last_deleted_run(&self, bounds: &RowBounds) -> Option<RawRow<'_>> {
+        let bounds = lookup_bounds(Keyspace::DeletedRuns, bounds);
+        let change = self.change(self.deleted_runs.range::<_, LookupKey<'_>>(bounds).next_back()?)?;
+        Some((change.key, change.value?))
     }
 
     /// The rows of all keyspaces after the [`ordered_key`] `after`, or all rows.
@@ -198,6 +211,21 @@ impl Memtable {
     ) -> impl DoubleEndedIterator<Item = RowChange<'t>> + use<'t> {
         self.rows.range::<_, LookupKey<'_>>(bounds).filter_map(|row| self.change(row))
     }
+}
+
+fn lookup_bounds(keyspace: Keyspace, bounds: &RowBounds) -> (Bound<LookupKey<'_>>, Bound<LookupKey<'_>>) {
+    fn place(keyspace: Keyspace, bound: &Bound<Vec<u8>>) -> Bound<LookupKey<'_>> {
+        bound.as_ref().map(|key| LookupKey { keyspace: keyspace as u8, key })
+    }
+    let low = match &bounds.0 {
+        Bound::Unbounded => Bound::Included(LookupKey { keyspace: keyspace as u8, key: &[] }),
+        bound @ (Bound::Included(_) | Bound::Excluded(_)) => place(keyspace, bound),
+    };
+    let high = match &bounds.1 {
+        Bound::Unbounded => Bound::Excluded(LookupKey { keyspace: keyspace as u8 + 1, key: &[] }),
+        bound @ (Bound::Included(_) | Bound::Excluded(_)) => place(keyspace, bound),
+    };
+    (low, high)
 }
 
 /// Concatenates a keyspace and a key into the bytes that rows are ordered by.

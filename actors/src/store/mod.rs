@@ -7,6 +7,7 @@
 //! and [`lmdb`] for them; tests and the simulator substitute their own, such as those in [`memory`].
 
 pub mod counters;
+mod deleted_runs;
 pub mod digest;
 pub mod epoch;
 mod error;
@@ -292,6 +293,18 @@ pub trait Snapshot {
     /// # Errors
     /// [`StoreError`]; a damaged row is passed to `visit` instead.
     fn scan_items<'s>(
+        &'s self,
+        partition: PartitionHash,
+        range: &KeyRange,
+        visit: &mut dyn FnMut(&'s str, ScannedItem<'s>) -> ControlFlow<()>,
+    ) -> Result<(), StoreError>;
+
+    /// Like [`Snapshot::scan_items`], but skips all but the first few tombstones of each long run of them. Every item
+    /// that holds a value is visited.
+    ///
+    /// # Errors
+    /// [`StoreError`]; a damaged row is passed to `visit` instead.
+    fn scan_items_skipping_runs<'s>(
         &'s self,
         partition: PartitionHash,
         range: &KeyRange,

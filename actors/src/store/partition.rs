@@ -89,6 +89,11 @@ impl PartitionState {
         }
     }
 
+    /// How many items hold no value.
+    pub fn tombstones(&self) -> u64 {
+        self.rows.saturating_sub(self.counters.entries)
+    }
+
     /// Whether the index lists the partition.
     pub fn is_listed(&self) -> bool {
         self.counters != PartitionCounters::default()

@@ -66,7 +66,8 @@ impl KeyRange {
         self.begin(Bound::Included(key.as_bytes().to_vec()));
     }
 
-    fn begin(&mut self, bound: Bound<Vec<u8>>) {
+    /// Moves the end of the range at which it is entered.
+    pub(super) fn begin(&mut self, bound: Bound<Vec<u8>>) {
         if self.descending {
             self.high = bound;
         } else {

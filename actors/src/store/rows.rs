@@ -1,6 +1,7 @@
 //! Raw rows: the vocabulary shared by the tree, the journal and the memtable.
 
 use super::StoreError;
+use crate::limits::DELETED_RUN_ROWS_MIN;
 use std::ops::Bound;
 
 /// A keyspace. The numbers are stored in the journal and must never change.
@@ -21,11 +22,13 @@ pub enum Keyspace {
     Names = 6,
     /// Out-of-line values.
     Values = 7,
+    /// Long runs of tombstones.
+    DeletedRuns = 8,
 }
 
 impl Keyspace {
     /// Every keyspace, by number.
-    pub const ALL: [Keyspace; 7] = [
+    pub const ALL: [Keyspace; 8] = [
         Keyspace::Items,
         Keyspace::Partitions,
         Keyspace::Shards,
@@ -33,6 +36,7 @@ impl Keyspace {
         Keyspace::Environment,
         Keyspace::Names,
         Keyspace::Values,
+        Keyspace::DeletedRuns,
     ];
 
     /// The keyspace's position in [`Keyspace::ALL`].
@@ -60,8 +64,11 @@ pub struct RowChange<'r> {
 /// Two bounds of raw keys.
 pub type RowBounds = (Bound<Vec<u8>>, Bound<Vec<u8>>);
 
+/// The key and the content of a row.
+pub type RawRow<'v> = (&'v [u8], &'v [u8]);
+
 /// Keys and contents of rows, in the order that was asked for.
-pub type RowIter<'v> = Box<dyn Iterator<Item = Result<(&'v [u8], &'v [u8]), StoreError>> + 'v>;
+pub type RowIter<'v> = Box<dyn Iterator<Item = Result<RawRow<'v>, StoreError>> + 'v>;
 
 /// A consistent view of a store's rows. Every `RowView` is a [`Snapshot`](super::Snapshot).
 pub trait RowView {
@@ -82,6 +89,20 @@ pub trait RowView {
         descending: bool,
     ) -> Result<RowIter<'_>, StoreError>;
 
+    /// The last row of [`Keyspace::DeletedRuns`] between two bounds, if its run reaches the high bound. Otherwise the
+    /// result may be an earlier row, or none.
+    ///
+    /// # Errors
+    /// [`StoreError::Unreadable`].
+    fn last_deleted_run(&self, bounds: RowBounds) -> Result<Option<RawRow<'_>>, StoreError> {
+        self.range(Keyspace::DeletedRuns, bounds, true)?.next().transpose()
+    }
+
+    /// How many adjacent tombstones make a run in this store.
+    fn deleted_run_rows_min(&self) -> usize {
+        DELETED_RUN_ROWS_MIN
+    }
+
     /// Reports a damaged item row, so that it can be replaced.
     fn report_damage(&self, _key: &[u8]) {}
 }
@@ -98,6 +119,14 @@ impl RowView for Box<dyn RowView + '_> {
         descending: bool,
     ) -> Result<RowIter<'_>, StoreError> {
         (**self).range(keyspace, bounds, descending)
+    }
+
+    fn last_deleted_run(&self, bounds: RowBounds) -> Result<Option<RawRow<'_>>, StoreError> {
+        (**self).last_deleted_run(bounds)
+    }
+
+    fn deleted_run_rows_min(&self) -> usize {
+        (**self).deleted_run_rows_min()
     }
 
     fn report_damage(&self, key: &[u8]) {

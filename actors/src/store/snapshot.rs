@@ -1,5 +1,6 @@
 //! Implements [`Snapshot`] for every [`RowView`] by decoding the rows of each keyspace.
 
+use super::deleted_runs;
 use super::integrity::row_check::{self, VerifiedRows};
 use super::keys::{items, names, partitions, shards};
 use super::out_of_line;
@@ -9,6 +10,7 @@ use super::rows::{Keyspace, RowBounds, RowView};
 use super::segments::Segment;
 use super::{ControlRows, ScannedItem, ShardMeta, Snapshot, StoreError, StoredItem};
 use crate::ids::{BucketId, ItemKey, PartitionHash, ShardIndex};
+use std::borrow::Cow;
 use std::ops::{Bound, ControlFlow};
 
 impl<V: RowView> Snapshot for V {
@@ -33,6 +35,34 @@ impl<V: RowView> Snapshot for V {
             // A damaged key may sort among the keys of another partition.
             if hash == partition { visit(sort_key, scanned) } else { ControlFlow::Continue(()) }
         })
+    }
+
+    fn scan_items_skipping_runs<'s>(
+        &'s self,
+        partition: PartitionHash,
+        range: &KeyRange,
+        visit: &mut dyn FnMut(&'s str, ScannedItem<'s>) -> ControlFlow<()>,
+    ) -> Result<(), StoreError> {
+        let rows_min = self.deleted_run_rows_min();
+        let mut rest = Cow::Borrowed(range);
+        loop {
+            let (mut tombstones, mut long_run_at) = (0, None);
+            self.scan_items(partition, &rest, &mut |sort_key, scanned| {
+                let is_tombstone = scanned.as_ref().is_ok_and(|stored| stored.item.is_tombstone());
+                tombstones = if is_tombstone { tombstones + 1 } else { 0 };
+                visit(sort_key, scanned)?;
+                long_run_at = (tombstones == rows_min).then_some(sort_key);
+                if long_run_at.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            })?;
+            let Some(sort_key) = long_run_at else { return Ok(()) };
+            match deleted_runs::containing(self, partition, sort_key.as_bytes())? {
+                Some(run) => {
+                    let edge = if range.descending { run.low } else { run.high };
+                    rest.to_mut().begin(Bound::Included(edge.to_vec()));
+                }
+                None => rest.to_mut().pass(sort_key),
+            }
+        }
     }
 
     fn scan_segment<'s>(

@@ -1,5 +1,6 @@
 //! The write set of a group: the encoded rows that the journal records and the tree receives.
 
+use super::deleted_runs::{self, RunChanges};
 use super::group::Group;
 use super::keys::{items, names, partitions, shards};
 use super::out_of_line;
@@ -54,13 +55,15 @@ impl<'w> WriteSet<'w> {
             rows.push(Keyspace::Items, &key, value);
             values.extend(split.values);
         }
-        let mut named = Vec::new();
+        let (mut named, mut runs) = (Vec::new(), RunChanges::new());
         for (partition, delta) in &group.partitions {
             let before = names::read_state(view, partition)?;
             let after = before.unwrap_or_default().checked_add(*delta).ok_or(FailureCause::Miscounted)?;
             let was_listed = before.is_some_and(|state| state.is_listed());
             rows.listings.push(IndexChange::between(was_listed, after.is_listed()));
             rows.push_partition(&mut key, partition, before, after);
+            let states = [before.unwrap_or_default(), after];
+            deleted_runs::follow(view, partition.hash, states, &group.items, &mut runs)?;
             if let Some(change) = NamesChange::between(before, after) {
                 named.push((*partition, change));
             }
@@ -90,7 +93,15 @@ impl<'w> WriteSet<'w> {
         for (key, value) in values {
             rows.push(Keyspace::Values, &key, value.map_or(PendingValue::Removed, PendingValue::Borrowed));
         }
+        rows.push_runs(runs);
         Ok(rows)
+    }
+
+    fn push_runs(&mut self, runs: RunChanges) {
+        for (key, row) in runs {
+            let value = row.map_or(PendingValue::Removed, |row| self.encode(|buffer| buffer.extend(row)));
+            self.push(Keyspace::DeletedRuns, &key, value);
+        }
     }
 
     /// Writes the partition's index row if it is listed, and removes the row if it no longer is.

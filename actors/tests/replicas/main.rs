@@ -1,6 +1,7 @@
 //! Several nodes as their gateways see them: shards, lanes and services at work, over links that a test cuts and delays.
 
 mod conditional;
+mod deleted_runs;
 mod index;
 mod items;
 mod polls;

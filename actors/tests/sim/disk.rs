@@ -73,11 +73,12 @@ impl Environment {
         epoch: Epoch,
         durability: Durability,
         fuse: &Arc<Fuse>,
+        deleted_run_rows_min: usize,
     ) -> Result<(DiskStore, DiskJournal), JournalError> {
         let tree = DiskTree::new(self.tree.clone(), epoch, Space::plenty(), Arc::clone(fuse));
         let journal = DiskJournal::new(self.journal.clone(), Arc::clone(fuse));
         let store = JournalledStore::recover(tree, journal.clone(), self.header, durability)?;
-        Ok((store, journal))
+        Ok((store.with_deleted_run_rows_min(deleted_run_rows_min), journal))
     }
 }
 
@@ -96,6 +97,7 @@ pub(crate) struct Disk {
     journal: DiskJournal,
     header: JournalHeader,
     durability: Durability,
+    deleted_run_rows_min: usize,
     ledger: Ledger,
     fuse: Arc<Fuse>,
     space: Space,
@@ -108,10 +110,15 @@ pub(crate) struct Disk {
 }
 
 impl Disk {
-    pub(crate) fn new(epoch: Epoch, durability: Durability, capacity: u64) -> Disk {
+    pub(crate) fn new(
+        epoch: Epoch,
+        durability: Durability,
+        capacity: u64,
+        deleted_run_rows_min: usize,
+    ) -> Disk {
         let header = JournalHeader { environment: epoch.0, capacity };
         let fuse = Arc::new(Fuse::default());
-        let opened = Environment::new(header).open(epoch, durability, &fuse);
+        let opened = Environment::new(header).open(epoch, durability, &fuse, deleted_run_rows_min);
         let (store, journal) = opened.expect("a new journal can be opened");
         Disk {
             store: Arc::new(store),
@@ -119,6 +126,7 @@ impl Disk {
             journal,
             header,
             durability,
+            deleted_run_rows_min,
             ledger: Ledger::new(),
             fuse,
             space: Space::plenty(),
@@ -223,7 +231,7 @@ impl Disk {
         let Copy { environment, epoch, mark, witness, file, incarnation_file, .. } = found;
         let epoch = CloseEvidence { epoch, mark, witness, file: Some(file) }.epoch(fresh);
         self.fuse = Arc::new(Fuse::default());
-        let opened = environment.open(epoch, self.durability, &self.fuse);
+        let opened = environment.open(epoch, self.durability, &self.fuse, self.deleted_run_rows_min);
         let (store, journal) = opened.map_err(|error| recovered::refused(&error))?;
         store.tree().set_space(self.space.clone());
         let entry = recovered::check(&environment.ledger, store.last_commit().sequence)?;

@@ -12,6 +12,7 @@ mod client;
 mod cluster;
 mod control;
 mod coverage;
+mod deleted_runs;
 mod disk;
 mod ending;
 mod faults;

@@ -113,6 +113,8 @@ pub(crate) fn breaks(mutation: Mutation) -> &'static [&'static str] {
         | Mutation::SecretsSentToNodeWithoutRole
         | Mutation::EveryStampTaken
         | Mutation::MissingRowsVouchedFor
+        | Mutation::ValueLeftInDeletedRun
+        | Mutation::OmittedTombstoneTakenForNoRow
         | Mutation::RecoveringNodeConfirms => &[],
     }
 }

@@ -5,6 +5,7 @@
 //! ```
 //!
 //! * `--seed N` selects the run, and `--cluster` simulates a cluster instead of one node.
+//! * `--deleted-runs` makes listings skip and omit tombstones.
 //! * `--mutation NAME` switches on a mutation (`actors/src/mutation.rs`).
 //! * `--search SEEDS` tries that many seeds from `N` on, and replays the first that breaks an invariant.
 //! * `--minimise` shrinks a run that breaks an invariant, and replays the smallest run found.
@@ -78,6 +79,9 @@ pub(crate) fn command(
     if shape.requests_max != u32::MAX {
         command.push_str(&format!(" --requests {}", shape.requests_max));
     }
+    if shape.has_deleted_runs {
+        command.push_str(" --deleted-runs");
+    }
     for part in &shape.without {
         command.push_str(&format!(" --without {part:?}"));
     }
@@ -88,7 +92,7 @@ fn usage() -> String {
     let names = |parts: &[Part]| parts.iter().map(|part| format!("{part:?}")).collect::<Vec<_>>().join(", ");
     let mutations: Vec<String> = Mutation::ALL.iter().map(|mutation| format!("{mutation:?}")).collect();
     format!(
-        "usage: {OPTIONS}='[--cluster] --seed N [--search SEEDS] [--mutation NAME] [--requests N] [--without PART]… [--minimise]'\n\
+        "usage: {OPTIONS}='[--cluster] [--deleted-runs] --seed N [--search SEEDS] [--mutation NAME] [--requests N] [--without PART]… [--minimise]'\n\
          parts: {}\nparts of a cluster: {}\nmutations: {}",
         names(Part::OF_A_NODE),
         names(Part::OF_A_CLUSTER),
@@ -119,6 +123,7 @@ fn parse<'t>(mut arguments: impl Iterator<Item = &'t str>) -> Result<Options, St
                 let part = parts.find(|part| format!("{part:?}") == name);
                 shape.without.push(part.ok_or(format!("there is no part {name}"))?);
             }
+            "--deleted-runs" => shape.has_deleted_runs = true,
             "--minimise" => wants_minimal = true,
             other => return Err(format!("{other} is not an option")),
         }
@@ -139,7 +144,7 @@ fn number(text: &str) -> Result<u64, String> {
 
 #[test]
 fn the_printed_replay_command_parses() {
-    let shape = Shape { requests_max: 7, without: vec![Part::Crashes, Part::Cuts] };
+    let shape = Shape { requests_max: 7, without: vec![Part::Crashes, Part::Cuts], has_deleted_runs: true };
     let printed = command(simulation::CLUSTER, 5, Some(Mutation::MergeReplaces), &shape);
     let arguments = printed.split('\'').nth(1).expect("the options are quoted");
     let options = parse(arguments.split_whitespace()).expect("its own command");

@@ -1,5 +1,7 @@
 //! The faults and clients that a run includes. It includes all of them unless it is being shrunk.
 
+use troupe_actors::limits::DELETED_RUN_ROWS_MIN;
+
 /// A kind of fault or client that a run can leave out. Its random choices are still drawn, so that the rest of the run
 /// changes little.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -87,11 +89,14 @@ pub(crate) struct Shape {
     /// The most requests that clients make.
     pub(crate) requests_max: u32,
     pub(crate) without: Vec<Part>,
+    /// Whether stores record runs of one or two tombstones, and replicas omit tombstones from the pages of ranges. Such
+    /// runs have seeds of their own (`deleted_runs.rs`).
+    pub(crate) has_deleted_runs: bool,
 }
 
 impl Shape {
     pub(crate) fn whole() -> Shape {
-        Shape { requests_max: u32::MAX, without: Vec::new() }
+        Shape { requests_max: u32::MAX, without: Vec::new(), has_deleted_runs: false }
     }
 
     /// The shape of the recorded seeds: without the parts that were added after those seeds were found.
@@ -100,6 +105,11 @@ impl Shape {
             without: vec![Part::Factors, Part::Withdrawals, Part::LayoutsDuringRecovery],
             ..Shape::whole()
         }
+    }
+
+    /// How many tombstones make a deleted run. No partition has as many items as a real store needs.
+    pub(crate) fn deleted_run_rows_min(&self, seed: u64) -> usize {
+        if self.has_deleted_runs { 1 + (seed % 2) as usize } else { DELETED_RUN_ROWS_MIN }
     }
 
     pub(crate) fn has(&self, part: Part) -> bool {

@@ -91,7 +91,7 @@ pub(crate) fn run(seed: u64, mutation: Option<Mutation>, shape: &Shape, is_recor
         scheduler: Scheduler::new(),
         trace: Trace::new(is_recorded),
         oracle: Oracle::default(),
-        disk: Disk::new(epoch, durability, capacity),
+        disk: Disk::new(epoch, durability, capacity, shape.deleted_run_rows_min(seed)),
         node: None,
         shape: shape.clone(),
         workload: Workload::drawn(&mut random),

@@ -6,12 +6,14 @@ use crate::model::{BUCKET, Model, commit, index, items, key, open_journalled, pa
 use std::ops::{Bound, ControlFlow};
 use std::path::Path;
 use troupe_actors::ids::{ActorId, BucketId, Partition, PartitionKey, ShardIndex};
-use troupe_actors::limits::SORT_KEY_BYTES_MAX;
+use troupe_actors::limits::{DELETED_RUN_ROWS_MIN, SORT_KEY_BYTES_MAX};
 use troupe_actors::store::memory::MemoryStore;
 use troupe_actors::store::partition::StoredPartition;
 use troupe_actors::store::range::KeyRange;
 use troupe_actors::store::segments::Segment;
-use troupe_actors::store::{CommitError, Epoch, ScannedItem, ShardMeta, Snapshot, Store, Write};
+use troupe_actors::store::{
+    CommitError, Epoch, ScannedItem, ShardMeta, Snapshot, Store, StoreSnapshot, Write,
+};
 
 macro_rules! contract {
     ($store:ident, $open:expr, [$($law:ident),* $(,)?]) => {
@@ -43,6 +45,7 @@ contracts!([
     items_and_partitions_are_ordered_by_the_bytes_of_their_keys,
     the_longest_keys_are_stored,
     a_scan_stops_when_its_visitor_breaks,
+    a_scan_skips_runs_of_tombstones_and_no_value,
     a_segment_returns_its_partitions_and_their_items_by_hash,
     a_bucket_lists_no_partition_of_another,
     a_commit_that_fails_changes_nothing,
@@ -198,6 +201,42 @@ fn a_scan_stops_when_its_visitor_breaks<S: Store>(open: impl Fn(&Path) -> S) {
         })
         .unwrap();
     assert_eq!(seen, ["a", "b", "a"]);
+}
+
+fn a_scan_skips_runs_of_tombstones_and_no_value<S: Store>(open: impl Fn(&Path) -> S) {
+    let (store, _dir) = fresh(open);
+    let mut model = Model::default();
+    // Keys of the greatest length, which the rows of runs must hold too.
+    let name = |number: usize| format!("{number:0SORT_KEY_BYTES_MAX$}");
+    let mut set = |numbers: std::ops::Range<usize>, value: Option<&[u8]>| {
+        commit(&store, &numbers.map(|number| model.put("p", &name(number), value)).collect::<Vec<_>>());
+    };
+    let check = |snapshot: &StoreSnapshot<'_>, values: &[usize], runs: usize| {
+        for descending in [false, true] {
+            let (mut found, mut tombstones) = (Vec::new(), 0);
+            let mut visit = |key: &str, stored: ScannedItem<'_>| {
+                if stored.unwrap().item.is_tombstone() {
+                    tombstones += 1;
+                } else {
+                    found.push(key.parse::<usize>().unwrap());
+                }
+                ControlFlow::Continue(())
+            };
+            let range = KeyRange { descending, ..KeyRange::all() };
+            snapshot.scan_items_skipping_runs(partition("p").hash, &range, &mut visit).unwrap();
+            found.sort_unstable();
+            assert_eq!((&found[..], tombstones), (values, runs * DELETED_RUN_ROWS_MIN));
+        }
+    };
+    set(0..101, Some(b"v"));
+    set(0..100, None);
+    check(&store.snapshot().unwrap(), &[100], 1);
+    set(50..51, Some(b"v"));
+    let split = store.snapshot().unwrap();
+    set(50..101, None);
+    check(&split, &[50, 100], 2);
+    drop(split);
+    check(&store.snapshot().unwrap(), &[], 1);
 }
 
 /// Several partitions in one segment, with two items each. One of them has only tombstones.

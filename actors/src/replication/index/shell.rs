@@ -177,7 +177,8 @@ async fn recount(
     let (mut counters, mut differing) = (PartitionCounters::default(), Vec::new());
     loop {
         let limits = PageLimits::default();
-        let request = PageRequest { partition: partition.hash, selection: &selection, limits };
+        let request =
+            PageRequest { partition: partition.hash, selection: &selection, limits, with_tombstones: true };
         let pages = state_pages(router, nodes, PageForm::Outlines, request).await?;
         let hashes: Vec<BTreeSet<(String, u64)>> = pages.iter().map(ReplicaPage::hashes).collect();
         let merged = merge_pages(pages, false);

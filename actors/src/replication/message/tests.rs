@@ -55,8 +55,9 @@ fn the_bytes_of_entropy_requests_never_change() {
             bytes_max: 128,
             item_bytes_max: 300,
             form: PageForm::Hashes,
+            with_tombstones: false,
         },
-        &format!("04{place}0000016101016201028001ac0201"),
+        &format!("04{place}0000016101016201028001ac020100"),
     );
     let keys = Selection::Keys(vec![SortKey::new("a").unwrap(), SortKey::new("b").unwrap()]);
     check(
@@ -67,8 +68,9 @@ fn the_bytes_of_entropy_requests_never_change() {
             bytes_max: 0,
             item_bytes_max: 0,
             form: PageForm::Outlines,
+            with_tombstones: true,
         },
-        &format!("04{place}01020161016201000002"),
+        &format!("04{place}0102016101620100000201"),
     );
     let all = KeyRange::all();
     check(
@@ -138,7 +140,16 @@ fn a_message_beyond_its_bounds_is_refused() {
         let selection = WireSelection::Keys(vec![]);
         let form = PageForm::States;
         let (partition, item_bytes_max) = ([1; 16], 0);
-        Message::ItemsPage { partition, selection, items_max, bytes_max, item_bytes_max, form }.encode()
+        Message::ItemsPage {
+            partition,
+            selection,
+            items_max,
+            bytes_max,
+            item_bytes_max,
+            form,
+            with_tombstones: true,
+        }
+        .encode()
     };
     assert!(Message::decode(&page(1, 0)).is_ok());
     assert_eq!(Message::decode(&page(0, 0)), Err(MessageError::Bound("items")));

@@ -263,7 +263,12 @@ async fn read_items(
     item_bytes_max: usize,
 ) -> Result<ItemsRead, PageFailure> {
     let limits = PageLimits { item_bytes_max, ..PageLimits::default() };
-    let request = PageRequest { partition: partition.hash, selection: &Selection::Keys(keys), limits };
+    let request = PageRequest {
+        partition: partition.hash,
+        selection: &Selection::Keys(keys),
+        limits,
+        with_tombstones: true,
+    };
     let (MergedPage { page, repairs, clock }, hashes) = merged_page(router, nodes, request, true).await?;
     let upto = page.upto.map(Cow::into_owned);
     Ok(ItemsRead { items: page.items, upto, differing: repairs, clock, hashes })

@@ -16,6 +16,8 @@ pub struct PageQuery<'c> {
     pub items_max: usize,
     /// Skip rows that have not changed at this replica since a seen marker.
     pub unseen: Option<Unseen>,
+    /// Whether the page includes items without a value. If not, a key that it lacks may still have a row.
+    pub with_tombstones: bool,
 }
 
 /// An item under its sort key.
@@ -108,6 +110,7 @@ impl ItemsReader {
             selection: &self.rest,
             items_max,
             unseen: self.filter.unseen,
+            with_tombstones: self.filter.with_tombstones,
         })
     }
 

@@ -80,19 +80,57 @@ pub struct MergedPage<'a> {
     pub clock: Context,
 }
 
-/// Merges into one replica's page the other replicas' states of the keys that differ.
+/// Merges into one replica's page the other replicas' states of the keys that differ. All pages include tombstones.
 pub fn merge_differences<'a>(
-    mut states: ReplicaPage<'a>,
+    states: ReplicaPage<'a>,
     differences: &PageDifferences,
     others: Vec<ReplicaPage<'a>>,
     is_descending: bool,
 ) -> MergedPage<'a> {
+    let (agreed, differing) = split(states, differences);
+    merge_into(agreed, differing, others, is_descending)
+}
+
+/// Like [`merge_differences`], for a page that omits tombstones. A key that it lacks may still have a row, so `fetched`
+/// must have the states of the keys that differ from every replica, this one included, with tombstones.
+///
+/// A key that all replicas omit has no value on any of them, and so none after a merge.
+pub fn merge_fetched<'a>(
+    states: ReplicaPage<'a>,
+    differences: &PageDifferences,
+    mut fetched: Vec<ReplicaPage<'a>>,
+    is_descending: bool,
+) -> MergedPage<'a> {
+    if is_on(Mutation::OmittedTombstoneTakenForNoRow) {
+        fetched.iter_mut().for_each(|replica| replica.page.items.retain(|(_, item)| !item.is_tombstone()));
+    }
+    let (agreed, ReplicaPage { clock, page }) = split(states, differences);
+    // The fetched states replace these, but the merged page still ends where the comparison did.
+    let end =
+        ReplicaPage { clock: Context::empty(), page: SourcePage { items: Vec::new(), upto: page.upto } };
+    MergedPage { clock, ..merge_into(agreed, end, fetched, is_descending) }
+}
+
+/// The items of a page on which no difference was found, and the others as a page that ends where the comparison did.
+fn split<'a>(
+    states: ReplicaPage<'a>,
+    differences: &PageDifferences,
+) -> (Vec<ItemEntry<'a>>, ReplicaPage<'a>) {
     let keys: BTreeSet<&str> = differences.keys.iter().map(SortKey::as_str).collect();
-    let (differing, mut agreed): (Vec<_>, Vec<_>) =
-        states.page.items.into_iter().partition(|(key, _)| keys.contains(key.as_ref()));
-    let (upto, clock) = (differences.upto.clone().map(Cow::Owned), states.clock.clone());
-    states.page = SourcePage { items: differing, upto };
-    let merged = merge_pages(std::iter::once(states).chain(others), is_descending);
+    let (items, agreed) = states.page.items.into_iter().partition(|(key, _)| keys.contains(key.as_ref()));
+    let page = SourcePage { items, upto: differences.upto.clone().map(Cow::Owned) };
+    (agreed, ReplicaPage { clock: states.clock, page })
+}
+
+/// Adds the join of some pages to the `agreed` items.
+fn merge_into<'a>(
+    mut agreed: Vec<ItemEntry<'a>>,
+    first: ReplicaPage<'a>,
+    others: Vec<ReplicaPage<'a>>,
+    is_descending: bool,
+) -> MergedPage<'a> {
+    let clock = first.clock.clone();
+    let merged = merge_pages(std::iter::once(first).chain(others), is_descending);
     let is_within =
         |key: &str| merged.upto.as_ref().is_none_or(|upto| order(key, upto, is_descending).is_le());
     agreed.retain(|(key, item)| is_within(key) && item.sibling_count() > 0);

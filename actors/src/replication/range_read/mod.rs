@@ -7,7 +7,8 @@
 //!
 //! Two laws, each with a test:
 //!
-//! * No filter, limit or count is applied to one replica's items before the merge.
+//! * No filter, limit or count is applied to one replica's items before the merge. A replica may leave out its
+//!   tombstones, but they are fetched for every key under which another replica has a value.
 //! * Pages of any size, put together, contain every item of the range exactly once.
 
 pub mod core;

@@ -2,7 +2,7 @@
 
 use super::core::{ItemEntry, ItemsReader, ReadProgress, SourcePage};
 use super::cursor::{PageBudget, PageLimits, Selection};
-use super::merge::{HashPage, MergedPage, ReplicaPage, differences, merge_differences};
+use super::merge::{HashPage, MergedPage, ReplicaPage, differences, merge_differences, merge_fetched};
 use crate::causality::Item;
 use crate::ids::{NodeId, Partition, SortKey};
 use crate::layout::Layout;
@@ -44,10 +44,17 @@ pub(crate) async fn read(
     }
     while let Some(query) = reader.query(budget) {
         let limits = PageLimits { items_max: query.items_max.min(PAGE_ITEMS_MAX), ..limits };
-        let request = PageRequest { partition: partition.hash, selection: query.selection, limits };
+        let request = PageRequest {
+            partition: partition.hash,
+            selection: query.selection,
+            limits,
+            with_tombstones: query.with_tombstones,
+        };
         let page = Box::pin(quorum_page(router, &layout, partition, request)).await?;
+        // Omitted tombstones are not charged here, but a replica may have spent a whole budget on them.
+        let is_empty = page.items.is_empty();
         let progress = reader.step(page, budget, emit);
-        if progress != ReadProgress::More || budget.is_spent() {
+        if progress != ReadProgress::More || budget.is_spent() || is_empty {
             return Ok(progress);
         }
     }
@@ -78,7 +85,8 @@ async fn quorum_page(
 }
 
 /// Merges a page of all `nodes`. The first one sends states; the others send hashes, and then the states that differ. Each
-/// replica's hashes are returned if they differ, or if the caller `wants_hashes`.
+/// replica's hashes are returned if they differ, or if the caller `wants_hashes`. Without tombstones, the first one too is
+/// asked for the states that differ.
 pub(crate) async fn merged_page(
     router: &Router,
     nodes: &[NodeId],
@@ -102,14 +110,22 @@ pub(crate) async fn merged_page(
         hashes.push(states.hashes().into_iter().collect());
         hashes.extend(hash_pages.into_iter().map(|page| page.rows.into_iter().collect()));
     }
-    let mut others = Vec::new();
-    if !differences.keys.is_empty() {
+    let merged = if differences.keys.is_empty() {
+        merge_differences(states, &differences, Vec::new(), is_descending)
+    } else {
         let selection = Selection::Keys(differences.keys.clone());
         let limits = PageLimits { items_max: PAGE_ITEMS_MAX, ..request.limits };
-        let request = PageRequest { selection: &selection, limits, ..request };
-        others = state_pages(router, &nodes[1..], PageForm::States, request).await?;
-    }
-    let merged = merge_differences(states, &differences, others, is_descending);
+        let fetch = PageRequest { selection: &selection, limits, with_tombstones: true, ..request };
+        if request.with_tombstones {
+            let others = state_pages(router, &nodes[1..], PageForm::States, fetch).await?;
+            merge_differences(states, &differences, others, is_descending)
+        } else {
+            let fetched = state_pages(router, nodes, PageForm::States, fetch).await?;
+            // A replica that omitted a tombstone needs no repair with it.
+            hashes = fetched.iter().map(|page| page.hashes().into_iter().collect()).collect();
+            merge_fetched(states, &differences, fetched, is_descending)
+        }
+    };
     Ok((merged, nodes.iter().copied().zip(hashes).collect()))
 }
 
@@ -162,6 +178,7 @@ fn remote_page(
         bytes_max: u32::try_from(request.limits.bytes_max).unwrap_or(u32::MAX),
         item_bytes_max: request.limits.item_bytes_max as u64,
         form,
+        with_tombstones: request.with_tombstones,
     };
     let answer = router.ask(node, &message);
     async move { decode_page(&answer.await.ok()?) }

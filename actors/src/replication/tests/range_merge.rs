@@ -2,7 +2,9 @@ use super::model::{Replica, joined, live, replicas};
 use crate::causality::{Dot, Item, Value};
 use crate::ids::SortKey;
 use crate::mutation::{Mutation, turn_on};
-use crate::replication::range_read::merge::{MergedPage, differences, merge_differences, order};
+use crate::replication::range_read::merge::{
+    MergedPage, differences, merge_differences, merge_fetched, order,
+};
 use proptest::prelude::*;
 
 /// A page of the replicas together: states of the first, hashes of the others, states of what differs. Each takes its own
@@ -65,7 +67,41 @@ fn expected(replicas: &[Replica], is_descending: bool) -> LiveItems {
     expected
 }
 
+/// The items with a value, page by page, from replicas that omit their tombstones.
+fn pages_without_tombstones(replicas: &[Replica], is_descending: bool, rows_max: &[usize]) -> LiveItems {
+    let (mut shown, mut behind): (LiveItems, Option<String>) = (Vec::new(), None);
+    loop {
+        let is_listed = |at: usize, key: &str| {
+            let is_wanted = behind.as_deref().is_none_or(|behind| order(key, behind, is_descending).is_gt());
+            is_wanted && !replicas[at].items[key].is_tombstone()
+        };
+        let states = replicas[0].page(&|key| is_listed(0, key), is_descending, rows_max[0]);
+        let hashes = |at: usize| replicas[at].hashes(&|key| is_listed(at, key), is_descending, rows_max[at]);
+        let hashes: Vec<_> = (1..replicas.len()).map(hashes).collect();
+        let differences = differences(&states.page, &hashes, is_descending);
+        let is_asked = |key: &str| differences.keys.iter().any(|asked| asked.as_str() == key);
+        let fetched = replicas.iter().zip(rows_max.iter().rev());
+        let fetched = fetched.map(|(replica, rows_max)| replica.page(&is_asked, is_descending, *rows_max));
+        let page = merge_fetched(states, &differences, fetched.collect(), is_descending).page;
+        let values = page.items.iter().filter(|(_, item)| !item.is_tombstone());
+        shown.extend(values.map(|(key, item)| (key.to_string(), live(item))));
+        let Some(upto) = page.upto else { return shown };
+        behind = Some(upto.into_owned());
+    }
+}
+
 proptest! {
+    #[test]
+    fn pages_without_tombstones_merge_to_the_values_of_the_join(
+        replicas in replicas(),
+        is_descending: bool,
+        rows_max in proptest::collection::vec(1..5_usize, 3),
+    ) {
+        let mut expected = expected(&replicas, is_descending);
+        expected.retain(|(_, live)| live.iter().any(|(_, value)| *value != Value::Tombstone));
+        prop_assert_eq!(pages_without_tombstones(&replicas, is_descending, &rows_max), expected);
+    }
+
     #[test]
     fn pages_of_replicas_that_differ_merge_to_their_join(
         replicas in replicas(),
@@ -140,4 +176,16 @@ fn the_mutations_of_page_merging_are_caught() {
     let beyond = self::page(&long, &|_| true, false, &[1, 1]).1.page.upto;
     turn_on(None);
     assert_ne!(beyond.as_deref(), Some("a"));
+}
+
+#[test]
+fn an_omitted_tombstone_is_fetched_although_its_replicas_clock_does_not_cover_the_value() {
+    let [stale, mut writer, _] = deleted().try_into().unwrap();
+    writer.clock = Default::default();
+    let replicas = [writer, stale];
+    assert_eq!(pages_without_tombstones(&replicas, false, &[9, 9]), []);
+    turn_on(Some(Mutation::OmittedTombstoneTakenForNoRow));
+    let revived = pages_without_tombstones(&replicas, false, &[9, 9]);
+    turn_on(None);
+    assert_eq!(revived.len(), 1);
 }

@@ -40,7 +40,11 @@ impl MetadataSums {
             Keyspace::Partitions => partitions::hash_of(key).map(PartitionHash::shard),
             Keyspace::Names => names::hash_of(key).map(PartitionHash::shard),
             Keyspace::Shards => shards::shard_of(key),
-            Keyspace::Items | Keyspace::Control | Keyspace::Environment | Keyspace::Values => None,
+            Keyspace::Items
+            | Keyspace::Control
+            | Keyspace::Environment
+            | Keyspace::Values
+            | Keyspace::DeletedRuns => None,
         };
         if let Some(shard) = shard {
             let of_key = crc32c::crc32c_append(keyspace as u32, key);

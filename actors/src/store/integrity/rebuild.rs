@@ -64,9 +64,12 @@ fn rows(view: &impl RowView, lost: &BTreeSet<ShardIndex>) -> Result<RebuiltRows,
     // Every existing row is removed, unless it is rebuilt below.
     for &shard in lost {
         let (first, last) = (Segment { shard, index: 0 }, Segment { shard, index: u8::MAX });
-        for row in
-            view.range(Keyspace::Names, (Bound::Included(first.first().0.to_vec()), last.high()), false)?
-        {
+        let bounds = (Bound::Included(first.first().0.to_vec()), last.high());
+        // Commits maintain a partition's runs only while its counters show enough tombstones.
+        for row in view.range(Keyspace::DeletedRuns, bounds.clone(), false)? {
+            rows.insert((Keyspace::DeletedRuns, row?.0.to_vec()), None);
+        }
+        for row in view.range(Keyspace::Names, bounds, false)? {
             let (key, row) = row?;
             let named = names::hash_of(key).and_then(|hash| names::decode(hash, row));
             known.extend(named.and_then(|named| checked(named.partition)));

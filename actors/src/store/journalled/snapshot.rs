@@ -13,7 +13,7 @@ use crate::mutation::{Mutation, is_on};
 use crate::store::StoreError;
 use crate::store::lmdb::LmdbSnapshot;
 use crate::store::memtable::Memtable;
-use crate::store::rows::{Keyspace, RowBounds, RowIter, RowView};
+use crate::store::rows::{Keyspace, RawRow, RowBounds, RowIter, RowView};
 use crate::store::tree::Tree;
 use arc_swap::ArcSwap;
 use std::ops::Bound;
@@ -23,19 +23,21 @@ use std::sync::Arc;
 pub struct JournalledSnapshot<V> {
     tables: Arc<Memtables>,
     tree: V,
+    deleted_run_rows_min: usize,
 }
 
 impl<V: RowView> JournalledSnapshot<V> {
     pub(super) fn take<'t, T: Tree<View<'t> = V>>(
         tables: &ArcSwap<Memtables>,
         tree: &'t T,
+        deleted_run_rows_min: usize,
     ) -> Result<JournalledSnapshot<V>, StoreError> {
         let mut taken = tables.load_full();
         loop {
             let view = tree.view()?;
             let now = tables.load();
             if now.generation == taken.generation || is_on(Mutation::OldTableHidesNewerTree) {
-                return Ok(JournalledSnapshot { tables: taken, tree: view });
+                return Ok(JournalledSnapshot { tables: taken, tree: view, deleted_run_rows_min });
             }
             coverage::reach(Situation::SnapshotRacesCheckpoint);
             taken = Arc::clone(&now);
@@ -91,6 +93,22 @@ impl<V: RowView> RowView for JournalledSnapshot<V> {
         }
         layers.push(Box::new(tree.map(|row| row.map(|(key, value)| (key, Some(value))))));
         Ok(Box::new(MergedRows::new(layers, descending)))
+    }
+
+    /// The runs of one layer do not overlap, so a run that reaches the high bound is the last one of its layer. Merging
+    /// the layers instead would pass every older run that it absorbed.
+    fn last_deleted_run(&self, bounds: RowBounds) -> Result<Option<RawRow<'_>>, StoreError> {
+        let stored = self.tree.last_deleted_run(bounds.clone())?;
+        let last_rows =
+            self.tables.layers().filter_map(|table| table.last_deleted_run(&bounds)).chain(stored);
+        let current = last_rows.filter_map(|(key, row)| {
+            Some((key, self.tables.row(Keyspace::DeletedRuns, key).unwrap_or(Some(row))?))
+        });
+        Ok(current.max())
+    }
+
+    fn deleted_run_rows_min(&self) -> usize {
+        self.deleted_run_rows_min
     }
 
     fn report_damage(&self, key: &[u8]) {

@@ -9,8 +9,8 @@ use super::stats::{Commits, JournalStats};
 use crate::clock::monotonic_now;
 use crate::coverage::{self, Situation};
 use crate::limits::{
-    CHECKPOINT_INTERVAL_MS, CHECKPOINT_JOURNAL_PARTS, CHECKPOINT_STEP_BYTES_MAX, FREE_SPACE_PROBE_BYTES,
-    FULL_PROBE_INTERVAL_MS, RELAXED_SYNC_INTERVAL_MS,
+    CHECKPOINT_INTERVAL_MS, CHECKPOINT_ITEM_REMOVALS, CHECKPOINT_JOURNAL_PARTS, CHECKPOINT_STEP_BYTES_MAX,
+    DELETED_RUN_ROWS_MIN, FREE_SPACE_PROBE_BYTES, FULL_PROBE_INTERVAL_MS, RELAXED_SYNC_INTERVAL_MS,
 };
 use crate::mutation::{Mutation, is_on};
 use crate::store::group::Group;
@@ -36,6 +36,7 @@ use std::time::{Duration, Instant};
 pub struct JournalledStore<T, F> {
     tree: T,
     durability: Durability,
+    deleted_run_rows_min: usize,
     /// The memtables as published to readers.
     tables: ArcSwap<Memtables>,
     digests: SegmentDigests,
@@ -143,6 +144,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         let store = JournalledStore {
             tree,
             durability,
+            deleted_run_rows_min: DELETED_RUN_ROWS_MIN,
             tables: ArcSwap::from_pointee(Memtables { active, frozen: None, generation: 0 }),
             digests: SegmentDigests::default(),
             writer: Mutex::new(writer),
@@ -155,6 +157,13 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         };
         store.load_metadata()?;
         Ok(store)
+    }
+
+    /// Replaces [`DELETED_RUN_ROWS_MIN`], so that tests with few items have runs. `rows_min` is at least one, and the
+    /// same at every opening of a store.
+    #[must_use]
+    pub fn with_deleted_run_rows_min(self, rows_min: usize) -> JournalledStore<T, F> {
+        JournalledStore { deleted_run_rows_min: rows_min, ..self }
     }
 
     /// The tree behind the journal.
@@ -182,7 +191,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     /// # Errors
     /// [`StoreError::Unreadable`].
     pub fn snapshot(&self) -> Result<JournalledSnapshot<T::View<'_>>, StoreError> {
-        JournalledSnapshot::take(&self.tables, &self.tree)
+        JournalledSnapshot::take(&self.tables, &self.tree, self.deleted_run_rows_min)
     }
 
     /// How far the tree is behind.
@@ -559,7 +568,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         self.to_background.notify_all();
     }
 
-    /// Waits until the journal fills up or the oldest active row is [`CHECKPOINT_INTERVAL_MS`] old.
+    /// Waits until a checkpoint is due or the oldest active row is [`CHECKPOINT_INTERVAL_MS`] old.
     fn wait_until_due(&self) -> Wakeup {
         let interval = Duration::from_millis(CHECKPOINT_INTERVAL_MS);
         let mut writer = self.writer();
@@ -710,7 +719,9 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
 impl<F: JournalFile> WriteState<F> {
     /// Whether a checkpoint should start before the interval has passed.
     fn is_checkpoint_due(&self) -> bool {
-        self.is_urgent || self.journal.used_bytes() >= self.journal.capacity() / CHECKPOINT_JOURNAL_PARTS
+        self.is_urgent
+            || self.active.item_removals() >= CHECKPOINT_ITEM_REMOVALS
+            || self.journal.used_bytes() >= self.journal.capacity() / CHECKPOINT_JOURNAL_PARTS
     }
 
     /// Marks the store as broken, and returns the error.
@@ -740,4 +751,35 @@ fn next_rows<'t>(table: &'t Memtable, done: Option<&[u8]>, rows_max: usize) -> (
         rows.push(row);
     }
     (rows, true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::causality::Item;
+    use crate::ids::{BucketId, Partition, PartitionKey, SortKey};
+    use crate::store::journalled::{JournalOptions, NodeStore};
+    use crate::store::lmdb::LmdbOptions;
+    use crate::store::{LaneId, Position};
+
+    #[test]
+    fn many_removed_items_make_a_checkpoint_due_although_the_journal_has_space() {
+        let dir = tempfile::tempdir().unwrap();
+        let options =
+            LmdbOptions { map_size: 64 << 20, fresh_epoch: Epoch(1), lane: LaneId { lane: 0, lanes: 1 } };
+        let journal = JournalOptions { bytes_max: 2 << 20, durability: Durability::Relaxed };
+        let store = NodeStore::open(dir.path(), &options, journal).unwrap();
+        let partition = Partition::new(BucketId([1; 32]), PartitionKey::new("p").unwrap());
+        let remove = |number: usize| {
+            let sort_key = SortKey::new(&number.to_string()).unwrap();
+            Write::put_item(partition.clone(), sort_key, Position(1), &Item::empty(), &Item::empty())
+        };
+        let removals: Vec<Write> = (0..CHECKPOINT_ITEM_REMOVALS).map(remove).collect();
+        store.commit(&mut removals[1..].iter()).unwrap();
+        assert!(!store.writer().is_checkpoint_due());
+        store.commit(&mut removals[..1].iter()).unwrap();
+        assert!(store.writer().is_checkpoint_due());
+        store.checkpoint().unwrap();
+        assert!(!store.writer().is_checkpoint_due());
+    }
 }

@@ -3,6 +3,7 @@
 //! Integers in keys are big-endian, so that the order of bytes is the order of numbers. [`environment::FORMAT`] counts
 //! the changes of these layouts.
 
+pub(crate) mod deleted_runs;
 pub(crate) mod environment;
 pub(crate) mod items;
 pub(crate) mod names;

@@ -1,7 +1,7 @@
 //! The named LMDB databases of an environment, one for each keyspace.
 
 use super::error::OpenAbort;
-use crate::store::keys::{environment, items, names, partitions, shards, values};
+use crate::store::keys::{deleted_runs, environment, items, names, partitions, shards, values};
 use crate::store::rows::{Keyspace, RowChange};
 use heed::types::Bytes;
 use heed::{CommitOrAbort, Database, Env, RwTxn, WithoutTls};
@@ -29,6 +29,7 @@ impl Databases {
                 table(environment::NAME)?,
                 table(names::NAME)?,
                 table(values::NAME)?,
+                table(deleted_runs::NAME)?,
             ];
             prepare(txn, tables[Keyspace::Environment.index()])?;
             Ok::<_, OpenAbort>(CommitOrAbort::<_, ()>::Commit(tables))

@@ -66,7 +66,12 @@ impl Cluster {
         }
         let page = |selection: &Selection, unseen: Option<Unseen>| {
             let snapshot = machine.disk.store.snapshot().ok()?;
-            let ask = items::PageQuery { selection, items_max: self.page_limits.items_max, unseen };
+            let ask = items::PageQuery {
+                selection,
+                items_max: self.page_limits.items_max,
+                unseen,
+                with_tombstones: true,
+            };
             let page = items_page(&snapshot, hash, ask, &mut PageBudget::new(self.page_limits)).ok()?;
             let own = |(key, item): ItemEntry<'_>| (Cow::Owned(key.into_owned()), item.into_owned());
             let items: Vec<ItemEntry<'static>> = page.items.into_iter().map(own).collect();

@@ -8,7 +8,7 @@ use crate::invariants::Violation;
 use crate::keyspace::{ITEM_COUNT, ItemIndex};
 use crate::oracle::{WriteId, Writes};
 use crate::random::Random;
-use crate::shape::Part;
+use crate::shape::{Part, Shape};
 use crate::token::{SentToken, Token};
 use crate::world::RequestNumber;
 use troupe_actors::causality::SeenMarker;
@@ -76,8 +76,8 @@ impl Workload {
         self.round_percent
     }
 
-    pub(super) fn drawn(random: &mut Random) -> Workload {
-        Workload {
+    pub(super) fn drawn(random: &mut Random, shape: &Shape) -> Workload {
+        let drawn = Workload {
             items_in_use: random.between(1, ITEM_COUNT as u64) as usize,
             delete_percent: *random.pick(&[5, 25, 60]),
             read_percent: *random.pick(&[20, 40, 60]),
@@ -86,7 +86,19 @@ impl Workload {
             rollback_percent: *random.pick(&[0, 20, 60]),
             beat_us: *random.pick(&[1_000, 5_000, 30_000]),
             haste: *random.pick(&[20, 100]),
+        };
+        if shape.has_deleted_runs {
+            // Listings must often meet a deletion that some replica has not received yet.
+            let items_in_use = drawn.items_in_use.min(5);
+            return Workload {
+                items_in_use,
+                delete_percent: 50,
+                read_percent: 60,
+                think_us_max: 2_000,
+                ..drawn
+            };
         }
+        drawn
     }
 }
 
@@ -134,7 +146,8 @@ impl Cluster {
             return Ok(());
         }
         let is_read = self.random.percent(self.workload.read_percent);
-        let is_range = self.random.percent(25) && self.shape.has(Part::Ranges);
+        let range_percent = if self.shape.has_deleted_runs { 50 } else { 25 };
+        let is_range = self.random.percent(range_percent) && self.shape.has(Part::Ranges);
         let polls = self.random.percent(10) && self.shape.has(Part::ItemPollers);
         let polled = polls.then(|| self.clients[at].tokens.last().cloned()).flatten();
         let wish = match (polled, is_read) {

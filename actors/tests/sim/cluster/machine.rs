@@ -146,16 +146,16 @@ pub(crate) enum Inside {
 
 impl Machine {
     /// The machines of a cluster, each with an empty disk.
-    pub(super) fn several(random: &mut Random) -> Vec<Machine> {
+    pub(super) fn several(random: &mut Random, deleted_run_rows_min: usize) -> Vec<Machine> {
         let count = random.between(NODES[0], NODES[1]);
-        (0..count).map(|number| Machine::new(number as u8, random)).collect()
+        (0..count).map(|number| Machine::new(number as u8, random, deleted_run_rows_min)).collect()
     }
 
-    fn new(number: u8, random: &mut Random) -> Machine {
+    fn new(number: u8, random: &mut Random, deleted_run_rows_min: usize) -> Machine {
         let capacity = *random.pick(&JOURNAL_BYTES);
         Machine {
             id: NodeId([number + 1; 32]),
-            disk: Disk::new(Epoch(random.next()), Durability::Commit, capacity),
+            disk: Disk::new(Epoch(random.next()), Durability::Commit, capacity, deleted_run_rows_min),
             process: None,
             waiting: None,
             boot: 0,

@@ -11,14 +11,16 @@ use crate::oracle::Writes;
 use crate::world::RequestNumber;
 use std::borrow::Cow;
 use troupe_actors::causality::Item;
-use troupe_actors::ids::{ItemKey, SortKey};
+use troupe_actors::ids::{ItemKey, NodeId, SortKey};
 use troupe_actors::layout::{Layout, ReplicaSet};
 use troupe_actors::replication::local_replica::items_page;
 use troupe_actors::replication::range_read::core::{
     ItemEntry, ItemFilter, ItemsReader, ReadProgress, SourcePage,
 };
 use troupe_actors::replication::range_read::cursor::{PageBudget, Selection};
-use troupe_actors::replication::range_read::merge::{ReplicaPage, merge_pages};
+use troupe_actors::replication::range_read::merge::{
+    HashPage, PageDifferences, ReplicaPage, differences, merge_fetched, merge_pages,
+};
 use troupe_actors::store::range::KeyRange;
 
 /// A range that a client wants to read.
@@ -35,6 +37,7 @@ pub(crate) struct PageAsk {
     partition: usize,
     selection: Selection,
     items_max: usize,
+    with_tombstones: bool,
 }
 
 /// Identifies a page of an answer.
@@ -52,6 +55,10 @@ pub(crate) struct OpenRangeRead {
     /// The number of replicas that have not returned their page.
     missing: usize,
     pages: Vec<ReplicaPage<'static>>,
+    /// The replicas that were asked for the page.
+    replicas: Vec<NodeId>,
+    /// A page without tombstones, while the keys on which the replicas differ are fetched.
+    compared: Option<(ReplicaPage<'static>, PageDifferences)>,
     returned: Vec<ItemIndex>,
     /// Held until the read ends.
     layout: Layout,
@@ -75,6 +82,8 @@ impl Cluster {
             page: PageNumber(0),
             missing: 0,
             pages: Vec::new(),
+            replicas: Vec::new(),
+            compared: None,
             returned: Vec::new(),
             layout: self.layout_of(node),
         };
@@ -95,9 +104,13 @@ impl Cluster {
         let Some(ask) = ranging.reader.query(&budget) else {
             return self.range_ends(node, request, &ReadProgress::End);
         };
-        let ask = PageAsk { partition, selection: ask.selection.clone(), items_max: ask.items_max };
-        ranging.page = PageNumber(ranging.page.0 + 1);
-        let page = ranging.page;
+        let with_tombstones = !self.shape.has_deleted_runs;
+        let ask = PageAsk {
+            partition,
+            selection: ask.selection.clone(),
+            items_max: ask.items_max,
+            with_tombstones,
+        };
         let ReplicaSet { nodes, read_quorum, .. } =
             ranging.layout.read_set(SHARDS[shard_of(partition)]).clone();
         let mut replicas = self.reachable(node, &nodes);
@@ -106,11 +119,15 @@ impl Cluster {
             return Ok(());
         }
         replicas.truncate(read_quorum);
-        if let Some(process) = &mut self.machines[node].process
-            && let Some(ranging) = process.ranges.get_mut(&request)
-        {
-            ranging.missing = read_quorum;
-        }
+        self.ask_for_pages(node, request, replicas, &ask);
+        Ok(())
+    }
+
+    fn ask_for_pages(&mut self, node: usize, request: RequestNumber, replicas: Vec<NodeId>, ask: &PageAsk) {
+        let process = self.machines[node].process.as_mut();
+        let Some(ranging) = process.and_then(|process| process.ranges.get_mut(&request)) else { return };
+        let page = PageNumber(ranging.page.0 + 1);
+        (ranging.page, ranging.missing, ranging.replicas) = (page, replicas.len(), replicas.clone());
         for replica in replicas {
             let to = self.node_of(replica);
             if to == node {
@@ -120,7 +137,6 @@ impl Cluster {
                 self.call(node, to, Ask::Page(ask.clone()), Then::Page { request, page });
             }
         }
-        Ok(())
     }
 
     /// One replica's page. `None` if the replica may not vote.
@@ -137,6 +153,7 @@ impl Cluster {
             selection: &ask.selection,
             items_max: ask.items_max,
             unseen: None,
+            with_tombstones: ask.with_tombstones,
         };
         let page = items_page(&snapshot, PARTITIONS[ask.partition].hash, wanted, &mut budget).ok()?;
         let own = |(key, item): ItemEntry<'_>| (Cow::Owned(key.into_owned()), item.into_owned());
@@ -169,7 +186,28 @@ impl Cluster {
         if ranging.missing > 0 {
             return Ok(());
         }
-        let merged = merge_pages(std::mem::take(&mut ranging.pages), ranging.of.range.descending);
+        let (mut pages, is_descending) = (std::mem::take(&mut ranging.pages), ranging.of.range.descending);
+        let merged = if !self.shape.has_deleted_runs {
+            merge_pages(pages, is_descending)
+        } else if let Some((states, found)) = ranging.compared.take() {
+            let merged = merge_fetched(states, &found, pages.clone(), is_descending).page;
+            pages::check_joined(&merged, &pages)?;
+            merged
+        } else {
+            let states = pages.remove(0);
+            let found =
+                differences(&states.page, &pages.iter().map(hashes).collect::<Vec<_>>(), is_descending);
+            if !found.keys.is_empty() {
+                let (selection, items_max) = (Selection::Keys(found.keys.clone()), found.keys.len());
+                let ask =
+                    PageAsk { partition: ranging.of.partition, selection, items_max, with_tombstones: true };
+                let replicas = ranging.replicas.clone();
+                ranging.compared = Some((states, found));
+                self.ask_for_pages(node, request, replicas, &ask);
+                return Ok(());
+            }
+            merge_fetched(states, &found, Vec::new(), is_descending).page
+        };
         let mut budget = PageBudget::new(self.page_limits);
         let mut returned: Vec<(String, Item<'static>)> = Vec::new();
         let progress = ranging.reader.step(merged, &mut budget, &mut |key, item| {
@@ -244,4 +282,9 @@ impl Cluster {
             self.reply(ranging.client, request, Reply::Unavailable);
         }
     }
+}
+
+fn hashes(ReplicaPage { page, .. }: &ReplicaPage<'_>) -> HashPage {
+    let rows = page.items.iter().map(|(key, item)| (key.to_string(), item.state_hash())).collect();
+    HashPage { rows, upto: page.upto.as_deref().map(str::to_owned) }
 }

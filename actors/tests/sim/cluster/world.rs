@@ -104,7 +104,7 @@ pub(crate) fn run(seed: u64, mutation: Option<Mutation>, shape: &Shape, is_recor
     turn_on(mutation);
     let mut random = Random::new(seed);
     let requests_left = (random.between(20, 150) as u32).min(shape.requests_max);
-    let machines = Machine::several(&mut random);
+    let machines = Machine::several(&mut random, shape.deleted_run_rows_min(seed));
     let usual = if random.percent(10) { random.between(1, 2) as u8 } else { 3 };
     let copies = Copies::new(seed, machines.len(), usual, shape);
     let mut cluster = Cluster {
@@ -118,7 +118,7 @@ pub(crate) fn run(seed: u64, mutation: Option<Mutation>, shape: &Shape, is_recor
         newcomers: Newcomers::new(seed),
         machines,
         shape: shape.clone(),
-        workload: Workload::drawn(&mut random),
+        workload: Workload::drawn(&mut random, shape),
         clients: Client::draw_all(&mut random),
         requests_left,
         requests_made: 0,

@@ -4,6 +4,7 @@ use super::{DiskStore, Durability, Environment};
 use crate::fuse::Fuse;
 use std::sync::Arc;
 use troupe_actors::incarnation::IncarnationRecord;
+use troupe_actors::limits::DELETED_RUN_ROWS_MIN;
 use troupe_actors::store::Epoch;
 use troupe_actors::store::epoch::{CloseWitness, FileIdentity};
 use troupe_actors::transport;
@@ -39,7 +40,12 @@ impl Copy {
     /// A store that holds what the copy does.
     pub(crate) fn open(&self) -> Option<DiskStore> {
         let epoch = self.epoch.unwrap_or(Epoch(0));
-        let opened = self.environment.open(epoch, Durability::Commit, &Arc::new(Fuse::default()));
+        let opened = self.environment.open(
+            epoch,
+            Durability::Commit,
+            &Arc::new(Fuse::default()),
+            DELETED_RUN_ROWS_MIN,
+        );
         opened.ok().map(|(store, _)| store)
     }
 

@@ -1,6 +1,27 @@
 use crate::invariants::Violation;
 use crate::invariants::pages::ONCE;
 use crate::keyspace::ItemIndex;
+use troupe_actors::replication::range_read::core::SourcePage;
+use troupe_actors::replication::range_read::merge::ReplicaPage;
+
+pub(crate) const JOINED: &str = "a page has no value that one of its replicas had overwritten";
+
+/// Checks a merged page against the states that were fetched for it. Unlike the oracle's promises, this includes
+/// deletions that were not acknowledged yet.
+pub(crate) fn check_joined(merged: &SourcePage<'_>, fetched: &[ReplicaPage<'_>]) -> Result<(), Violation> {
+    for (key, state) in fetched.iter().flat_map(|replica| &replica.page.items) {
+        let returned = merged.items.iter().filter(|(other, _)| other == key);
+        for (dot, _) in returned.flat_map(|(_, item)| item.siblings()) {
+            if dot.time <= state.newest_time_of(dot.actor) && state.siblings().all(|(live, _)| live != dot) {
+                return Err(Violation {
+                    invariant: JOINED,
+                    what: format!("{key} has {dot:?} despite {state:?}"),
+                });
+            }
+        }
+    }
+    Ok(())
+}
 
 /// Checks that the next item of an answer sorts after all earlier ones.
 pub(crate) fn check_next(
