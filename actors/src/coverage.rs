@@ -138,6 +138,14 @@ situations! {
         LeaderOutbidDuringAccept,
         /// A leader finds a proposal of another leader open, and finishes it.
         OpenProposalFinishedByAnotherLeader,
+        /// A chosen proposal lets more than one request take effect.
+        SeveralRequestsInOneProposal,
+        /// A proposal is chosen while two layout versions are live.
+        ProposalChosenDuringHandOver,
+        /// A replica that catches up receives an open proposal with another replica's register.
+        OpenProposalCopied,
+        /// A sole replica is asked to decide a write while a proposal is open.
+        SoleReplicaFindsOpenProposal,
     }
 }
 

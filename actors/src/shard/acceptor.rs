@@ -3,6 +3,7 @@
 use super::register::{Proposal, ProposalId, Register, RegisterBallot};
 use super::{BatchId, ItemState};
 use crate::causality::Context;
+use crate::coverage::{self, Situation};
 use crate::ids::{ItemKey, ShardIndex};
 use crate::limits::CONDITIONAL_ITEMS_MAX;
 use crate::mutation::{Mutation, is_on};
@@ -139,6 +140,9 @@ impl ShardAcceptor {
     pub(super) fn copy(&mut self, other: &Register) {
         let before = self.kept.clone();
         self.kept.join(other);
+        coverage::reach_if(Situation::OpenProposalCopied, || {
+            self.kept.open.is_some() && self.kept.open != before.open
+        });
         self.is_dirty |= self.kept != before;
     }
 
@@ -146,6 +150,7 @@ impl ShardAcceptor {
     /// `false` if a proposal is open: that one has to be finished first.
     pub(super) fn depose_leader(&mut self) -> bool {
         let Register { promised, open, .. } = self.current();
+        coverage::reach_if(Situation::SoleReplicaFindsOpenProposal, || open.is_some());
         if open.is_none() && promised.leader != 0 && !is_on(Mutation::SoleReplicaKeepsItsPromise) {
             let promised = RegisterBallot { round: promised.round.saturating_add(1), leader: 0 };
             self.copy(&Register { promised, ..Register::default() });

@@ -35,7 +35,7 @@ pub struct ProposalId {
 /// The result of a group of conditional writes. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Proposal {
-    /// The ballot under which it was first proposed. The leader recognises its proposal by it.
+    /// The ballot under which it was first proposed. With its time, this identifies it under any later ballot.
     pub origin: RegisterBallot,
     /// The time of the proposal before it, which is finished.
     pub previous: u64,

@@ -50,9 +50,12 @@ mod world;
 use coverage::Coverage;
 use effort::tried;
 use minimise::minimise;
-use mutations::{OF_A_CLUSTER, RARE_IN_A_CLUSTER, RARE_IN_A_NODE, SLOW_IN_A_CLUSTER, breaks, shape_of_rare};
+use mutations::{
+    OF_A_CLUSTER, OF_CONDITIONAL_WRITES, RARE_IN_A_CLUSTER, RARE_IN_A_NODE, RARE_IN_CONDITIONAL_WRITES,
+    SLOW_IN_A_CLUSTER, breaks, shape_of_rare,
+};
 use shape::Shape;
-use simulation::{CLUSTER, NODE, Simulation};
+use simulation::{CLUSTER, CONDITIONAL, NODE, Simulation};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use troupe_actors::clock::{monotonic_now, wall_now};
@@ -62,6 +65,7 @@ use world::Outcome;
 /// The number of fixed seeds in a whole and in a short test run. A run of a cluster takes longer than a run of one node.
 const FIXED_SEEDS: [u64; 2] = [1_000, 50];
 const FIXED_SEEDS_OF_A_CLUSTER: [u64; 2] = [200, 10];
+const FIXED_SEEDS_OF_CONDITIONAL_WRITES: [u64; 2] = [100, 6];
 
 /// Seeds of one node that found a bug.
 const KEPT_SEEDS: [u64; 3] = [
@@ -119,6 +123,12 @@ const KEPT_SEEDS_OF_A_CLUSTER: [u64; 16] = [
     18_425_312_626_010_115_313,
 ];
 
+/// Seeds with conditional writes that found a bug.
+const KEPT_SEEDS_OF_CONDITIONAL_WRITES: [u64; 1] = [
+    // A leader found its previous proposal open again, took it for the present one, and acknowledged that.
+    72,
+];
+
 /// For this many fixed seeds the second run also records its trace as text, which must not change the run.
 const RECORDED_SEEDS: [u64; 2] = [20, 5];
 
@@ -166,6 +176,11 @@ fn the_fixed_seeds_keep_every_promise_of_a_cluster() {
     check_fixed_seeds(CLUSTER, FIXED_SEEDS_OF_A_CLUSTER);
 }
 
+#[test]
+fn the_fixed_seeds_keep_every_promise_of_conditional_writes() {
+    check_fixed_seeds(CONDITIONAL, FIXED_SEEDS_OF_CONDITIONAL_WRITES);
+}
+
 /// Checks three things on the same runs: every invariant holds, a second run of each seed has the same trace, and the whole series
 /// reaches every rare situation.
 fn check_fixed_seeds(simulation: Simulation, [whole, part]: [u64; 2]) {
@@ -188,6 +203,7 @@ fn check_fixed_seeds(simulation: Simulation, [whole, part]: [u64; 2]) {
 fn the_seeds_that_found_a_bug_keep_every_promise() {
     KEPT_SEEDS.iter().for_each(|seed| _ = check(NODE, *seed, &Shape::whole()));
     KEPT_SEEDS_OF_A_CLUSTER.iter().for_each(|seed| _ = check(CLUSTER, *seed, &Shape::of_kept_runs()));
+    KEPT_SEEDS_OF_CONDITIONAL_WRITES.iter().for_each(|seed| _ = check(CONDITIONAL, *seed, &Shape::whole()));
 }
 
 #[test]
@@ -198,6 +214,11 @@ fn fresh_seeds_keep_every_promise() {
 #[test]
 fn fresh_seeds_keep_every_promise_of_a_cluster() {
     try_fresh_seeds(CLUSTER);
+}
+
+#[test]
+fn fresh_seeds_keep_every_promise_of_conditional_writes() {
+    try_fresh_seeds(CONDITIONAL);
 }
 
 /// Starts no run after the time budget is spent. The first seed is printed first, in case a run hangs.
@@ -228,6 +249,11 @@ fn every_mutation_is_caught() {
 #[test]
 fn every_mutation_of_replicas_is_caught() {
     check_all_caught(CLUSTER, OF_A_CLUSTER, RARE_IN_A_CLUSTER, SLOW_IN_A_CLUSTER);
+}
+
+#[test]
+fn every_mutation_of_conditional_writes_is_caught() {
+    check_all_caught(CONDITIONAL, OF_CONDITIONAL_WRITES, RARE_IN_CONDITIONAL_WRITES, &[]);
 }
 
 /// A mutation, and the invariants of which it must break one.

@@ -243,3 +243,22 @@ pub(crate) const OF_A_CLUSTER: &[(Mutation, &[&str])] = &[
         &[of_a_cluster::acknowledged::DURABLE, of_a_cluster::readable::READABLE],
     ),
 ];
+
+/// The invariants that break when two conditional writes take effect and neither has seen the other.
+const DECIDED: &[&str] = &[of_a_cluster::decided::ORDERED, of_a_cluster::context::TRUE, dots::ONCE];
+
+/// Mutations that a cluster with conditional writes catches.
+pub(crate) const OF_CONDITIONAL_WRITES: &[(Mutation, &[&str])] = &[
+    (Mutation::AcceptedBelowThePromise, DECIDED),
+    (Mutation::OpenProposalIgnored, DECIDED),
+    (
+        Mutation::ConditionCheckedAtTheLeaderOnly,
+        &[of_a_cluster::decided::ORDERED, of_a_cluster::decided::CURRENT],
+    ),
+    (Mutation::AnsweredBeforeTheStore, &[of_a_cluster::acknowledged::DURABLE]),
+    (Mutation::RefusedWithoutTheRepair, &[of_a_cluster::acknowledged::READ]),
+    (Mutation::RegisterCoveredByOneRound, &[of_a_cluster::context::TRUE]),
+];
+
+/// Those of them that take many runs to catch, each with a seed that catches it.
+pub(crate) const RARE_IN_CONDITIONAL_WRITES: &[(Mutation, u64)] = &[];

@@ -119,6 +119,11 @@ impl History {
         self.known.without(&self.covered)
     }
 
+    /// The history in which all `known` writes but the `live` ones are overwritten.
+    pub(crate) fn with_live(known: Writes, live: &Writes) -> History {
+        History { known, covered: known.without(live) }
+    }
+
     /// Adds the history of another replica.
     pub(crate) fn join(&mut self, other: &History) {
         self.known.extend(&other.known);
@@ -245,6 +250,11 @@ impl Oracle {
     pub(crate) fn name(&mut self, id: WriteId, dot: Dot) {
         self.by_dot.insert(dot, id);
         self.tried[id.0].dot = Some(dot);
+    }
+
+    /// Records what a conditional write overwrites, which is known only once it is decided.
+    pub(crate) fn overwrites(&mut self, id: WriteId, past: Writes) {
+        self.tried[id.0].past = past;
     }
 
     pub(crate) fn record_outcome(&mut self, id: WriteId, fate: Fate) {

@@ -6,6 +6,7 @@
 //!
 //! * `--seed N` selects the run, and `--cluster` simulates a cluster instead of one node.
 //! * `--deleted-runs` makes listings skip and omit tombstones.
+//! * `--conditional` simulates a cluster with conditional writes.
 //! * `--mutation NAME` switches on a mutation (`actors/src/mutation.rs`).
 //! * `--search SEEDS` tries that many seeds from `N` on, and replays the first that breaks an invariant.
 //! * `--minimise` shrinks a run that breaks an invariant, and replays the smallest run found.
@@ -92,7 +93,7 @@ fn usage() -> String {
     let names = |parts: &[Part]| parts.iter().map(|part| format!("{part:?}")).collect::<Vec<_>>().join(", ");
     let mutations: Vec<String> = Mutation::ALL.iter().map(|mutation| format!("{mutation:?}")).collect();
     format!(
-        "usage: {OPTIONS}='[--cluster] [--deleted-runs] --seed N [--search SEEDS] [--mutation NAME] [--requests N] [--without PART]… [--minimise]'\n\
+        "usage: {OPTIONS}='[--cluster | --conditional] [--deleted-runs] --seed N [--search SEEDS] [--mutation NAME] [--requests N] [--without PART]… [--minimise]'\n\
          parts: {}\nparts of a cluster: {}\nmutations: {}",
         names(Part::OF_A_NODE),
         names(Part::OF_A_CLUSTER),
@@ -106,6 +107,7 @@ fn parse<'t>(mut arguments: impl Iterator<Item = &'t str>) -> Result<Options, St
     while let Some(argument) = arguments.next() {
         let mut value = || arguments.next().ok_or(format!("{argument} needs a value"));
         match argument {
+            "--conditional" => simulation = simulation::CONDITIONAL,
             "--cluster" => simulation = simulation::CLUSTER,
             "--seed" => seed = Some(number(value()?)?),
             "--search" => seeds_max = Some(number(value()?)?),

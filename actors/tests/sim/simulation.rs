@@ -30,3 +30,11 @@ pub(crate) const CLUSTER: Simulation = Simulation {
     situations: Situation::OF_A_CLUSTER,
     run: cluster::run,
 };
+
+/// The same with conditional writes, whose leaders compete.
+pub(crate) const CONDITIONAL: Simulation = Simulation {
+    option: "--conditional ",
+    parts: Part::OF_A_CLUSTER,
+    situations: Situation::OF_CONDITIONAL_WRITES,
+    run: cluster::run_with_conditions,
+};

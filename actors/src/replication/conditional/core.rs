@@ -141,8 +141,6 @@ struct OwnProposal {
     evaluation: Evaluation,
     /// The ballot under which it was first proposed.
     origin: RegisterBallot,
-    /// Whether any replica may have accepted it.
-    may_be_accepted: bool,
 }
 
 /// The replicas that may lead a shard, in the order in which every node tries them. Shards begin at different replicas,
@@ -199,6 +197,11 @@ impl Decision {
         effects
     }
 
+    /// The outcomes that the group's first requests have if the leader's own proposal is chosen; `None` without one.
+    pub fn proposed(&self) -> Option<&[RequestOutcome]> {
+        Some(&self.own.as_ref()?.evaluation.outcomes)
+    }
+
     /// What the next decision starts with, once this one has finished.
     pub fn term(&self) -> LeaderTerm {
         self.term
@@ -246,12 +249,7 @@ impl Decision {
                     if node == self.plan.node { self.group.keys() } else { self.group.keys_of(items) };
                 RegisterRequest::Prepare { ballot: self.ballot, finished: self.term.finished, items }
             }
-            Phase::Accept(id, proposal) => {
-                if let Some(own) = self.own.as_mut().filter(|own| own.origin == proposal.origin) {
-                    own.may_be_accepted = true;
-                }
-                RegisterRequest::Accept { id: *id, proposal: proposal.clone() }
-            }
+            Phase::Accept(id, proposal) => RegisterRequest::Accept { id: *id, proposal: proposal.clone() },
             Phase::Store(_) | Phase::Done => return,
         };
         self.votes.insert(node, Vote::Asked);
@@ -382,7 +380,9 @@ impl Decision {
         self.term.ballot = Some(self.ballot);
         let is_news = newest.accepted > self.term.finished;
         let open = newest.open.filter(|_| is_news && !is_on(Mutation::OpenProposalIgnored));
-        if self.own.as_ref().is_some_and(|own| open.as_ref().is_none_or(|open| open.origin != own.origin)) {
+        // A leader proposes many times under one ballot, so the ballot alone does not identify its proposal.
+        let found = open.as_ref().map(|open| (open.origin, newest.accepted.time));
+        if self.own.as_ref().is_some_and(|own| found != Some((own.origin, own.evaluation.time))) {
             // Another leader has finished this leader's proposal, or has replaced it. No replica records which.
             return self.fail(WriteError::Contended, effects);
         }
@@ -403,7 +403,7 @@ impl Decision {
         if proposal.items.is_empty() && !needs_repair {
             return self.finish(evaluation.outcomes, effects);
         }
-        self.own = Some(OwnProposal { evaluation, origin, may_be_accepted: false });
+        self.own = Some(OwnProposal { evaluation, origin });
         match proposal.items.is_empty() {
             true => self.store(None, effects),
             false => self.propose(time, proposal, effects),
@@ -441,7 +441,7 @@ impl Decision {
             WriteError::Unknown(_) => (WriteError::NoCoordinator, cause),
             _ => (cause, WriteError::Unknown(UnknownCause::Replicas)),
         };
-        let outcomes = match self.own.take().filter(|own| own.may_be_accepted) {
+        let outcomes = match self.own.take().filter(|own| !own.evaluation.written.is_empty()) {
             // A refusal may rest on the writes before it, so it cannot be answered either.
             Some(own) => own.evaluation.outcomes.iter().map(Result::is_ok).collect(),
             None => vec![false; self.group.len()],

@@ -61,6 +61,10 @@ impl Cluster {
                 break;
             }
         }
+        for node in (0..self.machines.len()).filter(|_| self.conditions.are_on()).collect::<Vec<_>>() {
+            self.finish_open_proposals(node)?;
+            self.come_to_rest()?;
+        }
         (0..PERIODS_AFTERWARDS).try_for_each(|_| self.run_anti_entropy())?;
         if !self.shape.has(Part::TombstoneCollection) {
             return self.run_anti_entropy();

@@ -175,6 +175,9 @@ impl Cluster {
     }
 
     fn any_writes(&mut self, client: usize) -> ClientRequest {
+        if let Some(request) = self.any_conditional_writes(client) {
+            return request;
+        }
         let is_batch = self.random.percent(25) && self.shape.has(Part::Batches);
         let count = if is_batch { self.random.between(2, 5) as usize } else { 1 };
         if !self.oracle.has_capacity(count) {
@@ -221,8 +224,10 @@ impl Cluster {
         Range { partition: self.any_item().partition(), range, limit }
     }
 
-    fn any_item(&mut self) -> ItemIndex {
-        ItemIndex(self.random.below(self.workload.items_in_use))
+    pub(super) fn any_item(&mut self) -> ItemIndex {
+        // Conditional writes race only if they meet at the same items.
+        let is_narrow = self.conditions.are_on() && self.random.percent(60);
+        ItemIndex(self.random.below(self.workload.items_in_use.min(if is_narrow { 2 } else { ITEM_COUNT })))
     }
 
     pub(super) fn client_receives(&mut self, at: usize, request: RequestNumber, reply: Reply) {

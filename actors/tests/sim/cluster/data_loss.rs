@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use troupe_actors::ids::NodeId;
 use troupe_actors::incarnation::{DataState, Effect, Event, IncarnationCore, IncarnationRecord};
 use troupe_actors::membership;
+use troupe_actors::mutation::{Mutation, is_on};
 use troupe_actors::shard;
 use troupe_actors::store::{ShardState, Snapshot};
 use troupe_actors::transport::Environment;
@@ -83,6 +84,11 @@ impl Cluster {
         let process = self.machines[node].process.as_ref();
         process.is_some_and(|process| process.data_loss.data_state().may_vote())
             || self.is_sole_replica(node, shard)
+    }
+
+    /// Whether data loss detection lets a shard's register promise and accept.
+    pub(super) fn is_allowed_to_accept(&self, node: usize, shard: usize) -> bool {
+        self.is_allowed_to_vote(node, shard) || is_on(Mutation::RecoveringReplicaAccepts)
     }
 
     /// Whether a node knows of no other replica.
@@ -200,6 +206,7 @@ impl Cluster {
                 for shard in 0..SHARDS.len() {
                     if self.is_holder(node, shard) && self.layout_of(node).is_holder(peer, SHARDS[shard]) {
                         self.shard_steps(node, shard, shard::Event::PeerLostData { peer }, Vec::new())?;
+                        self.leader_learns_of_loss(node, shard)?;
                     }
                 }
                 if let Some(loss) = &mut self.machines[other].loss {

@@ -3,6 +3,7 @@
 use super::change_reports::{ChangesAnswer, ChangesRequest};
 use super::changes::ChangesStep;
 use super::entropy::EntropySender;
+use super::leaders::{Place, RegisterCaller, Reply};
 use super::machine::Inside;
 use super::ranges::{PageAsk, PageNumber};
 use super::shards::Origin;
@@ -16,12 +17,13 @@ use bytes::Bytes;
 use troupe_actors::antientropy::AskId;
 use troupe_actors::causality::Context;
 use troupe_actors::ids::{NodeId, ShardIndex};
+use troupe_actors::replication::conditional::core::PhaseId;
 use troupe_actors::replication::item_read::state::ReplicaItem;
 use troupe_actors::replication::message::WireWatched;
 use troupe_actors::replication::range_read::merge::ReplicaPage;
 use troupe_actors::replication::write::core::WriteAttempt;
 use troupe_actors::shard::WriteError;
-use troupe_actors::shard::{Event, States};
+use troupe_actors::shard::{Event, RegisterRequest, States};
 use troupe_actors::store::lane::BatchId;
 use troupe_actors::transport::{RequestError, UnknownOutcome};
 
@@ -71,6 +73,8 @@ pub(crate) enum Ask {
     Coordinate { shard: usize, version: u64, writes: Vec<(WriteId, Context)> },
     /// States to merge, with the oracle's histories of them.
     Merge { shard: usize, states: States, known: Vec<(ItemIndex, History)> },
+    /// A request of a leader that knows this layout version.
+    Register { shard: usize, version: u64, request: RegisterRequest },
     /// One item.
     State(ItemIndex),
     /// The hash of one item.
@@ -92,6 +96,8 @@ pub(crate) enum PeerAnswer {
     Coordinated(Result<(), WriteError>),
     /// Whether the states are durable.
     Merged(bool),
+    /// The reply of a register.
+    Register(Reply),
     /// An item and the oracle's history of it. `None` if the replica may not vote.
     State(Option<Box<(ReplicaItem, History)>>),
     /// The item's hash. `None` if the replica may not vote.
@@ -113,6 +119,8 @@ pub(crate) enum Then {
     Coordinated { request: RequestNumber, shard: usize },
     /// A batch that other replicas have to hold, too.
     Merged { shard: usize, batch: BatchId },
+    /// A phase of a conditional write.
+    Register(Place, PhaseId),
     /// A read repair.
     Repaired { request: RequestNumber },
     /// A read.
@@ -213,6 +221,9 @@ impl Cluster {
             Ask::Merge { shard, states, known } => {
                 self.merge(node, shard, Origin::Node { from, call }, &states, known)
             }
+            Ask::Register { shard, version, request } => {
+                self.register_asked_by_peer(node, shard, version, RegisterCaller::Peer(from, call), &request)
+            }
             Ask::State(at) => {
                 let answer = PeerAnswer::State(self.show(node, at)?.map(Box::new));
                 self.answer_call(node, from, call, answer);
@@ -262,6 +273,10 @@ impl Cluster {
                 let peer = self.node_id(peer);
                 self.shard_steps(node, shard, Event::PeerAnswered { batch, peer, durable }, Vec::new())
             }
+            Then::Register(place, phase) => {
+                let reply = if let Some(PeerAnswer::Register(reply)) = answer { Some(reply) } else { None };
+                self.leader_receives(node, (place, phase), peer, reply)
+            }
             Then::Repaired { request } => self.repaired(node, request, peer, durable),
             Then::Read { request } => self.read_receives(node, request, peer, answer),
             Then::Page { request, page } => self.page_came(node, request, page, answer),
@@ -288,6 +303,7 @@ impl Body {
             Body::Ask(
                 _,
                 Ask::Merge { .. }
+                | Ask::Register { .. }
                 | Ask::State(_)
                 | Ask::Hash(_)
                 | Ask::Page(_)

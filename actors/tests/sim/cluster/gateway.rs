@@ -118,7 +118,10 @@ impl Cluster {
         writes: Vec<(WriteId, Context)>,
     ) -> Result<(), Violation> {
         let layout = self.layout_of(node);
-        let candidates = candidates(&layout, SHARDS[shard], |nodes| self.reachable(node, nodes));
+        let candidates = match self.conditions.include(writes[0].0) {
+            true => self.leaders_of(node, &layout, shard),
+            false => candidates(&layout, SHARDS[shard], |nodes| self.reachable(node, nodes)),
+        };
         let (core, effect) = Coordination::start(candidates, &layout.read_set(SHARDS[shard]).nodes);
         if let Some(process) = &mut self.machines[node].process {
             process.coordinating.insert((request, shard), OpenCoordination { writes, core, layout });

@@ -10,6 +10,7 @@ use super::frame::{CallNumber, PeerAnswer, Then};
 use super::gateway::{OpenCoordination, Request};
 use super::hangs::Waiting;
 use super::lane::Stored;
+use super::leaders::{LeaderStep, Leading};
 use super::members::Member;
 use super::polls::Poll;
 use super::ranges::{OpenRangeRead, PageAsk, PageNumber};
@@ -31,7 +32,7 @@ use troupe_actors::causality::Context;
 use troupe_actors::clock::WallMs;
 use troupe_actors::ids::NodeId;
 use troupe_actors::replication::item_read::core::Event as Read;
-use troupe_actors::shard::{Event, RequestId, ShardCore};
+use troupe_actors::shard::{Event, Register, RequestId, ShardCore};
 use troupe_actors::store::lane::{Batch, BatchId, Fence, PersistError};
 use troupe_actors::store::{CommitError, Epoch, Snapshot, Store};
 
@@ -75,6 +76,7 @@ pub(crate) struct Process {
     pub(super) requests: BTreeMap<RequestNumber, Request>,
     /// Writes that search for a coordinator.
     pub(super) coordinating: BTreeMap<(RequestNumber, usize), OpenCoordination>,
+    pub(super) leading: Leading,
     pub(super) reads: BTreeMap<RequestNumber, Reading>,
     pub(super) ranges: BTreeMap<RequestNumber, OpenRangeRead>,
     pub(super) polls: BTreeMap<RequestNumber, Poll>,
@@ -92,6 +94,8 @@ pub(crate) struct Process {
 pub(crate) enum Inside {
     /// A shard of this node coordinates writes of one of its own clients.
     Coordinate { shard: usize, request: RequestNumber, writes: Vec<(WriteId, Context)> },
+    /// A step of a conditional write that this node leads.
+    Leader(Box<LeaderStep>),
     /// An item read accesses the local store.
     ReadLocally { request: RequestNumber, part: ReadKind },
     /// A range read accesses the local store.
@@ -199,7 +203,13 @@ impl Cluster {
             let has_row = meta.is_some();
             let epoch = machine.disk.store.epoch();
             let seed = self.random.seed();
-            let core = ShardCore::open(*shard, machine.id, meta, epoch, SHARD_LIMITS, Fence::first(0), seed);
+            let mut core =
+                ShardCore::open(*shard, machine.id, meta, epoch, SHARD_LIMITS, Fence::first(0), seed);
+            let snapshot = machine.disk.store.snapshot().expect("it was read above");
+            let register = snapshot.register(*shard).ok();
+            core.restore_register(
+                register.and_then(|row| row.map_or(Some(Register::default()), Register::decode)),
+            );
             held.extend(has_row.then(|| (*shard, core.status())));
             shards.push(core);
         }
@@ -216,6 +226,7 @@ impl Cluster {
             calls: BTreeMap::new(),
             requests: BTreeMap::new(),
             coordinating: BTreeMap::new(),
+            leading: Leading::default(),
             reads: BTreeMap::new(),
             ranges: BTreeMap::new(),
             polls: BTreeMap::new(),
@@ -251,6 +262,7 @@ impl Cluster {
                 self.planned_by(node, request, shard),
                 writes,
             ),
+            Inside::Leader(step) => self.leader_steps(node, *step),
             Inside::ReadLocally { request, part } => self.read_locally(node, request, part),
             Inside::ReadRangeLocally { request, page, ask } => {
                 let answer = PeerAnswer::Page(self.replica_page(node, &ask));

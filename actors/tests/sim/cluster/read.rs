@@ -265,6 +265,7 @@ impl Cluster {
                 if is_promised {
                     self.promises.keep_all(at, &live);
                 }
+                self.conditions.client_has_read(client, at, item.etag(), live);
                 self.reply(client, request, Reply::Item(at, token));
                 Ok(())
             }

@@ -4,6 +4,7 @@ use super::changes::ChangesStep;
 use super::frame::{Ask, CallNumber, PeerAnswer, Then};
 use super::invariants::acknowledged;
 use super::lane::{Change, Stored};
+use super::leaders::{Place, RegisterCaller, Waiting};
 use super::machine::Inside;
 use super::world::{Channel, Cluster};
 use crate::invariants::{Violation, dots, refused};
@@ -17,6 +18,7 @@ use troupe_actors::coverage::{self, Situation};
 use troupe_actors::ids::ItemKey;
 use troupe_actors::layout::Layout;
 use troupe_actors::limits::PEER_TICK_MS;
+use troupe_actors::replication::conditional::{self, ConditionalRequest};
 use troupe_actors::replication::write::core::{WriteAttempt, write_plan};
 use troupe_actors::shard::{Effect, Event, ItemWrite, RequestId, States, WriteError};
 use troupe_actors::store::Write;
@@ -39,6 +41,10 @@ pub(crate) enum Origin {
     Collection,
     /// The row check of a shard before its first use.
     RowCheck,
+    /// A leader that stores what it has decided.
+    Decided(Place),
+    /// A leader that asks the register.
+    Register(RegisterCaller),
     /// Another node.
     Node { from: usize, call: CallNumber },
 }
@@ -77,6 +83,20 @@ impl Cluster {
         let writes: Vec<ItemWrite> =
             writes.into_iter().map(|(id, context)| self.item_write(id, context)).collect();
         let plan = write_plan(&layout, self.node_id(node), SHARDS[shard]);
+        let is_conditional = self.conditions.include(ids[0]);
+        if is_conditional && plan.is_ok() && !layout.is_sole_holder(self.node_id(node), SHARDS[shard]) {
+            let request = self.request_to_shard(node, shard, origin);
+            let Some(process) = &mut self.machines[node].process else { return Ok(()) };
+            process
+                .writing
+                .insert((shard, request), Writing { origin, layout: Some(layout), ids: Some(ids.clone()) });
+            let waiting = Waiting {
+                answer: Some(request),
+                ids,
+                request: ConditionalRequest { writes: writes.into(), quota: None },
+            };
+            return self.lead(node, shard, waiting);
+        }
         let machine = &mut self.machines[node];
         let Some(process) = &mut machine.process else { return Ok(()) };
         let mut read = |key: &ItemKey| Ok(stored_item(&machine.disk, key));
@@ -84,11 +104,20 @@ impl Cluster {
         process.requests_to_shards += 1;
         let request = RequestId(process.requests_to_shards);
         let changes = ids.iter().map(|id| Change::Write(*id)).collect();
-        process.writing.insert((shard, request), Writing { origin, layout: Some(layout), ids: Some(ids) });
+        process
+            .writing
+            .insert((shard, request), Writing { origin, layout: Some(layout), ids: Some(ids.clone()) });
         self.note(
             "node {}, shard {}, request {}: {} writes",
             &[node as u64, shard as u64, request.0, writes.len() as u64],
         );
+        if is_conditional && staged.as_ref().is_ok_and(|staged| staged.needs_lane()) {
+            for id in ids {
+                self.decide(id, self.known_to_shard(node, self.oracle.tried(id).item).live())?;
+            }
+        } else if staged.as_ref().is_err_and(|error| *error == WriteError::Contended) {
+            self.finish_open_proposals(node)?;
+        }
         match staged {
             Ok(staged) => self.shard_steps(node, shard, Event::Submit { request, staged }, changes),
             Err(error) => self.shard_answers(node, shard, request, Err(error)),
@@ -122,6 +151,14 @@ impl Cluster {
         }
     }
 
+    /// Records the layout by which a leader has decided a request.
+    pub(super) fn replan(&mut self, node: usize, shard: usize, request: RequestId, layout: Layout) {
+        let process = self.machines[node].process.as_mut();
+        if let Some(writing) = process.and_then(|process| process.writing.get_mut(&(shard, request))) {
+            writing.layout = Some(layout);
+        }
+    }
+
     /// Registers a request that mints no dots.
     pub(super) fn request_to_shard(&mut self, node: usize, shard: usize, origin: Origin) -> RequestId {
         let Some(process) = &mut self.machines[node].process else { return RequestId(0) };
@@ -135,7 +172,13 @@ impl Cluster {
         let tried = self.oracle.tried(id);
         let value = tried.value.clone().map_or(Value::Tombstone, |bytes| Value::Bytes(bytes.into()));
         let partition = PARTITIONS[tried.item.partition()].clone();
-        ItemWrite { partition, sort_key: tried.item.key().sort_key.clone(), context, value, condition: None }
+        ItemWrite {
+            partition,
+            sort_key: tried.item.key().sort_key.clone(),
+            context,
+            value,
+            condition: self.conditions.of(id),
+        }
     }
 
     pub(super) fn shard_persisted(
@@ -163,7 +206,7 @@ impl Cluster {
 
     /// The history that a replica gains from another one. If either has closed an actor, the writes of that actor that
     /// it does not know arrived too late and count as overwritten.
-    fn gained(&self, node: usize, states: &States, at: ItemIndex, theirs: History) -> History {
+    pub(super) fn gained(&self, node: usize, states: &States, at: ItemIndex, theirs: History) -> History {
         let Some(process) = &self.machines[node].process else { return theirs };
         let ours = self.known_to_shard(node, at);
         let own_clock = process.shards[at.shard()].clock().strips_by();
@@ -297,7 +340,12 @@ impl Cluster {
                 Err(_) => {}
             }
         }
+        self.conditional_request_ends(ids.as_deref().unwrap_or_default(), &outcome)?;
         match origin {
+            Origin::Decided(place) => {
+                self.decision_steps(node, place, conditional::core::Event::Stored(outcome))
+            }
+            Origin::Register(caller) => self.register_answered(node, (shard, request), caller, outcome),
             Origin::Client(request) => {
                 self.coordination_goes_on(node, request, shard, WriteAttempt::Local(outcome))
             }

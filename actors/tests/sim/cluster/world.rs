@@ -1,6 +1,7 @@
 //! One run of a cluster: its machines, the messages between them, and its clients, all driven by one seed.
 
 use super::client::{Client, Reply, Workload};
+use super::conditions::Conditions;
 use super::control::Versions;
 use super::copies::Copies;
 use super::entropy::limits;
@@ -67,6 +68,7 @@ pub(crate) struct Cluster {
     pub(super) trace: Trace,
     pub(super) oracle: Oracle,
     pub(super) promises: Promises,
+    pub(super) conditions: Conditions,
     pub(super) machines: Vec<Machine>,
     pub(super) network: Network,
     pub(super) members: Members,
@@ -101,6 +103,26 @@ pub(crate) struct Cluster {
 
 /// Runs one seed to its end.
 pub(crate) fn run(seed: u64, mutation: Option<Mutation>, shape: &Shape, is_recorded: bool) -> Outcome {
+    run_cluster(seed, mutation, shape, is_recorded, Conditions::default())
+}
+
+/// Like [`run`], with clients that also make conditional writes.
+pub(crate) fn run_with_conditions(
+    seed: u64,
+    mutation: Option<Mutation>,
+    shape: &Shape,
+    is_recorded: bool,
+) -> Outcome {
+    run_cluster(seed, mutation, shape, is_recorded, Conditions::of_seed(seed))
+}
+
+fn run_cluster(
+    seed: u64,
+    mutation: Option<Mutation>,
+    shape: &Shape,
+    is_recorded: bool,
+    conditions: Conditions,
+) -> Outcome {
     turn_on(mutation);
     let mut random = Random::new(seed);
     let requests_left = (random.between(20, 150) as u32).min(shape.requests_max);
@@ -112,6 +134,7 @@ pub(crate) fn run(seed: u64, mutation: Option<Mutation>, shape: &Shape, is_recor
         trace: Trace::new(is_recorded),
         oracle: Oracle::default(),
         promises: Promises::default(),
+        conditions,
         network: Network::new(&mut random),
         members: Members::new(seed),
         hangs: Hangs::new(seed),

@@ -25,6 +25,10 @@ pub(crate) struct Violation {
 }
 
 /// `Err` unless `holds`.
-fn require(invariant: &'static str, holds: bool, what: impl FnOnce() -> String) -> Result<(), Violation> {
+pub(crate) fn require(
+    invariant: &'static str,
+    holds: bool,
+    what: impl FnOnce() -> String,
+) -> Result<(), Violation> {
     if holds { Ok(()) } else { Err(Violation { invariant, what: what() }) }
 }

@@ -4,6 +4,7 @@ pub(crate) mod acknowledged;
 pub(crate) mod agreed;
 pub(crate) mod context;
 pub(crate) mod converged;
+pub(crate) mod decided;
 pub(crate) mod followed;
 pub(crate) mod held;
 pub(crate) mod members;
