@@ -40,6 +40,7 @@ pub struct ActorId(pub u64);
 
 impl ActorId {
     /// The actor of a replicated shard's conditional writes. It belongs to no node and never ends: Paxos orders its dots.
+    /// All shards use this id, so its dots are unique within a shard only.
     pub const REGISTER: ActorId = ActorId(u64::from_be_bytes(*b"register"));
 }
 

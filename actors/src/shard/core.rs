@@ -231,7 +231,9 @@ impl ShardCore {
             // A round with a copy that has since been removed proves nothing about this copy.
             Event::RoundStored(end) if !self.clock.is_of_this_copy(end.began) => {}
             Event::RoundStored(end) => {
-                self.acceptor.copy(&end.register);
+                if !is_on(Mutation::RegisterNotCopied) {
+                    self.acceptor.copy(&end.register);
+                }
                 self.clock.round_is_stored(&end);
             }
             Event::Transition(transition) => self.transition(transition),
@@ -492,7 +494,7 @@ impl ShardCore {
             Err(promised) => return Ok((staged, RegisterReply::Rejected(promised))),
         };
         staged.after = self.acceptor.pending_batch();
-        let is_complete = status.may_vote();
+        let is_complete = status.may_vote() || is_on(Mutation::RecoveringReplicaAccepts);
         let reply = match request {
             RegisterRequest::Accept { .. } => RegisterReply::Accepted { is_complete },
             RegisterRequest::Prepare { finished, items, .. } => {

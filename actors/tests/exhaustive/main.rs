@@ -9,6 +9,7 @@
 mod effort;
 
 mod cluster;
+mod conditional;
 mod decree;
 mod promises;
 mod search;

@@ -288,10 +288,7 @@ impl EntropyCore {
                 under_way: own.under_way.union(&theirs.under_way).copied().collect(),
                 is_answer: *is_answer,
                 clock: theirs.clock.clone().unwrap_or_default(),
-                register: register
-                    .cloned()
-                    .filter(|_| !is_on(Mutation::RegisterNotCopied))
-                    .unwrap_or_default(),
+                register: register.cloned().unwrap_or_default(),
             },
         });
         // An incomplete replica also needs the peer's clock: only the clock covers collected tombstones. A replica that

@@ -11,6 +11,7 @@ use crate::limits::SHARD_LIMITS;
 use crate::node::{stored_item, stored_row};
 use crate::oracle::{Histories, WriteId};
 use std::collections::{BTreeMap, VecDeque};
+use troupe_actors::clock::WallMs;
 use troupe_actors::ids::{ItemKey, NodeId};
 use troupe_actors::layout::Layout;
 use troupe_actors::replication::conditional::core::{
@@ -24,6 +25,10 @@ use troupe_actors::shard::{
 
 /// The percentage of requests that go to the replicas in a random order, as if nodes disagreed about who is up.
 const ASTRAY_PERCENT: u64 = 35;
+
+/// The registers of all shards mint under one actor id, and the oracle names a write by its dot alone. So the times of
+/// different shards lie this far apart.
+const SHARDS_APART_MS: u64 = 1 << 40;
 
 /// The conditional writes of one process.
 #[derive(Default)]
@@ -194,7 +199,8 @@ impl Cluster {
         place: Place,
         event: Event,
     ) -> Result<(), Violation> {
-        let now = LeaderTime { wall: self.wall(node), cluster: self.wall(node) };
+        let wall = WallMs(self.wall(node).0 + place.shard as u64 * SHARDS_APART_MS);
+        let now = LeaderTime { wall, cluster: self.wall(node) };
         self.trace.explain(|| format!("node {node}, decision {}: {event:?}", place.number));
         let Some(deciding) = self.deciding(node, place) else { return Ok(()) };
         let effects = deciding.core.step(now, event);
@@ -384,7 +390,7 @@ impl Cluster {
                 return self.leader_receives(node, (place, phase), node, Some(reply));
             }
             RegisterCaller::Peer(from, call) => {
-                self.answer_call(node, from, call, PeerAnswer::Register(reply))
+                self.answer_call(node, from, call, PeerAnswer::Register(reply));
             }
         }
         Ok(())

@@ -20,7 +20,7 @@ use troupe_actors::layout::Layout;
 use troupe_actors::limits::PEER_TICK_MS;
 use troupe_actors::replication::conditional::{self, ConditionalRequest};
 use troupe_actors::replication::write::core::{WriteAttempt, write_plan};
-use troupe_actors::shard::{Effect, Event, ItemWrite, RequestId, States, WriteError};
+use troupe_actors::shard::{Effect, Event, ItemWrite, RequestId, Staged, States, WriteError};
 use troupe_actors::store::Write;
 use troupe_actors::store::lane::{Batch, BatchId, Fence, Owner, PersistError};
 
@@ -111,7 +111,7 @@ impl Cluster {
             "node {}, shard {}, request {}: {} writes",
             &[node as u64, shard as u64, request.0, writes.len() as u64],
         );
-        if is_conditional && staged.as_ref().is_ok_and(|staged| staged.needs_lane()) {
+        if is_conditional && staged.as_ref().is_ok_and(Staged::needs_lane) {
             for id in ids {
                 self.decide(id, self.known_to_shard(node, self.oracle.tried(id).item).live())?;
             }

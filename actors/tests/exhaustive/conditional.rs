@@ -1,0 +1,163 @@
+//! Every interleaving of a few clients that race to create one item, through leaders that compete.
+//!
+//! The leaders and the shards are the production cores. A request may arrive at any time after it was sent, also after its
+//! leader has given up on it or has crashed. Committing and answering are one step, because no other node can observe the
+//! state in between.
+
+mod cluster;
+
+use crate::effort::tried;
+use cluster::{Bounds, Cluster, Racer, Step};
+use std::collections::HashSet;
+use troupe_actors::mutation::{Mutation, turn_on};
+
+/// The start and bounds of a search, and the mutations that it must catch.
+struct Scenario {
+    name: &'static str,
+    /// The replicas in each live layout version. The first one is read.
+    versions: &'static [&'static [usize]],
+    /// The requests, which begin in this order.
+    racers: &'static [Racer],
+    bounds: Bounds,
+    mutations: &'static [Mutation],
+    /// Whether a short test run leaves it out.
+    is_long: bool,
+}
+
+/// A racer whose leader knows every version, and asks these peers first.
+const fn at(node: usize, peers: &'static [usize]) -> Racer {
+    Racer { node, versions: usize::MAX, peers, is_plain: false }
+}
+
+const THREE: &[&[usize]] = &[&[0, 1, 2]];
+const NONE: Bounds = Bounds { timeouts: 0, crashes: 0, wipes: 0, steps: 40 };
+
+const SCENARIOS: &[Scenario] = &[
+    Scenario {
+        name: "two leaders",
+        versions: THREE,
+        racers: &[at(0, &[2, 1]), at(1, &[2, 0])],
+        bounds: Bounds { steps: 24, ..NONE },
+        mutations: &[
+            Mutation::AcceptedBelowThePromise,
+            Mutation::OpenProposalIgnored,
+            Mutation::AnsweredBeforeTheStore,
+        ],
+        is_long: false,
+    },
+    Scenario {
+        name: "two leaders, a lost reply and a crash",
+        versions: THREE,
+        racers: &[at(0, &[2, 1]), at(1, &[2, 0])],
+        bounds: Bounds { timeouts: 1, crashes: 1, steps: 18, ..NONE },
+        mutations: &[],
+        is_long: true,
+    },
+    Scenario {
+        name: "a plain write beside a conditional one",
+        versions: THREE,
+        racers: &[Racer { is_plain: true, ..at(1, &[]) }, at(0, &[1, 2])],
+        bounds: Bounds { timeouts: 1, ..NONE },
+        mutations: &[Mutation::ConditionCheckedAtTheLeaderOnly, Mutation::RefusedWithoutTheRepair],
+        is_long: false,
+    },
+    Scenario {
+        name: "a leader whose own replica is late, and its successor",
+        versions: THREE,
+        racers: &[at(0, &[1]), at(0, &[1]), at(2, &[0])],
+        bounds: Bounds { timeouts: 1, steps: 22, ..NONE },
+        mutations: &[Mutation::BallotKeptOverAnOpenProposal],
+        is_long: true,
+    },
+    Scenario {
+        name: "two leaders, and the replica between them loses its disk",
+        versions: THREE,
+        racers: &[at(0, &[2]), at(1, &[2])],
+        bounds: Bounds { wipes: 1, steps: 20, ..NONE },
+        mutations: &[Mutation::RecoveringReplicaAccepts, Mutation::RegisterNotCopied],
+        is_long: true,
+    },
+    Scenario {
+        name: "one leader knows a newer layout version than the other",
+        versions: &[&[0, 1, 2], &[0, 3, 4]],
+        racers: &[at(0, &[3, 2]), Racer { versions: 1, ..at(1, &[2]) }],
+        bounds: Bounds { steps: 20, ..NONE },
+        mutations: &[Mutation::MajorityOfTheNewestVersionOnly],
+        is_long: false,
+    },
+    Scenario {
+        name: "a sole replica gains a second one",
+        versions: &[&[0], &[0, 1]],
+        racers: &[at(0, &[1]), Racer { versions: 1, ..at(0, &[]) }],
+        bounds: Bounds { timeouts: 1, ..NONE },
+        mutations: &[Mutation::SoleReplicaIgnoresTheProposal, Mutation::SoleReplicaKeepsItsPromise],
+        is_long: false,
+    },
+];
+
+struct SearchResult {
+    states: usize,
+    /// The number of states in which a racer has won.
+    won: usize,
+    /// The broken promise, and a shortest path to it.
+    broken: Option<String>,
+}
+
+/// Searches breadth first, so that every state is reached by a shortest path.
+fn search(scenario: &Scenario, mutation: Option<Mutation>) -> SearchResult {
+    turn_on(mutation);
+    let first = Cluster::new(scenario.versions, scenario.racers);
+    let mut seen = HashSet::from([first.fingerprint()]);
+    let (mut frontier, mut won, mut broken) = (vec![(first, Vec::<Step>::new())], 0, None);
+    'search: for _ in 0..scenario.bounds.steps {
+        for (cluster, way) in std::mem::take(&mut frontier) {
+            for step in cluster.possible_steps(scenario.bounds) {
+                let mut next = cluster.clone();
+                next.apply(step);
+                if !seen.insert(next.fingerprint()) {
+                    continue;
+                }
+                let way = [&way[..], &[step]].concat();
+                won += usize::from(next.has_winner());
+                if let Err(promise) = next.check() {
+                    broken = Some(format!("{promise}, after {way:?}"));
+                    break 'search;
+                }
+                frontier.push((next, way));
+            }
+        }
+    }
+    turn_on(None);
+    SearchResult { states: seen.len(), won, broken }
+}
+
+fn scenarios() -> impl Iterator<Item = &'static Scenario> {
+    SCENARIOS.iter().filter(|scenario| tried(true, !scenario.is_long))
+}
+
+#[test]
+fn no_interleaving_of_racers_makes_two_winners() {
+    for scenario in scenarios() {
+        let found = search(scenario, None);
+        println!("{}: {} states, a racer has won in {}", scenario.name, found.states, found.won);
+        assert!(found.broken.is_none(), "{}: {}", scenario.name, found.broken.unwrap_or_default());
+        assert!(found.won > 0, "{}: no racer ever won", scenario.name);
+    }
+}
+
+#[test]
+fn every_mutation_of_conditional_writes_is_caught() {
+    let mut missed: Vec<&Mutation> = Vec::new();
+    for scenario in scenarios() {
+        for mutation in scenario.mutations {
+            let SearchResult { states, broken, .. } = search(scenario, Some(*mutation));
+            println!(
+                "{}: {mutation:?}: {states} states, {}",
+                scenario.name,
+                broken.as_deref().unwrap_or("nothing")
+            );
+            missed.extend(broken.is_none().then_some(mutation));
+        }
+    }
+    assert!(missed.is_empty(), "these break nothing: {missed:?}");
+}
