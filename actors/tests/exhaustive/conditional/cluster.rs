@@ -396,7 +396,7 @@ impl Cluster {
             }
             Body::Store { racer, .. } => self.leader_steps(from, racer, leader::Event::Stored(outcome)),
             Body::Merge { batch, .. } => {
-                self.acknowledgement(from, Event::PeerAnswered { batch, peer, durable: outcome.is_ok() })
+                self.acknowledgement(from, Event::PeerAnswered { batch, peer, durable: outcome.is_ok() });
             }
         }
     }
