@@ -172,6 +172,7 @@ impl Node {
         }
         let (shards, shard_arbiters) = start_shards(config, id, &rpc.peers(), &lanes, &beats)?;
         let (membership_service, inbox) = membership::inbox();
+        membership_service.report_clocks_to(shards.time().clone());
         let membership = rpc.start_membership(id, inbox);
         rpc.follow_layout(id, control.clone());
         let of_node = ShardsOfNode { node: id, control: control.clone(), shards: shards.clone() };
@@ -223,6 +224,7 @@ impl Node {
             variables: Variables::start(dir, entropy_seen.clone(), upkeep.repairs.clone()),
             entropy: entropy_seen,
             tombstone_collector: entropy.tombstone_collector.clone(),
+            expirer: entropy.expirer.clone(),
             upkeep,
             is_open: Arc::clone(&is_open),
             is_leaving: Arc::clone(&is_leaving),

@@ -204,6 +204,11 @@ impl Partition {
         Partition { bucket, key, hash }
     }
 
+    /// Stands for a partition whose names are not stored, in a write that only removes rows and changes no counter.
+    pub(crate) fn unnamed(hash: PartitionHash) -> Partition {
+        Partition { bucket: BucketId([0; 32]), key: PartitionKey("?".into()), hash }
+    }
+
     /// The shard that owns it.
     pub fn shard(&self) -> ShardIndex {
         self.hash.shard()

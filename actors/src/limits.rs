@@ -703,6 +703,16 @@ pub const PEER_ENVIRONMENTS_MAX: usize = 1024;
 /// milliseconds by mistake.
 pub const EXPIRY_UNIX_S_MAX: u64 = 253_402_300_799;
 
+/// Items whose expired values one step deletes. Clients' writes wait behind at most one step.
+pub const EXPIRY_STEP_ROWS: usize = 512;
+
+/// Bytes of expired values after which a step takes no more items. The shards read a value to delete it.
+pub const EXPIRY_STEP_BYTES: u64 = 4 << 20;
+
+/// After each step, the deletion of expired values pauses this many times as long as the step took. So it takes at most
+/// half of a lane's time.
+pub const EXPIRY_PAUSE_FACTOR: u32 = 1;
+
 /// A wall clock that moves by more than this against the monotonic clock has jumped. Time servers correct a running
 /// clock by less.
 pub const CLOCK_JUMP_MS_MIN: u64 = 1000;

@@ -228,6 +228,20 @@ mutations! {
     ValueLeftInDeletedRun,
     /// A range read takes a tombstone that a replica omitted from its page for an item without a row.
     OmittedTombstoneTakenForNoRow,
+    /// A node hides values by its own clock instead of the cluster's time.
+    HiddenByOwnClock,
+    /// A time to live counts from the clock of the node that receives the write.
+    TtlFromOwnClock,
+    /// A replica deletes expired values without a majority of the clocks.
+    DeletedByOwnClock,
+    /// A node trusts its wall clock right after a jump.
+    ClockJumpTrusted,
+    /// A listing shows an expired value until its row is rewritten.
+    ExpiredValueListed,
+    /// The index counts an expired value until its row is rewritten.
+    DueValuesCounted,
+    /// An overwritten value keeps its row in the schedule of expiries.
+    ScheduleRowKept,
 }
 
 impl Mutation {

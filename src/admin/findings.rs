@@ -160,6 +160,17 @@ pub(crate) enum Finding {
         /// `ahead of` or `behind`.
         side: &'static str,
     },
+    /// This node's wall clock has jumped.
+    #[error(
+        "this node's clock has jumped {side} by {seconds} s, and values may expire late for an hour: correct the clock, \
+         or confirm it with `troupe repair trust-clock`"
+    )]
+    ClockJumped {
+        /// The size of the jump.
+        seconds: u64,
+        /// `ahead` or `back`.
+        side: &'static str,
+    },
     /// This node's disk is nearly full. Holds the available bytes.
     #[error(
         "the disk of this node has {} available, less than {DISK_AVAILABLE_PERCENT_MIN} %: free space on it or add a \
@@ -221,7 +232,7 @@ fn of(node: &Option<NodeLabel>) -> String {
 }
 
 /// Every kind of finding, by its name in the metrics. Each has a series, so alerts can rely on it.
-const KINDS: [(&str, Severity); 22] = [
+const KINDS: [(&str, Severity); 23] = [
     ("duplicate", Severity::Critical),
     ("not_served", Severity::Critical),
     ("cut_off", Severity::Critical),
@@ -244,6 +255,7 @@ const KINDS: [(&str, Severity); 22] = [
     ("certificate_expires", Severity::Warning),
     ("key_expires", Severity::Warning),
     ("no_role", Severity::Notice),
+    ("clock_jumped", Severity::Notice),
 ];
 
 impl Finding {
@@ -272,6 +284,7 @@ impl Finding {
             Finding::CertificateExpires { .. } => 19,
             Finding::KeyExpires(_) => 20,
             Finding::NoRole(_) => 21,
+            Finding::ClockJumped { .. } => 22,
         }]
     }
 
@@ -281,6 +294,7 @@ impl Finding {
             Finding::NotServed { .. } => Finding::NotServed { served: 0 },
             Finding::DataLoss(_) => Finding::DataLoss(String::new()),
             Finding::ClockOff { node, side, .. } => Finding::ClockOff { node, seconds: 0, side },
+            Finding::ClockJumped { side, .. } => Finding::ClockJumped { seconds: 0, side },
             Finding::NodeAway { node, .. } => Finding::NodeAway { node, state: "", under_way: None },
             Finding::DiskLow(_) => Finding::DiskLow(0),
             other => other,
@@ -342,6 +356,10 @@ pub(crate) async fn all(admin: &Admin) -> Vec<Finding> {
     findings.extend(admin.view.turned_away().into_iter().filter_map(|(addr, why)| turned_away(addr, why)));
     findings.extend(of_disk(admin.view.disk(), None).or_else(|| of_free_space(admin.view.free_space()?)));
     findings.extend(of_expiry(admin, wall_now()));
+    findings.extend(admin.view.clock_jump_ms().map(|jump_ms| Finding::ClockJumped {
+        seconds: jump_ms.unsigned_abs() / 1000,
+        side: if jump_ms > 0 { "ahead" } else { "back" },
+    }));
     let snapshot = admin.control.snapshot();
     findings.extend(of_peers(admin, &snapshot));
     findings.extend(admin.view.data_loss_warning().map(Finding::DataLoss));

@@ -101,6 +101,9 @@ pub trait NodeView: Send + Sync + 'static {
     /// Takes a snapshot that exists only until the archive is dropped. Blocks until it is done.
     fn archive_snapshot(&self) -> Result<SnapshotArchive, String>;
 
+    /// How far this node's wall clock has jumped ahead, or back if negative, as long as the node distrusts it.
+    fn clock_jump_ms(&self) -> Option<i64>;
+
     /// Starts, pauses or cancels a repair of this node's rows. The error is human-readable.
     fn launch_repair(&self, repair: RepairType) -> Result<(), String>;
 

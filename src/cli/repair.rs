@@ -48,9 +48,16 @@ enum Repair {
     },
     /// Let this node take part in reads again after a data loss, although it was not compared with all other replicas
     LostData,
+    /// Confirm that the clock is right after it has jumped, so that values expire by it at once
+    TrustClock,
 }
 
-/// The warning that an operator must confirm.
+/// The warning that an operator must confirm for `trust-clock`.
+const CLOCK_WARNING: &str = "\
+Values that have expired by the new time are deleted for good, even if the clock is set back later.
+Is the clock right?";
+
+/// The warning that an operator must confirm for `lost-data`.
 const DATA_LOSS_WARNING: &str = "\
 A node whose store is new or an older copy takes part in no read until each of its shards was compared with every
 other replica. This command ends the wait. Data that no running replica holds is then missing from reads: writes that
@@ -76,6 +83,10 @@ pub(super) async fn run(client: &Client, args: &RepairArgs) -> Result<Report, Cl
         Repair::Scrub { command } => launch(client, args.all_nodes, RepairType::Scrub(command)).await,
         Repair::Recount { command } => launch(client, args.all_nodes, RepairType::Recount(command)).await,
         Repair::Compact { command } => launch(client, args.all_nodes, RepairType::Compact(command)).await,
+        Repair::TrustClock => {
+            confirm(args.yes, CLOCK_WARNING)?;
+            launch(client, args.all_nodes, RepairType::TrustClock).await
+        }
         Repair::LostData => {
             confirm(args.yes, DATA_LOSS_WARNING)?;
             let accepted: AcceptDataLossResponse = client.post("AcceptDataLoss", &[], &()).await?;

@@ -131,6 +131,7 @@ impl NodeView for StoreView {
             self.data_loss.recovering_shards(),
             &mut gauges,
         );
+        entropy::add_expiry_gauges(&self.expirer, self.shards.time(), &mut gauges);
         gauges
     }
 
@@ -227,11 +228,19 @@ impl NodeView for StoreView {
         self.upkeep.backups.archive().map_err(|error| error.to_string())
     }
 
+    fn clock_jump_ms(&self) -> Option<i64> {
+        self.shards.time().read().jump_ms
+    }
+
     fn launch_repair(&self, repair: RepairType) -> Result<(), String> {
         match repair {
             RepairType::Tables => self.entropy.compare_now(CompareNow::All),
             RepairType::Rebalance => self.entropy.compare_now(CompareNow::Incomplete),
             RepairType::ClearResyncQueue => self.entropy.compare_now(CompareNow::Restart),
+            RepairType::TrustClock => {
+                log::info!("an operator has confirmed this node's clock");
+                self.shards.time().trust();
+            }
             of_this_node => return self.upkeep.repairs.order(of_this_node),
         }
         Ok(())

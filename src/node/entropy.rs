@@ -1,4 +1,4 @@
-//! The thread and the metrics of anti-entropy and tombstone collection.
+//! The thread and the metrics of anti-entropy, tombstone collection and expiry.
 
 use super::data_loss::ShardsOfNode;
 use super::{NodeError, lanes, vital};
@@ -8,9 +8,11 @@ use actix::Arbiter;
 use rand::Rng;
 use std::sync::Arc;
 use std::time::Duration;
+use troupe_actors::antientropy::expiries::Expirer;
 use troupe_actors::antientropy::tombstones::actor::CollectorParts;
 use troupe_actors::antientropy::{CurrentLayout, EntropyParts};
 use troupe_actors::antientropy::{Entropy, EntropyInbox, TombstoneCollector};
+use troupe_actors::cluster_time::ClusterClock;
 use troupe_actors::incarnation::IncarnationHandle;
 use troupe_actors::transport::Peers;
 
@@ -18,6 +20,7 @@ use troupe_actors::transport::Peers;
 pub(super) struct AntiEntropy {
     pub(super) handle: Entropy,
     pub(super) tombstone_collector: TombstoneCollector,
+    pub(super) expirer: Expirer,
     arbiter: Arbiter,
 }
 
@@ -41,6 +44,7 @@ impl AntiEntropy {
         let layout: CurrentLayout = Arc::new(move || layout_source.snapshot().layout.clone());
         let tombstone_collector =
             CollectorParts { node, shards: shards.clone(), layout: layout.clone(), delay: tombstone_delay };
+        let expirer = Expirer::start(node, shards.clone(), layout.clone(), &arbiter.handle());
         let parts = EntropyParts {
             node,
             boot: rand::rng().next_u64(),
@@ -52,7 +56,7 @@ impl AntiEntropy {
         };
         let handle = Entropy::start(inbox, parts, &arbiter.handle())?;
         let tombstone_collector = TombstoneCollector::start(tombstone_collector, &arbiter.handle());
-        Ok(AntiEntropy { handle, tombstone_collector, arbiter })
+        Ok(AntiEntropy { handle, tombstone_collector, expirer, arbiter })
     }
 
     /// Stops the actors. An interrupted round restarts after the next boot, and skips what it had repaired.
@@ -94,4 +98,23 @@ pub(super) fn add_gauges(
     );
     let (name, help) = ("entropy_oldest_seconds", "Seconds since the oldest comparison.");
     gauges.push(Gauge { name, help, value: progress.oldest_ms as f64 / 1000.0 });
+}
+
+/// Adds the gauges of expiry.
+pub(super) fn add_expiry_gauges(expirer: &Expirer, clock: &ClusterClock, gauges: &mut Vec<Gauge>) {
+    let (progress, time) = (expirer.progress(), clock.read());
+    let mut add = |name, help, value| gauges.push(Gauge { name, help, value });
+    add("expiry_items", "Items whose expired values were deleted since the start.", progress.expired as f64);
+    add(
+        "expiry_failures",
+        "Deletions of expired values that failed and are repeated.",
+        progress.failures as f64,
+    );
+    add(
+        "expiry_lag_seconds",
+        "How long the values that are being deleted have been due.",
+        progress.lag_ms as f64 / 1000.0,
+    );
+    let jump_s = time.jump_ms.unwrap_or(0) as f64 / 1000.0;
+    add("clock_jump_seconds", "A jump of the wall clock that this node does not trust yet.", jump_s);
 }

@@ -11,6 +11,7 @@ use crate::metrics::{CallMetrics, CountedPeers, Top};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use troupe_actors::antientropy::expiries::Expirer;
 use troupe_actors::antientropy::{Entropy, TombstoneCollector};
 use troupe_actors::control::Control;
 use troupe_actors::membership::Membership;
@@ -33,6 +34,7 @@ pub(super) struct StoreView {
     pub(super) prober: Prober,
     pub(super) entropy: Entropy,
     pub(super) tombstone_collector: TombstoneCollector,
+    pub(super) expirer: Expirer,
     pub(super) variables: Variables,
     pub(super) upkeep: Upkeep,
     /// Set when clients can connect.

@@ -5,6 +5,7 @@ use super::repair::{RepairKind, RepairProgress, RepairState};
 use super::view::StoreView;
 use crate::admin::model::{WorkerInfoResp, WorkerLastError, WorkerStateResp};
 use crate::config::Bytes;
+use troupe_actors::antientropy::expiries::ExpiryProgress;
 use troupe_actors::antientropy::{CollectionProgress, EntropyProgress};
 use troupe_actors::control;
 use troupe_actors::ids::NodeId;
@@ -20,6 +21,7 @@ pub(super) fn list(view: &StoreView) -> Vec<WorkerInfoResp> {
         vec![anti_entropy(&progress), hand_over(&progress), control(view), membership(&view.membership)];
     workers.extend([snapshots(&view.upkeep.backups.progress()), repair(view.upkeep.repairs.progress())]);
     workers.push(tombstone_collector(view.tombstone_collector.progress()));
+    workers.push(expirer(view.expirer.progress()));
     let lanes = view.stores.iter().enumerate();
     workers.extend(lanes.map(|(lane, store)| checkpoint(lane, &store.journal_stats())));
     workers.extend(comparisons(&progress));
@@ -106,6 +108,15 @@ fn tombstone_collector(progress: CollectionProgress) -> WorkerInfoResp {
         ),
         format!("{} are too young, or not known to all replicas yet", progress.kept),
     ];
+    worker
+}
+
+/// The worker that deletes expired values.
+fn expirer(progress: ExpiryProgress) -> WorkerInfoResp {
+    let mut worker = worker("Expiry", progress.lag_ms > 0);
+    worker.errors = progress.failures;
+    worker.progress = (progress.lag_ms > 0).then(|| format!("{} s behind", progress.lag_ms / 1000));
+    worker.freeform = vec![format!("since the start: values of {} items expired", progress.expired)];
     worker
 }
 

@@ -18,6 +18,7 @@ mod cors;
 mod delete_batch;
 mod dropped_polls;
 mod errors;
+mod expiry;
 mod follow;
 mod full_disk;
 mod garage_admin;

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 /// The files whose tests are repeated.
-const CALLS: [&str; 10] = [
+const CALLS: [&str; 11] = [
     "items::",
     "concurrent::",
     "tokens::",
@@ -14,6 +14,7 @@ const CALLS: [&str; 10] = [
     "poll_item::",
     "poll_range::",
     "watch::calls::",
+    "expiry::",
 ];
 
 #[test]

@@ -18,6 +18,7 @@ mod collected_tombstones;
 mod control;
 mod copies;
 mod duplicates;
+mod expiry;
 mod faults;
 mod findings;
 mod growth;

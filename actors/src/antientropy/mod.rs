@@ -18,9 +18,11 @@
 //! | `catch_up` | tracks the comparisons that a replica needs after a layout change or data loss |
 //! | `removal` | removes a shard that has moved to other nodes |
 //! | [`tombstones`] | collects old tombstones |
+//! | [`expiries`] | deletes expired values |
 
 mod catch_up;
 mod compare;
+pub mod expiries;
 mod message;
 mod removal;
 mod replica;

@@ -82,8 +82,8 @@ impl Item<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::causality::{Context, Dot};
-    use crate::ids::ActorId;
+    use crate::causality::{Context, Dot, TokenKey};
+    use crate::ids::{ActorId, PartitionHash};
 
     fn item(values: &[(&'static str, Option<u64>)]) -> Item<'static> {
         let mut item = Item::empty();
@@ -142,6 +142,20 @@ mod tests {
         assert_eq!(shown(&[("a", Some(7)), ("b", None), ("a", Some(9))]), [Some(Expiry(9)), None]);
         assert_eq!(shown(&[("a", Some(9)), ("a", Some(7))]), [Some(Expiry(9))]);
         assert_eq!(shown(&[("a", Some(9)), ("a", None), ("a", Some(10))]), [None]);
+    }
+
+    #[test]
+    fn a_token_tells_a_poll_of_each_expiry_once_and_overwrites_as_before() {
+        let (tokens, partition) = (TokenKey::new(&[1; 32]), PartitionHash([3; 16]));
+        let states =
+            [0, 7000, 9000].map(|now_ms| at(item(&[("a", Some(9)), ("b", Some(7)), ("c", None)]), now_ms));
+        for (read_at, read) in states.iter().enumerate() {
+            let seen = tokens.open_seen(partition, "s", &tokens.seal_item(partition, "s", read)).unwrap();
+            assert_eq!(seen.context, read.token_context());
+            for (polled_at, polled) in states.iter().enumerate() {
+                assert_eq!(seen.has_missed(polled), polled_at > read_at);
+            }
+        }
     }
 
     #[test]

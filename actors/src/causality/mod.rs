@@ -30,7 +30,7 @@ pub use expiry::Expiry;
 pub use item::{Branch, Item, Sibling, Value};
 pub use marker::{MarkerError, SeenMarker};
 pub use seal::TokenKey;
-pub use token::TokenError;
+pub use token::{SeenItem, TokenError};
 
 use crate::ids::ActorId;
 

@@ -8,6 +8,7 @@ use crate::ids::NodeId;
 use crate::limits::{
     CLOCK_DISTRUST_MS, CLOCK_JUMP_MS_MIN, PEER_CLOCK_DELAY_MS_MAX, PEER_CLOCK_SETBACK_MS, WALL_MS_MAX,
 };
+use crate::mutation::{Mutation, is_on};
 use std::collections::BTreeMap;
 
 /// Both clocks of this node at one moment.
@@ -127,10 +128,11 @@ impl ClockEstimate {
         let time = |offset: i64| WallMs(now.monotonic_ms.saturating_add_signed(offset));
         let known = self.peers.len() + 1;
         let agreed = known.checked_sub(self.majority).map(|rank| self.ranked(rank, early).min(early));
+        let unless = |mutation, right: WallMs| if is_on(mutation) { time(early) } else { right };
         ClusterTime {
-            now: time(self.ranked((known - 1) / 2, early)),
-            ttl_start: time(self.ranked(known / 2, late)),
-            deletes_upto: agreed.map_or(WallMs(0), time),
+            now: unless(Mutation::HiddenByOwnClock, time(self.ranked((known - 1) / 2, early))),
+            ttl_start: unless(Mutation::TtlFromOwnClock, time(self.ranked(known / 2, late))),
+            deletes_upto: unless(Mutation::DeletedByOwnClock, agreed.map_or(WallMs(0), time)),
             jump_ms,
         }
     }
@@ -147,5 +149,5 @@ fn offset(wall: WallMs, now: ClockReading) -> i64 {
 }
 
 fn is_jump(from: i64, to: i64) -> bool {
-    from.abs_diff(to) > CLOCK_JUMP_MS_MIN
+    from.abs_diff(to) > CLOCK_JUMP_MS_MIN && !is_on(Mutation::ClockJumpTrusted)
 }

@@ -5,7 +5,8 @@ use super::core::{Effect, Event, MembershipCore, Now};
 use super::identity::MemberId;
 use super::members::Members;
 use super::message::Message;
-use crate::clock::wall_now;
+use crate::clock::{WallMs, wall_now};
+use crate::cluster_time::ClusterClock;
 use crate::ids::NodeId;
 use crate::incarnation::{self, IncarnationPort};
 use crate::limits::MEMBERSHIP_INBOX_MAX;
@@ -74,6 +75,8 @@ pub struct MembershipService {
     events: mpsc::Sender<Event>,
     /// The receiver of data loss detection messages.
     incarnation: OnceLock<IncarnationPort>,
+    /// The receiver of the peers' wall clocks.
+    time: OnceLock<ClusterClock>,
     has_missed_links: Arc<AtomicBool>,
 }
 
@@ -94,6 +97,7 @@ pub fn inbox() -> (Arc<MembershipService>, MembershipInbox) {
     let service = MembershipService {
         events: sender.clone(),
         incarnation: OnceLock::new(),
+        time: OnceLock::new(),
         has_missed_links: Arc::clone(&has_missed_links),
     };
     (Arc::new(service), MembershipInbox { events, sender, has_missed_links })
@@ -105,6 +109,11 @@ impl MembershipService {
         // A node has only one such port.
         let _ = self.incarnation.set(port);
     }
+
+    /// Reports the wall clock in each peer's gossip to `time` from now on. Only the first call has an effect.
+    pub fn report_clocks_to(&self, time: ClusterClock) {
+        let _ = self.time.set(time);
+    }
 }
 
 impl PeerService for MembershipService {
@@ -114,7 +123,12 @@ impl PeerService for MembershipService {
 
     fn on_tell(&self, from: NodeId, body: Bytes) {
         let event = match Message::decode(&body) {
-            Ok(Message::Gossip { wall_ms, packet }) => Event::Gossip { from, wall_ms, packet },
+            Ok(Message::Gossip { wall_ms, packet }) => {
+                if let Some(time) = self.time.get() {
+                    time.report(from, WallMs(wall_ms));
+                }
+                Event::Gossip { from, wall_ms, packet }
+            }
             Ok(Message::About(about)) => Event::About { from, about },
             Ok(Message::Incarnation(message)) => {
                 if let Some(port) = self.incarnation.get() {

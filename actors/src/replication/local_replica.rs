@@ -206,7 +206,10 @@ pub(super) fn lane_page(
     rows_max: usize,
 ) -> Result<IndexPage, StoreError> {
     let snapshot = shards.stores()[lane].snapshot()?;
-    index_page(&snapshot, bucket, range, rows_max, &mut PageBudget::new(PageLimits::default()))
+    let mut page =
+        index_page(&snapshot, bucket, range, rows_max, &mut PageBudget::new(PageLimits::default()))?;
+    page.expire(&snapshot, bucket, shards.time().now())?;
+    Ok(page)
 }
 
 /// Advances a reader over one snapshot, until the budget is spent or the selection ends.

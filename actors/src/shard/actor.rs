@@ -11,12 +11,13 @@ use super::row_check::RowChecker;
 use super::{
     BatchId, Effect, Event, Fence, PollId, ReadRow, Receipt, RequestId, ShardCore, Staged, WriteError,
 };
-use crate::clock::wall_now;
+use crate::clock::{WallMs, wall_now};
 use crate::ids::{NodeId, ShardIndex};
 use crate::limits::PEER_TICK_MS;
 use crate::request_timing::TimedWrite;
 use crate::store::lane::{LaneHandle, LanePermit, Owner, Persist, PersistError, Persisted};
-use crate::store::{Store, Write};
+use crate::store::schedule::{ScheduleKey, still_scheduled};
+use crate::store::{Snapshot, Store, Write};
 use actix::prelude::*;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -131,6 +132,10 @@ impl ShardActor {
                 let staged = self.with_rows(0, |core, read| core.stage_removal(wall_now(), why, &rows, read));
                 self.submit(staged, answer, None);
             }
+            ShardRequest::Expire { upto, rows, answer } => {
+                let staged = self.stage_expiry(upto, rows);
+                self.submit(staged, answer, None);
+            }
             ShardRequest::Replica(event) => {
                 let (event, answer) = *event;
                 self.step(event);
@@ -157,6 +162,12 @@ impl ShardActor {
         let snapshot = self.services.store.snapshot()?;
         let mut lookup = BatchLookup::new(&snapshot, new_items);
         stage(&mut self.core, &mut |key| lookup.row(key))
+    }
+
+    fn stage_expiry(&mut self, upto: WallMs, rows: Vec<ScheduleKey>) -> Result<Staged, WriteError> {
+        let snapshot = self.services.store.snapshot()?;
+        let due = still_scheduled(&snapshot, rows)?;
+        self.core.stage_expiry(wall_now(), upto, &due, &mut |key| snapshot.stored_item(key))
     }
 
     /// Reserves lane capacity for what was staged and submits it, or answers with the refusal.

@@ -38,6 +38,7 @@ use crate::limits::{
 use crate::mutation::{Mutation, is_on};
 use crate::store::lane::PersistError;
 use crate::store::range::KeyRange;
+use crate::store::schedule::ScheduleKey;
 use crate::store::totals::Growth;
 use crate::store::{Epoch, Position, ShardMeta, ShardState, StoreError, StoredItem, Write};
 use bytes::Bytes;
@@ -388,9 +389,9 @@ impl ShardCore {
         plan: WritePlan,
         read: ReadItem<'_, '_>,
     ) -> Result<Staged, WriteError> {
-        let WritePlan { layout, quota, wants_receipts } = plan;
+        let WritePlan { layout, quota, wants_receipts, expiry_time } = plan;
         self.admit_write(&layout)?;
-        if let Some(refusal) = self.check_conditions(writes, &layout, read)? {
+        if let Some(refusal) = self.check_conditions(writes, &layout, expiry_time, read)? {
             return Ok(refusal);
         }
         let mut staged = Staged { is_write: true, ..self.empty_staged(Some(layout)) };
@@ -590,6 +591,56 @@ impl ShardCore {
         Ok(staged)
     }
 
+    /// Stages the deletion of the values that are due at `upto` in the items that `due` names. [`Event::Submit`] must be
+    /// the next event. `due` are rows of the stored schedule, each with its partition. No other replica is told: each has
+    /// its own schedule.
+    ///
+    /// # Errors
+    /// [`WriteError`]. Nothing was applied.
+    pub fn stage_expiry(
+        &mut self,
+        now: WallMs,
+        upto: WallMs,
+        due: &[(Partition, ScheduleKey)],
+        read: ReadRow<'_, '_>,
+    ) -> Result<Staged, WriteError> {
+        self.admit_batch()?;
+        let mut staged = self.empty_staged(None);
+        if self.completeness.is_dropping() {
+            return Ok(staged);
+        }
+        let mut handled = BTreeSet::new();
+        for (partition, ScheduleKey { at, item: key }) in due.iter().filter(|due| handled.insert(&due.1.item))
+        {
+            let uncommitted = self.uncommitted(key);
+            let old = match &uncommitted {
+                Some(encoded) => decode_uncommitted(encoded),
+                None => match read(key) {
+                    // The read has reported the row. Once it is replaced, a later pass finds it again.
+                    Err(StoreError::Corrupt { .. }) => continue,
+                    row => row?.unwrap_or_default().item,
+                },
+            };
+            let mut new = old.clone();
+            if !new.expire(upto) && uncommitted.is_some() {
+                continue;
+            }
+            staged.batch.bytes += row_bytes(partition, &key.sort_key, &new);
+            self.admit_bytes(staged.batch.bytes)?;
+            let changed = self.dots.mint_position(now);
+            let mut put =
+                Write::put_item(partition.clone(), key.sort_key.clone(), Position(changed.time), &old, &new);
+            // An item row that was lost or replaced has left its rows in the schedule.
+            put.unschedule(*at);
+            if new.sibling_count() == 0 {
+                staged.batch.emptied.insert(key.clone());
+            }
+            staged.puts.push((key.clone(), put));
+            staged.batch.dots.push((changed, key.clone()));
+        }
+        Ok(staged)
+    }
+
     fn admit_batch(&self) -> Result<(), WriteError> {
         if self.in_flight.len() < SHARD_WRITES_IN_FLIGHT_MAX { Ok(()) } else { Err(WriteError::Overloaded) }
     }
@@ -618,6 +669,7 @@ impl ShardCore {
         &mut self,
         writes: &[ItemWrite],
         layout: &Layout,
+        expiry_time: WallMs,
         read: ReadItem<'_, '_>,
     ) -> Result<Option<Staged>, WriteError> {
         let (mut failed, mut after) = (Vec::new(), None);
@@ -630,10 +682,11 @@ impl ShardCore {
             }
             let key = write.key();
             let uncommitted = self.uncommitted(&key);
-            let item = match &uncommitted {
+            let mut item = match &uncommitted {
                 Some(encoded) => decode_uncommitted(encoded),
                 None => read(&key)?.unwrap_or_default(),
             };
+            item.expire(expiry_time);
             failed.extend(write.failed_condition(&item));
             after = after.max(self.overlay.batch_of(&key));
         }

@@ -13,7 +13,7 @@ use super::{
     States, Transition, UnknownCause, View, Watched, WriteError, WritePlan,
 };
 use crate::causality::{Context, SeenMarker};
-use crate::clock::wall_now;
+use crate::clock::{WallMs, wall_now};
 use crate::cluster_time::ClusterClock;
 use crate::ids::{ActorId, NodeId, Partition, PartitionHash, ShardIndex, SortKey};
 use crate::layout::Layout;
@@ -21,6 +21,7 @@ use crate::limits::{ROW_CHECK_WAIT_MS, SHARD_REQUESTS_MAX, WATERMARK_STEP_MS, WR
 use crate::request_timing::TimedWrite;
 use crate::store::lane::LaneHandle;
 use crate::store::range::KeyRange;
+use crate::store::schedule::ScheduleKey;
 use crate::store::set::lane_of;
 use crate::store::totals::Growth;
 use crate::store::{FailureCause, Position, ShardMeta, Snapshot, Store, StoreError, StoreSnapshot};
@@ -186,7 +187,8 @@ impl Shards {
         plan: WritePlan,
     ) -> Result<Vec<Receipt>, WriteError> {
         self.admit_write(shard).await?;
-        let plan = WritePlan { quota: self.quota_of(&writes), ..plan };
+        let expiry_time = self.expiry_time_for(&writes);
+        let plan = WritePlan { quota: self.quota_of(&writes), expiry_time, ..plan };
         let timing = TimedWrite::begin();
         let request = |answer| ShardRequest::Write { writes, plan, timing: timing.clone(), answer };
         let outcome = self.commit(shard, request).await;
@@ -208,6 +210,7 @@ impl Shards {
         let timing = TimedWrite::begin();
         for (BatchPart { shard, writes }, answer) in parts.iter().zip(answers) {
             let (writes, plan, timing) = (Arc::clone(writes), plan.clone(), timing.clone());
+            let plan = WritePlan { expiry_time: self.expiry_time_for(&writes), ..plan };
             self.send_or_refuse(*shard, ShardRequest::Write { writes, plan, timing, answer });
         }
         drop(plan);
@@ -261,6 +264,11 @@ impl Shards {
         writes.map(can_skip).collect()
     }
 
+    /// [`WritePlan::expiry_time`]. Writes without a condition do not need it, and read no clock for it.
+    fn expiry_time_for(&self, writes: &[ItemWrite]) -> WallMs {
+        if writes.iter().any(|write| write.condition.is_some()) { self.time().now() } else { WallMs(0) }
+    }
+
     /// The quota of the one bucket that a request writes to, if it has one.
     pub(crate) fn quota_of(&self, writes: &[ItemWrite]) -> Option<BucketQuota> {
         let (quotas, write) = self.inner.quotas.get().zip(writes.first())?;
@@ -307,6 +315,19 @@ impl Shards {
         self.commit(shard, |answer| ShardRequest::Remove { why, rows, answer }).await.map(drop)
     }
 
+    /// Deletes the values that are due at `upto` in the items that `rows` name, and returns once that is durable.
+    ///
+    /// # Errors
+    /// [`WriteError`].
+    pub async fn expire(
+        &self,
+        shard: ShardIndex,
+        upto: WallMs,
+        rows: Vec<ScheduleKey>,
+    ) -> Result<(), WriteError> {
+        self.commit(shard, |answer| ShardRequest::Expire { upto, rows, answer }).await.map(drop)
+    }
+
     /// If this replica is not verified soon, another one coordinates the write.
     async fn admit_write(&self, shard: ShardIndex) -> Result<(), WriteError> {
         if self.is_soon_verified(shard).await { Ok(()) } else { Err(WriteError::Overloaded) }
@@ -333,6 +354,7 @@ impl Shards {
             | ShardRequest::Decided { answer, .. }
             | ShardRequest::Register { answer, .. }
             | ShardRequest::Replace { answer, .. }
+            | ShardRequest::Expire { answer, .. }
             | ShardRequest::Remove { answer, .. },
         ) = refused.into_parts()
         {

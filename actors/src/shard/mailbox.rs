@@ -16,6 +16,7 @@ use super::{
     Watched, WriteError, WritePlan,
 };
 use crate::causality::SeenMarker;
+use crate::clock::WallMs;
 use crate::ids::{NodeId, Partition, PartitionHash, SortKey};
 use crate::layout::Layout;
 use crate::limits::{SHARD_REQUESTS_MAX, SHARD_YIELD_BYTES, SHARD_YIELD_MESSAGES};
@@ -23,6 +24,7 @@ use crate::request_timing::TimedWrite;
 use crate::store::Write;
 use crate::store::lane::{OnPersisted, Persisted};
 use crate::store::range::KeyRange;
+use crate::store::schedule::ScheduleKey;
 use crate::store::totals::Growth;
 use futures_util::Stream;
 use std::cell::Cell;
@@ -54,6 +56,8 @@ pub(super) enum ShardRequest {
     Replace { states: States, answer: ReplyTo },
     /// Remove rows, and answer once they are gone from the disk.
     Remove { why: Removal, rows: Vec<(Partition, SortKey)>, answer: ReplyTo },
+    /// Delete the values that are due at `upto` in these items, and answer once that is durable.
+    Expire { upto: WallMs, rows: Vec<ScheduleKey>, answer: ReplyTo },
     /// An event about the shard's replicas. It is answered once it is handled.
     Replica(Box<(Event, oneshot::Sender<()>)>),
     /// Add a poller.
@@ -77,6 +81,7 @@ impl ShardRequest {
             | ShardRequest::Register { .. }
             | ShardRequest::Replace { .. }
             | ShardRequest::Remove { .. }
+            | ShardRequest::Expire { .. }
             | ShardRequest::Changes(_)
             | ShardRequest::VerifyRows(_) => true,
             ShardRequest::Replica(_) | ShardRequest::Subscribe(_) | ShardRequest::Unsubscribe(_) => false,

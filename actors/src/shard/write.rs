@@ -2,6 +2,7 @@
 
 use super::{BucketQuota, ShardLimits, WriteError};
 use crate::causality::{Context, Dot, ETag, Item, Value};
+use crate::clock::WallMs;
 use crate::ids::{ItemKey, NodeId, Partition, ShardIndex, SortKey};
 use crate::layout::{Layout, LayoutParameters, LayoutVersion, NodeRole, StagedRole};
 use crate::limits::TOKEN_ACTORS_MAX;
@@ -80,6 +81,8 @@ pub struct WritePlan {
     pub quota: Option<BucketQuota>,
     /// Whether the answer has a [`Receipt`] for each write. Otherwise it has none.
     pub wants_receipts: bool,
+    /// The cluster's time: a condition takes the values that are due then for deleted. [`super::Shards`] fills it in.
+    pub expiry_time: WallMs,
 }
 
 impl BatchPart {
@@ -181,7 +184,7 @@ impl ItemWrite {
 impl WritePlan {
     /// A plan by `layout`, without a quota and without receipts.
     pub fn new(layout: Layout) -> WritePlan {
-        WritePlan { layout, quota: None, wants_receipts: false }
+        WritePlan { layout, quota: None, wants_receipts: false, expiry_time: WallMs(0) }
     }
 
     /// [`WritePlan::majority_of`] a single node.

@@ -1,6 +1,9 @@
 //! A group: the writes of one commit, sorted by key and reduced to one change for each row.
 
+use super::counters::CountersDelta;
+use super::keys::expiries;
 use super::partition::PartitionDelta;
+use super::schedule::ScheduleChange;
 use super::{ShardMeta, Write};
 use crate::ids::{Partition, PartitionHash, ShardIndex, SortKey};
 use std::collections::BTreeMap;
@@ -17,6 +20,8 @@ pub(crate) struct Group<'w> {
     pub(crate) registers: BTreeMap<ShardIndex, &'w [u8]>,
     /// The new rows of the control plane.
     pub(crate) control: BTreeMap<&'w [u8], &'w [u8]>,
+    /// The final state of rows of the schedule, by key; `None` removes one.
+    pub(crate) schedule: BTreeMap<Vec<u8>, Option<CountersDelta>>,
     /// Whether any write grows the store.
     pub(crate) grows: bool,
 }
@@ -56,18 +61,23 @@ impl<'w> Group<'w> {
             shards: BTreeMap::new(),
             registers: BTreeMap::new(),
             control: BTreeMap::new(),
+            schedule: BTreeMap::new(),
             grows: false,
         };
         let (mut changes, mut recounts) = (Vec::new(), Vec::new());
         for write in writes {
             group.grows |= write.grows();
             match write {
-                Write::PutItem { partition, sort_key, row, delta, replaces_out_of_line, .. } => {
+                Write::PutItem {
+                    partition, sort_key, row, delta, replaces_out_of_line, schedule, ..
+                } => {
+                    group.reschedule(partition, sort_key, schedule);
                     let change =
                         ItemChange::new(partition, sort_key, Some(row.as_bytes()), *replaces_out_of_line);
                     changes.push((change, partition, *delta));
                 }
-                Write::RemoveItem { partition, sort_key, delta, replaces_out_of_line } => {
+                Write::RemoveItem { partition, sort_key, delta, replaces_out_of_line, schedule } => {
+                    group.reschedule(partition, sort_key, schedule);
                     let change = ItemChange::new(partition, sort_key, None, *replaces_out_of_line);
                     changes.push((change, partition, *delta));
                 }
@@ -107,6 +117,12 @@ impl<'w> Group<'w> {
         Ok(group)
     }
 
+    fn reschedule(&mut self, partition: &Partition, sort_key: &SortKey, changes: &[ScheduleChange]) {
+        for &(at, delta) in changes {
+            self.schedule.insert(expiries::key(at, partition.hash, sort_key.as_str()), delta);
+        }
+    }
+
     fn change(&mut self, partition: &'w Partition, delta: PartitionDelta) -> Result<(), DeltaOverflow> {
         match self.partitions.last_mut() {
             Some((last, sum)) if last.hash == partition.hash => {
@@ -134,12 +150,20 @@ mod tests {
         let row = ItemRow::new(partition.hash, &sort_key, Position(1), &item);
         let counters = CountersDelta { bytes, ..CountersDelta::default() };
         let delta = PartitionDelta { counters, ..PartitionDelta::default() };
-        Write::PutItem { partition, sort_key, row, delta, replaces_out_of_line: false, grows: bytes > 0 }
+        Write::PutItem {
+            partition,
+            sort_key,
+            row,
+            delta,
+            replaces_out_of_line: false,
+            schedule: Vec::new(),
+            grows: bytes > 0,
+        }
     }
 
     fn remove(put: &Write) -> Write {
         let Write::PutItem { partition, sort_key, delta, .. } = put.clone() else { panic!("{put:?}") };
-        Write::RemoveItem { partition, sort_key, delta, replaces_out_of_line: false }
+        Write::RemoveItem { partition, sort_key, delta, replaces_out_of_line: false, schedule: Vec::new() }
     }
 
     fn holds(change: &ItemChange<'_>, value: &[u8]) -> bool {

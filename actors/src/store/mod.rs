@@ -24,6 +24,7 @@ mod out_of_line;
 pub mod partition;
 pub mod range;
 pub mod rows;
+pub mod schedule;
 pub mod segments;
 pub mod set;
 mod snapshot;
@@ -36,12 +37,14 @@ pub use error::{CommitError, Failure, FailureCause, StoreError};
 pub use keys::environment::LaneId;
 pub use keys::items::ItemRow;
 
-use crate::causality::{Context, Item};
+use crate::causality::{Context, Expiry, Item};
+use crate::clock::WallMs;
 use crate::ids::{ActorId, BucketId, ItemKey, Partition, PartitionHash, ShardIndex, SortKey};
 use crate::mutation::{Mutation, is_on};
 use integrity::row_check::VerifiedRows;
 use partition::{PartitionDelta, PartitionState, StoredPartition};
 use range::KeyRange;
+use schedule::{ScheduleChange, ScheduleKey, ScheduleRow};
 use segments::{Segment, SegmentDigests};
 use serde::{Deserialize, Serialize};
 use std::ops::ControlFlow;
@@ -117,6 +120,8 @@ pub enum Write {
         delta: PartitionDelta,
         /// Whether the old state has out-of-line values.
         replaces_out_of_line: bool,
+        /// The changes to the item's rows in the schedule of expiries.
+        schedule: Vec<ScheduleChange>,
         /// Whether the write grows the store ([`Write::grows`]).
         grows: bool,
     },
@@ -130,6 +135,8 @@ pub enum Write {
         delta: PartitionDelta,
         /// As for [`Write::PutItem`].
         replaces_out_of_line: bool,
+        /// As for [`Write::PutItem`].
+        schedule: Vec<ScheduleChange>,
     },
     /// Replaces a shard's metadata.
     PutShardMeta {
@@ -178,11 +185,20 @@ impl Write {
     ) -> Write {
         let delta = PartitionDelta::between(partition.hash, &sort_key, old, new);
         let replaces_out_of_line = out_of_line::has_out_of_line_values(old);
+        let schedule = schedule::changes(old, new);
         if new.is_empty() {
-            return Write::RemoveItem { partition, sort_key, delta, replaces_out_of_line };
+            return Write::RemoveItem { partition, sort_key, delta, replaces_out_of_line, schedule };
         }
         let row = ItemRow::new(partition.hash, &sort_key, changed, new);
-        Write::PutItem { partition, sort_key, row, delta, replaces_out_of_line, grows: item_grows(old, new) }
+        let grows = item_grows(old, new) || schedule::grows(old, new);
+        Write::PutItem { partition, sort_key, row, delta, replaces_out_of_line, schedule, grows }
+    }
+
+    /// Has the write of an item also remove the item's row for `at` from the schedule.
+    pub(crate) fn unschedule(&mut self, at: Expiry) {
+        if let Write::PutItem { schedule, .. } | Write::RemoveItem { schedule, .. } = self {
+            schedule.push((at, None));
+        }
     }
 
     /// Whether the write takes more space than it frees. A full store refuses such writes; the others may use the
@@ -381,6 +397,23 @@ pub trait Snapshot {
         range: &KeyRange,
         visit: &mut dyn FnMut(&str, PartitionState) -> ControlFlow<()>,
     ) -> Result<(), StoreError>;
+
+    /// Visits the rows of the schedule after `after` that are due at `now`, the earliest first, until `visit` breaks.
+    ///
+    /// # Errors
+    /// [`StoreError::Unreadable`].
+    fn scan_due<'s>(
+        &'s self,
+        after: Option<&ScheduleKey>,
+        now: WallMs,
+        visit: &mut dyn FnMut(ScheduleRow<'s>) -> ControlFlow<()>,
+    ) -> Result<(), StoreError>;
+
+    /// Whether the schedule has this row.
+    ///
+    /// # Errors
+    /// [`StoreError::Unreadable`].
+    fn is_scheduled(&self, key: &ScheduleKey) -> Result<bool, StoreError>;
 
     /// A shard's metadata; `None` before its first write.
     ///

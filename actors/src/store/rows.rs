@@ -24,11 +24,13 @@ pub enum Keyspace {
     Values = 7,
     /// Long runs of tombstones.
     DeletedRuns = 8,
+    /// The schedule of expiries.
+    Expiries = 9,
 }
 
 impl Keyspace {
     /// Every keyspace, by number.
-    pub const ALL: [Keyspace; 8] = [
+    pub const ALL: [Keyspace; 9] = [
         Keyspace::Items,
         Keyspace::Partitions,
         Keyspace::Shards,
@@ -37,6 +39,7 @@ impl Keyspace {
         Keyspace::Names,
         Keyspace::Values,
         Keyspace::DeletedRuns,
+        Keyspace::Expiries,
     ];
 
     /// The keyspace's position in [`Keyspace::ALL`].

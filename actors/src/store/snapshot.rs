@@ -7,8 +7,10 @@ use super::out_of_line;
 use super::partition::{PartitionState, StoredPartition};
 use super::range::KeyRange;
 use super::rows::{Keyspace, RowBounds, RowView};
+use super::schedule::{self, ScheduleKey, ScheduleRow};
 use super::segments::Segment;
 use super::{ControlRows, ScannedItem, ShardMeta, Snapshot, StoreError, StoredItem};
+use crate::clock::WallMs;
 use crate::ids::{BucketId, ItemKey, PartitionHash, ShardIndex};
 use std::borrow::Cow;
 use std::ops::{Bound, ControlFlow};
@@ -143,6 +145,19 @@ impl<V: RowView> Snapshot for V {
             }
         }
         Ok(())
+    }
+
+    fn scan_due<'s>(
+        &'s self,
+        after: Option<&ScheduleKey>,
+        now: WallMs,
+        visit: &mut dyn FnMut(ScheduleRow<'s>) -> ControlFlow<()>,
+    ) -> Result<(), StoreError> {
+        schedule::scan_due(self, after, now, visit)
+    }
+
+    fn is_scheduled(&self, key: &ScheduleKey) -> Result<bool, StoreError> {
+        Ok(self.row(Keyspace::Expiries, &key.raw())?.is_some())
     }
 
     fn shard_meta(&self, shard: ShardIndex) -> Result<Option<ShardMeta>, StoreError> {

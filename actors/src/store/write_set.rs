@@ -2,7 +2,7 @@
 
 use super::deleted_runs::{self, RunChanges};
 use super::group::Group;
-use super::keys::{items, names, partitions, shards};
+use super::keys::{expiries, items, names, partitions, shards};
 use super::out_of_line;
 use super::partition::PartitionState;
 use super::rows::{Keyspace, RowChange, RowView};
@@ -94,6 +94,10 @@ impl<'w> WriteSet<'w> {
             rows.push(Keyspace::Values, &key, value.map_or(PendingValue::Removed, PendingValue::Borrowed));
         }
         rows.push_runs(runs);
+        for (key, delta) in &group.schedule {
+            let row = delta.map(|delta| rows.encode(|buffer| buffer.extend(expiries::encode(delta))));
+            rows.push(Keyspace::Expiries, key, row.unwrap_or(PendingValue::Removed));
+        }
         Ok(rows)
     }
 

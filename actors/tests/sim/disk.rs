@@ -382,13 +382,13 @@ impl Disk {
     /// The first transaction of a store that has the mutation: items without their counters.
     pub(crate) fn without_counters(writes: &[&Write]) -> Vec<Write> {
         let strip = |write: &&Write| match (*write).clone() {
-            Write::PutItem { partition, sort_key, row, replaces_out_of_line, grows, .. } => {
+            Write::PutItem { partition, sort_key, row, replaces_out_of_line, schedule, grows, .. } => {
                 let delta = PartitionDelta::default();
-                Write::PutItem { partition, sort_key, row, delta, replaces_out_of_line, grows }
+                Write::PutItem { partition, sort_key, row, delta, replaces_out_of_line, schedule, grows }
             }
-            Write::RemoveItem { partition, sort_key, replaces_out_of_line, .. } => {
+            Write::RemoveItem { partition, sort_key, replaces_out_of_line, schedule, .. } => {
                 let delta = PartitionDelta::default();
-                Write::RemoveItem { partition, sort_key, delta, replaces_out_of_line }
+                Write::RemoveItem { partition, sort_key, delta, replaces_out_of_line, schedule }
             }
             other @ (Write::PutShardMeta { .. }
             | Write::PutRegister { .. }

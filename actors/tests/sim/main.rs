@@ -15,6 +15,7 @@ mod coverage;
 mod deleted_runs;
 mod disk;
 mod ending;
+mod expiry;
 mod faults;
 mod follower;
 mod fuse;

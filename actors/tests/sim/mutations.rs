@@ -112,6 +112,13 @@ pub(crate) fn breaks(mutation: Mutation) -> &'static [&'static str] {
         | Mutation::NodeWithoutRoleObeyed
         | Mutation::SecretsSentToNodeWithoutRole
         | Mutation::EveryStampTaken
+        | Mutation::HiddenByOwnClock
+        | Mutation::TtlFromOwnClock
+        | Mutation::DeletedByOwnClock
+        | Mutation::ClockJumpTrusted
+        | Mutation::ExpiredValueListed
+        | Mutation::DueValuesCounted
+        | Mutation::ScheduleRowKept
         | Mutation::MissingRowsVouchedFor
         | Mutation::ValueLeftInDeletedRun
         | Mutation::OmittedTombstoneTakenForNoRow

@@ -289,13 +289,16 @@ fn a_bucket_lists_no_partition_of_another<S: Store>(open: impl Fn(&Path) -> S) {
     let mut model = Model::default();
     commit(&store, &[model.put("p", "s", Some(b"v"))]);
     for neighbour in [[0; 32], [2; 32], [0xff; 32]].map(BucketId) {
-        let Write::PutItem { sort_key, row, delta, replaces_out_of_line, grows, .. } =
+        let Write::PutItem { sort_key, row, delta, replaces_out_of_line, schedule, grows, .. } =
             Model::default().put("x", "s", Some(b"v"))
         else {
             unreachable!("a put is a put");
         };
         let partition = Partition::new(neighbour, PartitionKey::new("x").unwrap());
-        commit(&store, &[Write::PutItem { partition, sort_key, row, delta, replaces_out_of_line, grows }]);
+        commit(
+            &store,
+            &[Write::PutItem { partition, sort_key, row, delta, replaces_out_of_line, schedule, grows }],
+        );
     }
     let snapshot = store.snapshot().unwrap();
     for range in ranges(&[b"x"]) {

@@ -133,6 +133,8 @@ pub enum RepairType {
     /// Troupe extension, named as on Garage's command line: abort the comparisons and repairs in progress and restart
     /// them.
     ClearResyncQueue,
+    /// Troupe extension: confirm that the node's wall clock is right after a jump, so that values expire by it.
+    TrustClock,
 }
 
 impl RepairType {
@@ -142,6 +144,7 @@ impl RepairType {
             RepairType::Tables
             | RepairType::Rebalance
             | RepairType::ClearResyncQueue
+            | RepairType::TrustClock
             | RepairType::Scrub(_)
             | RepairType::Recount(_)
             | RepairType::Compact(_) => true,

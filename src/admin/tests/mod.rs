@@ -171,6 +171,10 @@ impl NodeView for FixedView {
         Ok("snapshots/1".to_owned())
     }
 
+    fn clock_jump_ms(&self) -> Option<i64> {
+        None
+    }
+
     fn launch_repair(&self, repair: RepairType) -> Result<(), String> {
         matches!(repair, RepairType::Scrub(_)).then_some(()).ok_or_else(|| "nothing to pause".to_owned())
     }

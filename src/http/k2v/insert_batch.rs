@@ -2,6 +2,7 @@
 //! with a condition has only one part, so it happens as a whole or not at all.
 
 use super::ItemVersion;
+use super::expiry::requested_expiry;
 use super::request::{Text, parse_list};
 use super::service::{Admitted, JSON, Outcome, Service};
 use crate::http::base64::BASE64;
@@ -17,15 +18,17 @@ use serde::Deserialize;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use troupe_actors::causality::{Context, TokenKey, Value};
+use troupe_actors::causality::{Context, Expiry, TokenKey, Value};
+use troupe_actors::clock::WallMs;
 use troupe_actors::ids::{Partition, ShardIndex, SortKey};
 use troupe_actors::limits::CONDITIONAL_ITEMS_MAX;
 use troupe_actors::shard::{BatchPart, ItemWrite, Receipt, WriteError};
 
 pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     let tokens = request.control.token_key.clone();
+    let ttl_start = service.replicas.time().read().ttl_start;
     let InsertBatch { writes, order, is_conditional } =
-        parse_insert_batch(request.body, &request.grant, &tokens, service.value_bytes_max)?;
+        parse_insert_batch(request.body, &request.grant, &tokens, service.value_bytes_max, ttl_start)?;
     if is_conditional {
         request.grant.require_read()?;
     }
@@ -83,14 +86,17 @@ struct InsertItem<'b> {
     v: Option<Text<'b>>,
     #[serde(borrow, default, rename = "if")]
     condition: Option<Text<'b>>,
+    ttl: Option<u64>,
+    expires: Option<u64>,
 }
 
-/// Reads and validates the whole body.
+/// Reads and validates the whole body. Times to live count from `ttl_start`.
 pub(super) fn parse_insert_batch(
     body: &[u8],
     grant: &Grant,
     tokens: &TokenKey,
     value_bytes_max: usize,
+    ttl_start: WallMs,
 ) -> Result<InsertBatch, ApiError> {
     let items: Vec<InsertItem<'_>> = parse_list(body, BATCH_ITEMS_MAX)?;
     let mut batch = InsertBatch {
@@ -117,10 +123,11 @@ pub(super) fn parse_insert_batch(
                 .map_err(|error| in_element(error.into()))?,
             None => Context::empty(),
         };
+        let expiry = requested_expiry(item.ttl, item.expires, || ttl_start).map_err(in_element)?;
         let write = ItemWrite {
             sort_key,
             context,
-            value: value(item.v.as_ref(), value_bytes_max).map_err(in_element)?,
+            value: value(item.v.as_ref(), expiry, value_bytes_max).map_err(in_element)?,
             partition: partition.clone(),
             condition,
         };
@@ -194,7 +201,11 @@ fn outcome_of_parts(parts: Vec<Result<Vec<Receipt>, WriteError>>) -> Result<Vec<
     receipts.map_err(|error| if is_stored_nowhere { error.into() } else { ApiError::PartlyWritten })
 }
 
-fn value(base64: Option<&Text<'_>>, bytes_max: usize) -> Result<Value<'static>, ApiError> {
+fn value(
+    base64: Option<&Text<'_>>,
+    expiry: Option<Expiry>,
+    bytes_max: usize,
+) -> Result<Value<'static>, ApiError> {
     let Some(base64) = base64 else { return Ok(Value::Tombstone) };
     if base64.0.len() / 4 * 3 > bytes_max + 2 {
         return Err(ApiError::ValueTooLarge { bytes_max });
@@ -203,7 +214,7 @@ fn value(base64: Option<&Text<'_>>, bytes_max: usize) -> Result<Value<'static>, 
     if bytes.len() > bytes_max {
         return Err(ApiError::ValueTooLarge { bytes_max });
     }
-    Ok(Value::Bytes(Cow::Owned(bytes)))
+    Ok(Value::until(Cow::Owned(bytes), expiry))
 }
 
 #[cfg(test)]
@@ -220,6 +231,7 @@ mod tests {
             &Grant::unrestricted(BucketId([0; 32])),
             &TokenKey::new(&[1; 32]),
             4,
+            WallMs(0),
         )
     }
 

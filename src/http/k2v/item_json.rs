@@ -1,5 +1,6 @@
 //! How an item looks in JSON.
 
+use super::expiry::push_expiries;
 use super::item_version::push_etag;
 use crate::http::json::{push_base64, push_string};
 use troupe_actors::causality::{Item, TokenKey, Value};
@@ -22,7 +23,7 @@ pub(crate) fn push_values(out: &mut Vec<u8>, item: &Item<'_>) {
     out.push(b']');
 }
 
-/// Appends `{"sk":…,"ct":…,"v":[…]}`, and `"etag"` as well if `with_etag`.
+/// Appends `{"sk":…,"ct":…,"v":[…]}`, and `"etag"` as well if `with_etag`, and `"expires"` if a value expires.
 pub(crate) fn push_item(
     out: &mut Vec<u8>,
     partition: PartitionHash,
@@ -34,13 +35,14 @@ pub(crate) fn push_item(
     out.extend_from_slice(br#"{"sk":"#);
     push_string(out, sort_key);
     out.extend_from_slice(br#","ct":""#);
-    out.extend_from_slice(tokens.seal_token(partition, sort_key, &item.token_context()).as_bytes());
+    out.extend_from_slice(tokens.seal_item(partition, sort_key, item).as_bytes());
     out.push(b'"');
     if with_etag {
         push_etag(out, item.etag());
     }
     out.extend_from_slice(br#","v":"#);
     push_values(out, item);
+    push_expiries(out, item);
     out.push(b'}');
 }
 

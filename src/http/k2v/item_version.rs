@@ -18,7 +18,7 @@ pub(crate) struct ItemVersion {
 impl ItemVersion {
     /// The version of an item that was read.
     pub(super) fn of(key: &ItemKey, item: &Item<'_>, tokens: &TokenKey) -> ItemVersion {
-        ItemVersion::seal(key.partition, &key.sort_key, &item.token_context(), item.etag(), tokens)
+        ItemVersion { token: tokens.seal_item(key.partition, key.sort_key.as_str(), item), etag: item.etag() }
     }
 
     pub(super) fn seal(

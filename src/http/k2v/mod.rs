@@ -5,6 +5,7 @@
 pub(crate) mod accept;
 mod delete_batch;
 mod delete_item;
+mod expiry;
 pub(crate) mod fuzz;
 mod insert_batch;
 mod insert_item;

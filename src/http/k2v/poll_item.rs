@@ -11,11 +11,11 @@ use troupe_actors::shard::Watched;
 pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     let item = RequestedItem::new(service, request)?;
     let token = request.query.causality_token.as_deref().unwrap_or_default();
-    let seen = request.control.token_key.open_token(item.key.partition, item.key.sort_key.as_str(), token)?;
+    let seen = request.control.token_key.open_seen(item.key.partition, item.key.sort_key.as_str(), token)?;
     let timeout = poll_timeout(timeout_s(&request.query)?);
     let terms = PollTerms::new(service, request, Watched::Item(item.key.clone()), timeout);
     Outcome::later(async move {
-        wait_for_changes(terms, async || item.read_if(|item| !item.is_covered_by(&seen)).await).await
+        wait_for_changes(terms, async || item.read_if(|item| seen.has_missed(item)).await).await
     })
 }
 

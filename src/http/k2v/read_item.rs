@@ -2,6 +2,7 @@
 
 use super::ItemVersion;
 use super::accept::Accept;
+use super::expiry::{EXPIRES_HEADER, expires_header};
 use super::item_json::push_values;
 use super::service::{Admitted, JSON, Outcome, Service};
 use crate::budget::Share;
@@ -108,6 +109,9 @@ fn answer(key: &ItemKey, item: &Item<'_>, accept: Accept, tokens: &TokenKey) -> 
         let mut response = ItemVersion::of(key, item, tokens).response(status);
         // Both formats share the ETag, so a cache that revalidated one could serve it for the other.
         response.insert_header((CACHE_CONTROL, HeaderValue::from_static("no-store")));
+        if let Some(expires) = expires_header(item) {
+            response.insert_header((EXPIRES_HEADER, expires));
+        }
         response
     };
     match (accept, is_single, first.and_then(Value::bytes)) {

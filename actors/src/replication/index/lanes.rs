@@ -1,10 +1,14 @@
 //! Merges the partitions of one node's lanes in key order. Each lane is a *source*.
 
+use crate::clock::WallMs;
+use crate::ids::{BucketId, PartitionHash};
 use crate::mutation::{Mutation, is_on};
 use crate::replication::range_read::cursor::ResultLimit;
 use crate::store::partition::PartitionState;
 use crate::store::range::KeyRange;
-use std::collections::VecDeque;
+use crate::store::{Snapshot, StoreError};
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::ControlFlow;
 
 /// One lane's partitions of a range, up to some key.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -13,6 +17,32 @@ pub struct IndexPage {
     pub rows: Vec<(String, PartitionState)>,
     /// The last key that was scanned; `None` if the whole range was.
     pub upto: Option<String>,
+}
+
+impl IndexPage {
+    /// Takes the values that are due at `now` and not deleted yet out of the counters. `snapshot` is the one that the
+    /// page was read from. This reads the due rows of the schedule, of which there are usually none, and no item.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    pub fn expire(
+        &mut self,
+        snapshot: &impl Snapshot,
+        bucket: BucketId,
+        now: WallMs,
+    ) -> Result<(), StoreError> {
+        let mut places: Option<BTreeMap<PartitionHash, usize>> = None;
+        snapshot.scan_due(None, now, &mut |due| {
+            let hash = |key: &str| PartitionHash::of_bytes(&[&bucket.0, key.as_bytes()].concat());
+            let places =
+                places.get_or_insert_with(|| self.rows.iter().map(|(key, _)| hash(key)).zip(0..).collect());
+            if let Some(&at) = places.get(&due.partition).filter(|_| !is_on(Mutation::DueValuesCounted)) {
+                let counters = &mut self.rows[at].1.counters;
+                *counters = counters.checked_add(due.delta).unwrap_or(*counters);
+            }
+            ControlFlow::Continue(())
+        })
+    }
 }
 
 /// What the caller must do next.

@@ -181,10 +181,11 @@ async fn recount(
             PageRequest { partition: partition.hash, selection: &selection, limits, with_tombstones: true };
         let pages = state_pages(router, nodes, PageForm::Outlines, request).await?;
         let hashes: Vec<BTreeSet<(String, u64)>> = pages.iter().map(ReplicaPage::hashes).collect();
-        let merged = merge_pages(pages, false);
-        for (key, item) in &merged.items {
-            counters = counters.and(counters_of_outline(item));
+        let (mut merged, now) = (merge_pages(pages, false), router.shards().time().now());
+        for (key, item) in &mut merged.items {
             let state = (key.to_string(), item.state_hash());
+            item.expire(now);
+            counters = counters.and(counters_of_outline(item));
             if hashes.iter().any(|hashes| !hashes.contains(&state)) && differing.len() < COUNT_REPAIRS_MAX {
                 differing.extend(SortKey::new(key));
             }

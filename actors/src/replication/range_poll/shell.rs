@@ -120,6 +120,7 @@ impl RangeChanges {
                         emit(RangeChange::Item(key, item));
                     };
                     let (items, budget) = (&mut reader.items, &mut PageBudget::new(PageLimits::default()));
+                    items.set_time(router.shards().time().now());
                     let progress =
                         local_replica::read_items(&snapshot, partition.hash, items, budget, &mut emit)?;
                     return Ok(progress != ReadProgress::More);
@@ -131,7 +132,9 @@ impl RangeChanges {
                 }
                 State::Quorum(read) => {
                     read.move_to(PollQuorums::of(&layout, partition.shard()));
-                    let page = Box::pin(quorum_page(router, partition, read, item_bytes_max)).await?;
+                    let mut page = Box::pin(quorum_page(router, partition, read, item_bytes_max)).await?;
+                    let now = router.shards().time().now();
+                    page.items.iter_mut().for_each(|(_, item)| _ = item.expire(now));
                     if !std::mem::replace(has_emitted_marker, true) {
                         emit(RangeChange::Marker(&read.marker()));
                     }

@@ -2,6 +2,7 @@
 //! ([`super::merge`]).
 
 use crate::causality::Item;
+use crate::clock::WallMs;
 use crate::mutation::{Mutation, is_on};
 use crate::replication::range_read::cursor::{PageBudget, ResultLimit, Selection, weight};
 use crate::shard::Unseen;
@@ -92,6 +93,8 @@ pub struct ItemsReader {
     /// How many items to request next. A reader with a limit starts with few, and doubles the number with each page.
     items_wanted: usize,
     emitted: u64,
+    /// Values that are due at this time are read as tombstones.
+    now: WallMs,
 }
 
 impl ItemsReader {
@@ -100,7 +103,19 @@ impl ItemsReader {
         // One item beyond the limit gives the start of the next listing.
         let items_wanted =
             limit.map_or(usize::MAX, |limit| usize::try_from(limit).unwrap_or(usize::MAX).saturating_add(1));
-        ItemsReader { rest: selection, filter, limit: ResultLimit(limit), items_wanted, emitted: 0 }
+        ItemsReader {
+            rest: selection,
+            filter,
+            limit: ResultLimit(limit),
+            items_wanted,
+            emitted: 0,
+            now: WallMs(0),
+        }
+    }
+
+    /// From the next page on, values that are due at `now` are read as tombstones.
+    pub fn set_time(&mut self, now: WallMs) {
+        self.now = now;
     }
 
     /// The next query, within the page's budget; `None` if no key is left.
@@ -124,7 +139,12 @@ impl ItemsReader {
         budget: &mut PageBudget,
         emit: &mut dyn FnMut(&str, &Item<'_>),
     ) -> ReadProgress {
-        for (key, item) in page.items {
+        for (key, mut item) in page.items {
+            // An expired value was read all the same, so it counts against the budget.
+            let weight = weight(&key, &item);
+            if !is_on(Mutation::ExpiredValueListed) {
+                item.expire(self.now);
+            }
             let is_emitted = self.filter.admits(&item);
             let counts = is_emitted || is_on(Mutation::LimitBeforeFilter);
             if counts && !self.limit.admits() {
@@ -134,7 +154,7 @@ impl ItemsReader {
                 self.emitted += 1;
                 emit(&key, &item);
             }
-            budget.take(weight(&key, &item));
+            budget.take(weight);
         }
         self.items_wanted = self.items_wanted.saturating_mul(2);
         match page.upto {

@@ -40,6 +40,7 @@ pub(crate) async fn read(
     let layout = router.layout();
     if router.is_sole(&layout, partition.shard()) {
         let snapshot = router.shards().store(partition.shard()).snapshot()?;
+        reader.set_time(router.shards().time().now());
         return Ok(local_replica::read_items(&snapshot, partition.hash, reader, budget, emit)?);
     }
     while let Some(query) = reader.query(budget) {
@@ -53,6 +54,7 @@ pub(crate) async fn read(
         let page = Box::pin(quorum_page(router, &layout, partition, request)).await?;
         // Omitted tombstones are not charged here, but a replica may have spent a whole budget on them.
         let is_empty = page.items.is_empty();
+        reader.set_time(router.shards().time().now());
         let progress = reader.step(page, budget, emit);
         if progress != ReadProgress::More || budget.is_spent() || is_empty {
             return Ok(progress);

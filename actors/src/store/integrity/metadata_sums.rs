@@ -34,7 +34,7 @@ impl Default for MetadataSums {
 
 impl MetadataSums {
     /// Adds a row to its shard's sum, or removes it again. Item rows have their own checksums, and control rows exist
-    /// on every node, so both are ignored.
+    /// on every node, so both are ignored. So is the schedule of expiries, which reads of items do not rely on.
     pub(crate) fn toggle(&mut self, keyspace: Keyspace, key: &[u8], row: &[u8]) {
         let shard = match keyspace {
             Keyspace::Partitions => partitions::hash_of(key).map(PartitionHash::shard),
@@ -44,7 +44,8 @@ impl MetadataSums {
             | Keyspace::Control
             | Keyspace::Environment
             | Keyspace::Values
-            | Keyspace::DeletedRuns => None,
+            | Keyspace::DeletedRuns
+            | Keyspace::Expiries => None,
         };
         if let Some(shard) = shard {
             let of_key = crc32c::crc32c_append(keyspace as u32, key);

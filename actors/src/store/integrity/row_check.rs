@@ -5,7 +5,7 @@
 //! partition's row count and digest, which are stored in other B-trees.
 
 use super::audit::PartitionAudit;
-use crate::ids::{BucketId, Partition, PartitionHash, PartitionKey, ShardIndex, SortKey};
+use crate::ids::{Partition, PartitionHash, ShardIndex, SortKey};
 use crate::mutation::{Mutation, is_on};
 use crate::store::digest::item_digest;
 use crate::store::keys::{items, names};
@@ -83,13 +83,13 @@ pub(in crate::store) fn verify(
 fn without_names(key: &[u8], row: &[u8]) -> Option<Write> {
     let sort_key = SortKey::new(items::sort_key(key)?).ok()?;
     let hash = items::hash_of(key).filter(|_| items::decode(key, row).is_ok())?;
-    let partition = Partition { bucket: BucketId([0; 32]), key: PartitionKey::new("?").ok()?, hash };
     // The item is not counted in any partition.
     Some(Write::RemoveItem {
-        partition,
+        partition: Partition::unnamed(hash),
         sort_key,
         delta: PartitionDelta::default(),
         replaces_out_of_line: true,
+        schedule: Vec::new(),
     })
 }
 

@@ -5,6 +5,7 @@
 
 pub(crate) mod deleted_runs;
 pub(crate) mod environment;
+pub(crate) mod expiries;
 pub(crate) mod items;
 pub(crate) mod names;
 pub(crate) mod partitions;

@@ -1,7 +1,7 @@
 //! The named LMDB databases of an environment, one for each keyspace.
 
 use super::error::OpenAbort;
-use crate::store::keys::{deleted_runs, environment, items, names, partitions, shards, values};
+use crate::store::keys::{deleted_runs, environment, expiries, items, names, partitions, shards, values};
 use crate::store::rows::{Keyspace, RowChange};
 use heed::types::Bytes;
 use heed::{CommitOrAbort, Database, Env, RwTxn, WithoutTls};
@@ -30,6 +30,7 @@ impl Databases {
                 table(names::NAME)?,
                 table(values::NAME)?,
                 table(deleted_runs::NAME)?,
+                table(expiries::NAME)?,
             ];
             prepare(txn, tables[Keyspace::Environment.index()])?;
             Ok::<_, OpenAbort>(CommitOrAbort::<_, ()>::Commit(tables))

@@ -1,0 +1,9 @@
+//! Deletes expired values: turns the rows that the schedule names into tombstones, at a pace that leaves clients alone.
+//!
+//! Each replica does this for itself, and sends nothing. Reads do not depend on it, but polls are woken by it.
+
+mod actor;
+mod core;
+
+pub use self::core::{DuePage, ExpiryPass};
+pub use actor::{Expirer, ExpiryProgress};

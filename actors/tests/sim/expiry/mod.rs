@@ -1,0 +1,55 @@
+//! Expiry under wrong clocks: one, three or five replicas of a partition, with the production shard core, store, clock
+//! core and readers.
+//!
+//! One node's wall clock jumps and drifts. Messages are late or lost, lanes refuse batches, and nodes restart. The oracle
+//! knows the true time. This simulation has seeds of its own, so it changes no run of the others.
+
+mod clocks;
+mod replica;
+mod world;
+
+use crate::effort::tried;
+use troupe_actors::mutation::{Mutation, turn_on};
+use world::World;
+
+const NEVER_EARLY: &str = "nothing unexpired is missing";
+const NEVER_LATE: &str = "nothing expired is shown a second later";
+const COUNTED: &str = "the index counts exactly what has not expired";
+const DELETED: &str = "every replica ends up deleting what has expired, and all become equal";
+
+/// A promise, and how it was broken.
+type Broken = (&'static str, String);
+
+/// The number of seeds in a whole and in a short test run.
+const SEEDS: [u64; 2] = [1000, 20];
+
+/// Each mutation, with the promise that it must break.
+const MUTATIONS: [(Mutation, &str); 8] = [
+    (Mutation::HiddenByOwnClock, NEVER_EARLY),
+    (Mutation::HiddenByOwnClock, NEVER_LATE),
+    (Mutation::TtlFromOwnClock, NEVER_EARLY),
+    (Mutation::DeletedByOwnClock, NEVER_EARLY),
+    (Mutation::ClockJumpTrusted, NEVER_EARLY),
+    (Mutation::ExpiredValueListed, NEVER_LATE),
+    (Mutation::DueValuesCounted, COUNTED),
+    (Mutation::ScheduleRowKept, COUNTED),
+];
+
+#[test]
+fn values_expire_at_their_second_under_wrong_clocks() {
+    for seed in 0..tried(SEEDS[0], SEEDS[1]) {
+        assert_eq!(World::new(seed).run(), Ok(()), "seed {seed}");
+    }
+}
+
+#[test]
+fn every_mutation_of_expiry_is_caught() {
+    for (mutation, promise) in MUTATIONS {
+        turn_on(Some(mutation));
+        let breaks = |seed: &u64| World::new(*seed).run().is_err_and(|(broken, _)| broken == promise);
+        let seed = (0..SEEDS[0]).find(breaks);
+        turn_on(None);
+        println!("{mutation:?}: seed {seed:?}: {promise}");
+        assert!(seed.is_some(), "{mutation:?} does not break: {promise}");
+    }
+}

@@ -1,0 +1,113 @@
+//! One node: its store, its shard, and what it knows of the time.
+
+use super::clocks::Clocks;
+use super::{Broken, COUNTED};
+use crate::random::Random;
+use std::collections::BTreeSet;
+use std::sync::LazyLock;
+use troupe_actors::causality::Item;
+use troupe_actors::clock::WallMs;
+use troupe_actors::cluster_time::{ClockCore, ClusterTime};
+use troupe_actors::ids::{BucketId, ItemKey, NodeId, Partition, PartitionKey, SortKey};
+use troupe_actors::replication::item_read::state::ReplicaItem;
+use troupe_actors::replication::local_replica::index_page;
+use troupe_actors::replication::range_read::cursor::{PageBudget, PageLimits};
+use troupe_actors::shard::{ShardCore, ShardLimits};
+use troupe_actors::store::counters::PartitionCounters;
+use troupe_actors::store::lane::Fence;
+use troupe_actors::store::memory::MemoryStore;
+use troupe_actors::store::range::KeyRange;
+use troupe_actors::store::{Epoch, Snapshot};
+
+/// The partition of all items.
+pub(super) static PARTITION: LazyLock<Partition> =
+    LazyLock::new(|| Partition::new(BucketId([1; 32]), PartitionKey::new("p").expect("a short key")));
+
+/// The number of items.
+pub(super) const ITEMS: usize = 4;
+
+pub(super) fn item_key(item: usize) -> ItemKey {
+    ItemKey { partition: PARTITION.hash, sort_key: SortKey::new(&item.to_string()).expect("a short key") }
+}
+
+pub(super) fn node_id(at: usize) -> NodeId {
+    NodeId([at as u8; 32])
+}
+
+pub(super) struct Replica {
+    pub(super) store: MemoryStore,
+    pub(super) clocks: Clocks,
+    pub(super) process: Process,
+}
+
+/// What a restart loses.
+pub(super) struct Process {
+    /// Tells the messages of this process from those of earlier ones.
+    pub(super) epoch: Epoch,
+    pub(super) shard: ShardCore,
+    pub(super) time: ClockCore,
+    /// The peers whose gossip has arrived.
+    pub(super) heard: BTreeSet<usize>,
+    /// The lane refuses every batch with this fence.
+    pub(super) refused: Option<Fence>,
+}
+
+impl Process {
+    fn start(
+        at: usize,
+        nodes: usize,
+        store: &MemoryStore,
+        mut time: ClockCore,
+        random: &mut Random,
+    ) -> Process {
+        let (shard, epoch) = (PARTITION.shard(), Epoch(random.next()));
+        let meta = store.snapshot().and_then(|view| view.shard_meta(shard)).expect("the store is intact");
+        let (limits, fence) = (ShardLimits::default(), Fence::first(1));
+        let shard = ShardCore::open(shard, node_id(at), meta, epoch, limits, fence, random.seed());
+        time.set_peers((0..nodes).filter(|peer| *peer != at).map(node_id));
+        Process { epoch, shard, time, heard: BTreeSet::new(), refused: None }
+    }
+}
+
+impl Replica {
+    pub(super) fn new(at: usize, nodes: usize, random: &mut Random) -> Replica {
+        let (store, clocks) = (MemoryStore::new(Epoch(1)), Clocks::right(random));
+        let process = Process::start(at, nodes, &store, ClockCore::new(clocks.read(0)), random);
+        Replica { store, clocks, process }
+    }
+
+    pub(super) fn restart(&mut self, at: usize, nodes: usize, elapsed_ms: u64, random: &mut Random) {
+        let time = ClockCore::new(self.clocks.read(elapsed_ms));
+        self.process = Process::start(at, nodes, &self.store, time, random);
+    }
+
+    pub(super) fn time(&self, elapsed_ms: u64) -> ClusterTime {
+        self.process.time.estimate().at(self.clocks.read(elapsed_ms))
+    }
+
+    pub(super) fn item(&self, item: usize) -> Item<'static> {
+        let snapshot = self.store.snapshot().expect("the store is intact");
+        snapshot.item(&item_key(item)).expect("the store is intact").unwrap_or_default().into_owned()
+    }
+
+    pub(super) fn state(&self, item: usize) -> ReplicaItem {
+        ReplicaItem { item: self.item(item), clock: self.process.shard.clock().advertised() }
+    }
+
+    /// Compares this replica's index at `now` with a count of its items.
+    pub(super) fn check_index(&self, now: WallMs) -> Result<(), Broken> {
+        let (snapshot, bucket) = (self.store.snapshot().expect("the store is intact"), PARTITION.bucket);
+        let budget = &mut PageBudget::new(PageLimits::default());
+        let mut page =
+            index_page(&snapshot, bucket, &KeyRange::all(), 2, budget).expect("the store is intact");
+        page.expire(&snapshot, bucket, now).expect("the store is intact");
+        let listed = page.rows.first().map(|(_, state)| state.counters).unwrap_or_default();
+        let count = |item| {
+            let mut item = self.item(item);
+            item.expire(now);
+            PartitionCounters::of(&item)
+        };
+        let counted = (0..ITEMS).map(count).fold(PartitionCounters::default(), PartitionCounters::and);
+        if listed == counted { Ok(()) } else { Err((COUNTED, format!("{listed:?} instead of {counted:?}"))) }
+    }
+}

@@ -1,0 +1,378 @@
+//! The events of a run, and the oracle.
+
+use super::clocks::{ERROR_MS_MAX, START_MS};
+use super::replica::{ITEMS, PARTITION, Replica, item_key, node_id};
+use super::{Broken, DELETED, NEVER_EARLY, NEVER_LATE};
+use crate::random::Random;
+use crate::scheduler::Scheduler;
+use std::sync::LazyLock;
+use troupe_actors::antientropy::expiries::ExpiryPass;
+use troupe_actors::causality::{Context, Expiry, Item, Value};
+use troupe_actors::clock::WallMs;
+use troupe_actors::replication::item_read::state::ReplicaItem;
+use troupe_actors::replication::range_read::core::{ItemFilter, ItemsReader, SourcePage};
+use troupe_actors::replication::range_read::cursor::{PageBudget, PageLimits, Selection};
+use troupe_actors::shard::{
+    Effect, Event, ItemState, ItemWrite, RequestId, Staged, States, WriteError, WritePlan,
+};
+use troupe_actors::store::lane::{BatchId, Fence, PersistError};
+use troupe_actors::store::range::KeyRange;
+use troupe_actors::store::schedule::still_scheduled;
+use troupe_actors::store::{Epoch, Snapshot, Store, Write};
+
+/// How long clients write and faults occur, and how long the run lasts.
+const FAULTS_MS: u64 = 30_000;
+const RUN_MS: u64 = 50_000;
+
+/// The longest time that a message or a commit takes.
+const DELAY_MS_MAX: u64 = 200;
+
+/// How early a value may end by the true time: right clocks are a little off, and monotonic ones drift.
+const EARLY_MS_MAX: u64 = 2 * ERROR_MS_MAX;
+
+/// The node whose clock goes wrong.
+const CULPRIT: usize = 0;
+
+/// The plans for one, three and five nodes.
+static PLANS: LazyLock<[WritePlan; 3]> = LazyLock::new(|| {
+    [1, 3, 5].map(|nodes| WritePlan::majority_of(&(0..nodes).map(node_id).collect::<Vec<_>>()))
+});
+
+enum Message {
+    /// A client's turn.
+    Request,
+    Fault,
+    /// A node's work of each second: gossip, a pass over the schedule, a comparison with one peer.
+    Tick(usize),
+    Gossip {
+        from: usize,
+        to: usize,
+        wall: WallMs,
+    },
+    Commit {
+        at: usize,
+        epoch: Epoch,
+        batch: BatchId,
+        fence: Fence,
+        writes: Vec<Write>,
+    },
+    Merge {
+        to: usize,
+        states: States,
+        sender: Waiting,
+    },
+}
+
+/// Who waits for the answer to a request.
+#[derive(Clone, Copy)]
+enum Waiting {
+    Nobody,
+    /// The client of this write.
+    Client(usize),
+    Coordinator {
+        at: usize,
+        epoch: Epoch,
+        batch: BatchId,
+    },
+}
+
+/// A write as the oracle knows it. Its value is its number.
+struct Written {
+    item: usize,
+    expiry: Option<Expiry>,
+    is_acknowledged: bool,
+    /// Whether a later write carried a token of it.
+    is_overwritten: bool,
+}
+
+pub(super) struct World {
+    random: Random,
+    /// Each node's lane is a channel.
+    scheduler: Scheduler<Message, usize>,
+    replicas: Vec<Replica>,
+    requests: Vec<Waiting>,
+    written: Vec<Written>,
+}
+
+impl World {
+    pub(super) fn new(seed: u64) -> World {
+        let mut random = Random::new(seed);
+        let nodes = *random.pick(&[1, 3, 3, 5]);
+        let replicas = (0..nodes).map(|at| Replica::new(at, nodes, &mut random)).collect();
+        World { random, scheduler: Scheduler::new(), replicas, requests: Vec::new(), written: Vec::new() }
+    }
+
+    pub(super) fn run(mut self) -> Result<(), Broken> {
+        self.send(1000, Message::Request);
+        self.send(1000, Message::Fault);
+        (0..self.replicas.len()).for_each(|at| self.send(1000, Message::Tick(at)));
+        while let Some(message) = self.scheduler.next_until(RUN_MS * 1000) {
+            match message {
+                Message::Request => self.request()?,
+                Message::Fault => self.fault(),
+                Message::Tick(at) => self.tick(at),
+                Message::Gossip { from, to, wall } => {
+                    let (elapsed_ms, replica) = (self.elapsed_ms(), &mut self.replicas[to]);
+                    replica.process.time.report(replica.clocks.read(elapsed_ms), node_id(from), wall);
+                    replica.process.heard.insert(from);
+                }
+                Message::Commit { at, epoch, batch, fence, writes } => {
+                    if self.replicas[at].process.epoch == epoch {
+                        self.commit(at, batch, fence, &writes)?;
+                    }
+                }
+                Message::Merge { to, states, sender } => self.merge(to, &states, sender),
+            }
+        }
+        self.check_end()
+    }
+
+    fn elapsed_ms(&self) -> u64 {
+        self.scheduler.now_us() / 1000
+    }
+
+    fn true_ms(&self) -> u64 {
+        START_MS + self.elapsed_ms()
+    }
+
+    fn wall(&self, at: usize) -> WallMs {
+        self.replicas[at].clocks.read(self.elapsed_ms()).wall
+    }
+
+    fn send(&mut self, delay_ms_max: u64, message: Message) {
+        self.scheduler.send(self.random.between(0, delay_ms_max * 1000), message);
+    }
+
+    fn fails(&mut self, percent: u64) -> bool {
+        self.elapsed_ms() < FAULTS_MS && self.random.percent(percent)
+    }
+
+    /// A node by itself can notice only a jump, and only while it runs. So its clock does not drift, no operator
+    /// confirms a wrong time, and it restarts only with a right clock.
+    fn fault(&mut self) {
+        let (elapsed_ms, nodes, random) = (self.elapsed_ms(), self.replicas.len(), &mut self.random);
+        let culprit = &mut self.replicas[CULPRIT];
+        if elapsed_ms >= FAULTS_MS {
+            culprit.clocks.correct(random);
+            return culprit.process.time.trust(culprit.clocks.read(elapsed_ms));
+        }
+        match random.below(6) {
+            0 | 1 => culprit.clocks.jump(random),
+            2 if nodes > 1 => culprit.clocks.drift(elapsed_ms, random),
+            3 if nodes > 1 => culprit.process.time.trust(culprit.clocks.read(elapsed_ms)),
+            4 if nodes > 1 || culprit.clocks.ahead_ms(elapsed_ms).unsigned_abs() <= ERROR_MS_MAX => {
+                let at = if random.percent(50) { CULPRIT } else { random.below(nodes) };
+                self.replicas[at].restart(at, nodes, elapsed_ms, random);
+            }
+            _ => culprit.clocks.correct(random),
+        }
+        self.send(4000, Message::Fault);
+    }
+
+    fn tick(&mut self, at: usize) {
+        self.scheduler.send(1_000_000, Message::Tick(at));
+        let (elapsed_ms, wall, nodes) = (self.elapsed_ms(), self.wall(at), self.replicas.len());
+        for to in (0..nodes).filter(|to| *to != at) {
+            if !self.fails(20) {
+                self.send(DELAY_MS_MAX, Message::Gossip { from: at, to, wall });
+            }
+        }
+        let replica = &mut self.replicas[at];
+        replica.process.time.tick(replica.clocks.read(elapsed_ms));
+        // A pass may lag.
+        if !self.fails(40) {
+            self.delete_expired(at);
+        }
+        let peer = (at + 1) % nodes;
+        let differs = |item: &usize| {
+            self.replicas[at].item(*item).written_hash() != self.replicas[peer].item(*item).written_hash()
+        };
+        let state = |item| {
+            let encoded = self.replicas[peer].item(item).encode().into();
+            ItemState::new(PARTITION.clone(), item_key(item).sort_key, encoded)
+        };
+        let items = (0..ITEMS).filter(differs).filter_map(state).collect();
+        let states = States { clock: self.replicas[peer].process.shard.clock().advertised(), items };
+        self.merge(at, &states, Waiting::Nobody);
+    }
+
+    fn delete_expired(&mut self, at: usize) {
+        let (wall, upto) = (self.wall(at), self.replicas[at].time(self.elapsed_ms()).deletes_upto);
+        let Replica { store, process, .. } = &mut self.replicas[at];
+        let snapshot = store.snapshot().expect("the store is intact");
+        let Some(page) = ExpiryPass::new(upto).next_page(&snapshot).expect("the store is intact") else {
+            return;
+        };
+        let due = still_scheduled(&snapshot, page.rows.into_values().flatten().collect())
+            .expect("the store is intact");
+        let staged = process.shard.stage_expiry(wall, upto, &due, &mut |key| snapshot.stored_item(key));
+        drop(snapshot);
+        self.submit(at, staged, Waiting::Nobody);
+    }
+
+    fn merge(&mut self, at: usize, states: &States, sender: Waiting) {
+        let wall = self.wall(at);
+        let Replica { store, process, .. } = &mut self.replicas[at];
+        let snapshot = store.snapshot().expect("the store is intact");
+        let staged = process.shard.stage_merge(wall, states, &mut |key| snapshot.stored_item(key));
+        drop(snapshot);
+        self.submit(at, staged, sender);
+    }
+
+    /// A client reads an item through some node, and perhaps writes it.
+    fn request(&mut self) -> Result<(), Broken> {
+        self.send(300, Message::Request);
+        let (gateway, item) = (self.random.below(self.replicas.len()), self.random.below(ITEMS));
+        // A node serves once it is in contact with a majority.
+        if self.replicas[gateway].process.heard.len() < self.replicas.len() / 2 {
+            return Ok(());
+        }
+        let time = self.replicas[gateway].time(self.elapsed_ms());
+        self.replicas[gateway].check_index(time.now)?;
+        let read = self.read(item, time.now);
+        let number = |value: &Value<'_>| Some(usize::from_be_bytes(value.bytes()?.try_into().ok()?));
+        let shown: Vec<usize> = read.siblings().filter_map(|(_, value)| number(value)).collect();
+        self.check_read(gateway, item, &shown)?;
+        if self.elapsed_ms() >= FAULTS_MS || self.random.percent(60) {
+            return Ok(());
+        }
+        let mut context = Context::empty();
+        if self.random.percent(60) {
+            shown.iter().for_each(|number| self.written[*number].is_overwritten = true);
+            context = read.token_context();
+        }
+        let ttl_s = self.random.between(1, 6);
+        let expiry = Expiry::after(time.ttl_start, ttl_s).filter(|_| self.random.percent(85));
+        // A peer's clock is known only as well as its messages are fast.
+        let promised_ms = self.true_ms() + ttl_s * 1000 - EARLY_MS_MAX - DELAY_MS_MAX;
+        if expiry.is_some_and(|expiry| expiry.moment().0 < promised_ms) {
+            return Err((NEVER_EARLY, format!("node {gateway} ends {ttl_s} s at {expiry:?}")));
+        }
+        self.write(item, context, expiry);
+        Ok(())
+    }
+
+    /// Lists one item from a majority of the replicas.
+    fn read(&mut self, item: usize, now: WallMs) -> Item<'static> {
+        let (nodes, first) = (self.replicas.len(), self.random.below(self.replicas.len()));
+        let states: Vec<_> =
+            (0..=nodes / 2).map(|at| self.replicas[(first + at) % nodes].state(item)).collect();
+        let items = vec![(item.to_string().into(), ReplicaItem::merge_all(&states).unwrap_or_default())];
+        let filter = ItemFilter { with_tombstones: true, ..ItemFilter::default() };
+        let mut reader = ItemsReader::new(Selection::Range(KeyRange::all()), filter, None);
+        reader.set_time(now);
+        let (mut read, budget) = (Item::empty(), &mut PageBudget::new(PageLimits::default()));
+        reader
+            .step(SourcePage { items, upto: None }, budget, &mut |_, item| read = item.clone().into_owned());
+        read
+    }
+
+    fn write(&mut self, item: usize, context: Context, expiry: Option<Expiry>) {
+        let (number, at) = (self.written.len(), self.random.below(self.replicas.len()));
+        self.written.push(Written { item, expiry, is_acknowledged: false, is_overwritten: false });
+        let (partition, sort_key) = (PARTITION.clone(), item_key(item).sort_key);
+        let value = Value::until(number.to_be_bytes().to_vec().into(), expiry);
+        let writes = [ItemWrite { partition, sort_key, context, value, condition: None }];
+        let (wall, plan) = (self.wall(at), PLANS[self.replicas.len() / 2].clone());
+        let Replica { store, process, .. } = &mut self.replicas[at];
+        let snapshot = store.snapshot().expect("the store is intact");
+        let staged = process.shard.stage(wall, &writes, plan, &mut |key| snapshot.item(key));
+        drop(snapshot);
+        self.submit(at, staged, Waiting::Client(number));
+    }
+
+    fn submit(&mut self, at: usize, staged: Result<Staged, WriteError>, waiting: Waiting) {
+        let Ok(staged) = staged else { return self.answer(at, waiting, false) };
+        let request = RequestId(self.requests.len() as u64);
+        self.requests.push(waiting);
+        self.step(at, Event::Submit { request, staged });
+    }
+
+    fn step(&mut self, at: usize, event: Event) {
+        let epoch = self.replicas[at].process.epoch;
+        for effect in self.replicas[at].process.shard.step(event) {
+            if let Effect::Persist { batch, fence, writes } = effect {
+                let delay_us = self.random.between(0, DELAY_MS_MAX * 1000);
+                self.scheduler.send_on(at, delay_us, Message::Commit { at, epoch, batch, fence, writes });
+            } else if let Effect::SendMerge { batch, peers, states } = effect {
+                for to in peers.iter().map(|peer| usize::from(peer.0[0])) {
+                    let sender = Waiting::Coordinator { at, epoch, batch };
+                    match self.fails(20) {
+                        true => self.answer(to, sender, false),
+                        false => {
+                            self.send(DELAY_MS_MAX, Message::Merge { to, states: states.clone(), sender });
+                        }
+                    }
+                }
+            } else if let Effect::Answer { request, outcome } = effect {
+                self.answer(at, self.requests[request.0 as usize], outcome.is_ok());
+            }
+        }
+    }
+
+    fn answer(&mut self, from: usize, waiting: Waiting, durable: bool) {
+        match waiting {
+            Waiting::Client(number) => self.written[number].is_acknowledged = durable,
+            Waiting::Coordinator { at, epoch, batch } if self.replicas[at].process.epoch == epoch => {
+                self.step(at, Event::PeerAnswered { batch, peer: node_id(from), durable });
+            }
+            Waiting::Coordinator { .. } | Waiting::Nobody => {}
+        }
+    }
+
+    fn commit(&mut self, at: usize, batch: BatchId, fence: Fence, writes: &[Write]) -> Result<(), Broken> {
+        if self.fails(3) || self.replicas[at].process.refused.is_some_and(|refused| fence <= refused) {
+            let refused = &mut self.replicas[at].process.refused;
+            *refused = (*refused).max(Some(fence));
+            self.step(at, Event::Persisted { batch, outcome: Err(PersistError::Fenced) });
+            return Ok(());
+        }
+        self.replicas[at].store.commit(&mut writes.iter()).expect("the store is intact");
+        self.step(at, Event::Persisted { batch, outcome: Ok(()) });
+        let latest = WallMs(self.true_ms() + EARLY_MS_MAX);
+        for item in (0..ITEMS).map(|item| self.replicas[at].item(item)) {
+            if item.siblings().any(|(_, value)| matches!(value, Value::Expired(at) if !at.is_due(latest))) {
+                return Err((NEVER_EARLY, format!("node {at} has deleted at {latest:?}: {item:?}")));
+            }
+        }
+        Ok(())
+    }
+
+    /// A node knows the cluster's time once it has heard all its peers. A node by itself goes by a clock that was set
+    /// back.
+    fn check_read(&self, gateway: usize, item: usize, shown: &[usize]) -> Result<(), Broken> {
+        let (now_ms, replica) = (self.true_ms(), &self.replicas[gateway]);
+        let knows_the_time = match self.replicas.len() {
+            1 => replica.clocks.ahead_ms(self.elapsed_ms()) >= -ERROR_MS_MAX.cast_signed(),
+            nodes => replica.process.heard.len() == nodes - 1,
+        };
+        for (number, written) in self.written.iter().enumerate().filter(|(_, written)| written.item == item) {
+            let is_due = |at_ms| written.expiry.is_some_and(|expiry| expiry.is_due(WallMs(at_ms)));
+            let what =
+                || format!("write {number} until {:?}, through node {gateway} at {now_ms}", written.expiry);
+            let is_promised =
+                written.is_acknowledged && !written.is_overwritten && !is_due(now_ms + EARLY_MS_MAX);
+            if is_promised && !shown.contains(&number) {
+                return Err((NEVER_EARLY, what()));
+            }
+            if knows_the_time && is_due(now_ms - 1000) && shown.contains(&number) {
+                return Err((NEVER_LATE, what()));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_end(&self) -> Result<(), Broken> {
+        let digest = |replica: &Replica| replica.store.digests().shard(PARTITION.shard());
+        let long_ago = WallMs(self.true_ms() - 2000);
+        for (at, replica) in self.replicas.iter().enumerate() {
+            let snapshot = replica.store.snapshot().expect("the store is intact");
+            let due = ExpiryPass::new(long_ago).next_page(&snapshot).expect("the store is intact");
+            let is_left = (0..ITEMS).any(|item| replica.item(item).expire(long_ago));
+            if is_left || due.is_some() || digest(replica) != digest(&self.replicas[0]) {
+                return Err((DELETED, format!("node {at}: a value is left: {is_left}; due: {due:?}")));
+            }
+        }
+        Ok(())
+    }
+}

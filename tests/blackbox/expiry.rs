@@ -1,0 +1,181 @@
+//! Values with a time of expiry. `tests/cluster/expiry.rs` has the tests with wrong clocks.
+
+use crate::harness::answers::sort_keys_of;
+use crate::harness::cluster::wait_until;
+use crate::harness::k2v::base64;
+use crate::harness::topology::shared_node;
+use crate::harness::{Client, Home, Item, Node, Response, check_error, page_items, unique};
+use serde_json::{Value, json};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+/// The first second of the year 3000.
+const FAR: u64 = 32_503_680_000;
+
+fn now_s() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs()
+}
+
+fn put(client: &Client, pk: &str, sk: &str, expiry: (&str, &str), value: &str) -> Response {
+    client.call(client.request("PUT", Some(pk), &[("sort_key", sk), expiry]).with_body(value))
+}
+
+fn get(client: &Client, pk: &str, sk: &str) -> Response {
+    client.get_accepting(pk, sk, "application/json").expect(200)
+}
+
+fn expires(answer: &Response) -> Option<&str> {
+    answer.header("x-troupe-expires")
+}
+
+fn counters(client: &Client, pk: &str) -> Value {
+    let listed = client.index(&[("prefix", pk)]).expect(200).json()["partitionKeys"][0].clone();
+    json!(["entries", "conflicts", "values", "bytes"].map(|name| listed[name].clone()))
+}
+
+/// Writes a value that expires soon, and reads it before it does. Returns its key, the item and the expiry.
+fn short_lived(client: &Client, pk: &str) -> (String, Item, u64) {
+    let attempt = |ttl: u64| {
+        let sk = format!("ttl-{ttl}");
+        put(client, pk, &sk, ("ttl", &ttl.to_string()), "short").expect(204);
+        let answer = get(client, pk, &sk);
+        Some((sk, Item::of_answer(&answer), expires(&answer)?.parse().unwrap()))
+    };
+    [1, 4, 16].into_iter().find_map(attempt).expect("a value is read within its time to live")
+}
+
+#[test]
+fn reads_and_listings_show_the_expiry_and_overwriting_ends_it() {
+    let node = shared_node();
+    let (client, pk) = (node.client(), unique("shown"));
+    let before = now_s();
+    put(&client, &pk, "ttl", ("ttl", "3600"), "a").expect(204);
+    let answer = get(&client, &pk, "ttl");
+    let at: u64 = expires(&answer).unwrap().parse().unwrap();
+    assert!((before + 3600..=now_s() + 3601).contains(&at), "{answer}");
+    client.put(&pk, "ttl", Some(&answer.token()), "for ever").expect(204);
+    assert_eq!(expires(&get(&client, &pk, "ttl")), None);
+
+    let large = "x".repeat(10_000);
+    let entry = |value: &str, expires: Value| json!({ "pk": pk, "sk": "several", "v": base64(value), "expires": expires });
+    let batch = json!([entry(&large, json!(FAR)), entry("b", Value::Null), entry(&large, json!(FAR + 1))]);
+    client.insert_batch(&batch).expect(204);
+    let answer = get(&client, &pk, "several");
+    assert_eq!(answer.json(), json!([base64(&large), base64("b")]));
+    assert_eq!(expires(&answer), Some(format!("{},never", FAR + 1).as_str()));
+    let listed = client.search(&json!([{ "partitionKey": pk }])).expect(200).json()[0].clone();
+    for page in [listed, client.poll_range(&pk, &json!({})).expect(200).json()] {
+        assert_eq!(page["items"][0]["expires"], json!([FAR + 1, null]));
+        assert_eq!(page["items"][1].get("expires"), None);
+    }
+}
+
+#[test]
+fn an_expired_value_is_a_tombstone_in_every_read() {
+    let node = shared_node();
+    let (client, pk) = (node.client(), unique("hidden"));
+    client.fill(&pk, &["beside"]);
+    for sk in ["alone", "beside"] {
+        put(&client, &pk, sk, ("expires", "1"), "expired").expect(204);
+    }
+    assert_eq!(counters(&client, &pk), json!([1, 1, 1, "beside".len()]));
+    let alone = get(&client, &pk, "alone");
+    assert_eq!((alone.json(), expires(&alone)), (json!([null]), None));
+    assert!(client.read(&pk, "beside").holds(&[Some("beside"), None]));
+    let page = client.search(&json!([{ "partitionKey": pk, "limit": 1 }])).expect(200).json();
+    assert_eq!((sort_keys_of(&page[0]), &page[0]["more"]), (vec!["beside".to_owned()], &json!(false)));
+    assert!(client.write(&pk, "alone", Some(&alone.token()), "again").holds(&[Some("again")]));
+}
+
+#[test]
+fn a_poll_receives_the_expiry_once_and_not_before_its_second() {
+    let node = shared_node();
+    let (client, pk) = (node.client(), unique("polled"));
+    let (sk, live, at) = short_lived(&client, &pk);
+    let first = client.poll_range(&pk, &json!({ "prefix": sk })).expect(200).json();
+
+    let woken =
+        client.call(client.poll_request(&pk, &sk, &live.token, "600").with("accept", "application/json"));
+    assert!(Item::of_answer(&woken).holds(&[None]), "{woken}");
+    assert!(now_s() >= at);
+    client.poll(&pk, &sk, &woken.token(), "1").expect(304);
+
+    let mut page = first;
+    while !page_items(&page)[0].1.holds(&[None]) {
+        let body = json!({ "prefix": sk, "seenMarker": page["seenMarker"] });
+        page = client.poll_range(&pk, &body).expect(200).json();
+    }
+    assert!(
+        client.write(&pk, &sk, Some(&live.token), "again").holds(&[Some("again")]),
+        "the old token is valid"
+    );
+}
+
+#[test]
+fn conditions_and_etags_take_an_expired_value_for_absent() {
+    let node = shared_node();
+    let (client, pk) = (node.client(), unique("lease"));
+    let lease = |expires: u64, condition: (&str, &str)| {
+        let request =
+            client.request("PUT", Some(&pk), &[("sort_key", "lock"), ("expires", &expires.to_string())]);
+        client.call(request.with(condition.0, condition.1).with_body("mine"))
+    };
+    let absent = client.get(&pk, "lock").expect(404).etag();
+    let ended = lease(1, ("if-none-match", "*")).expect(204).etag();
+    assert_eq!(get(&client, &pk, "lock").etag(), absent);
+    lease(FAR, ("if-match", &ended)).expect(412);
+    lease(FAR, ("if-match", "*")).expect(412);
+    let held = lease(FAR, ("if-none-match", "*")).expect(204).etag();
+    lease(FAR, ("if-none-match", "*")).expect(412);
+    lease(FAR + 1, ("if-match", &held)).expect(204);
+    assert_eq!(expires(&get(&client, &pk, "lock")), Some((FAR + 1).to_string().as_str()));
+}
+
+#[test]
+fn a_wrong_expiry_is_refused_and_nothing_is_stored() {
+    let node = shared_node();
+    let (client, pk) = (node.client(), unique("refused"));
+    for expiry in [("ttl", "0"), ("ttl", "soon"), ("expires", "1798761600000")] {
+        let message = check_error(&put(&client, &pk, "sk", expiry, "v"), 400, "InvalidRequest");
+        assert!(message.contains(expiry.0), "{message}");
+    }
+    let both =
+        json!([{ "pk": pk, "sk": "sk", "v": "" }, { "pk": pk, "sk": "b", "v": "", "ttl": 1, "expires": 1 }]);
+    assert!(check_error(&client.insert_batch(&both), 400, "InvalidRequest").contains("element 1"));
+    client.get(&pk, "sk").expect(404);
+}
+
+#[test]
+fn values_that_expire_together_are_deleted_after_a_crash() {
+    let node = Node::fresh(&[]);
+    put(&node.client(), "p0", "stays", ("expires", &FAR.to_string()), "v").expect(204);
+    let entry =
+        |at: usize| json!({ "pk": format!("p{}", at % 3), "sk": format!("{at:04}"), "v": "", "ttl": 1 });
+    node.client().insert_batch(&(0..600).map(entry).collect()).expect(204);
+
+    let node = Node::restart(node.kill(), &[]);
+    let (client, id) = (node.client(), node.admin().bucket_id(&node.bucket));
+    // Unlike the index, the totals count what is stored.
+    wait_until("only one value is stored", || {
+        let totals = node.admin().get("/troupe/v1/GetBucketTotals", &[("id", &id)]).expect(200).json();
+        if totals["entries"] == 1 { Ok(()) } else { Err(totals.to_string()) }
+    });
+    assert_eq!(counters(&client, "p"), json!([1, 0, 1, 1]));
+    assert_eq!(expires(&get(&client, "p0", "stays")), Some(FAR.to_string().as_str()));
+}
+
+#[test]
+fn an_expired_value_frees_its_quota_and_is_collected() {
+    let node = Node::dev_in(Home::new(), &[("TROUPE_TOMBSTONE_DELAY_SECONDS", "1")]);
+    let (client, id) = (node.client(), node.admin().bucket_id(&node.bucket));
+    node.admin()
+        .post("/v2/UpdateBucket", &[("id", &id)], &json!({ "quotas": { "maxSize": 15_000 } }))
+        .expect(200);
+    let large = "x".repeat(10_000);
+    put(&client, "pk", "first", ("ttl", "1"), &large).expect(204);
+    wait_until("the tombstone is collected", || match client.get("pk", "first") {
+        answer if answer.status == 404 => Ok(()),
+        answer => Err(answer.status.to_string()),
+    });
+    client.put("pk", "second", None, &large).expect(204);
+    check_error(&client.put("pk", "third", None, &large), 403, "QuotaExceeded");
+}

@@ -1,0 +1,144 @@
+//! Values expire by the cluster's time: a clock that jumps destroys none of them.
+
+use crate::clocks::faketime;
+use crate::cluster::{Cluster, wait_until};
+use crate::harness::{Client, Home, Item, Response};
+use serde_json::json;
+use std::path::PathBuf;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+/// Longer than a test, and shorter than a jump. Signatures tolerate the jumps.
+const TTL_S: u64 = 600;
+const AHEAD: &str = "+13m";
+const BEHIND: &str = "-13m";
+
+/// A cluster whose wall clocks can be set while it runs.
+struct Clocked {
+    cluster: Cluster,
+    clocks: Home,
+}
+
+impl Clocked {
+    /// `None` if the test is to be skipped.
+    fn start(nodes: usize) -> Option<Clocked> {
+        let Some(library) = faketime() else {
+            println!("skipped: expiry: libfaketime is not installed (Debian's package libfaketime)");
+            return None;
+        };
+        let mut clocked = Clocked { cluster: Cluster::start(nodes), clocks: Home::new() };
+        for at in 0..nodes {
+            let file = clocked.set(at, "+0");
+            let environment = [
+                ("LD_PRELOAD", library.to_str().unwrap()),
+                ("FAKETIME_TIMESTAMP_FILE", file.to_str().unwrap()),
+                ("FAKETIME_CACHE_DURATION", "1"),
+                ("DONT_FAKE_MONOTONIC", "1"),
+            ];
+            clocked.cluster.stop(at);
+            clocked.cluster.start_node_under(at, &environment);
+        }
+        (0..nodes).for_each(|at| clocked.cluster.wait_until_served(at));
+        Some(clocked)
+    }
+
+    fn set(&self, at: usize, offset: &str) -> PathBuf {
+        let file = self.clocks.path().join(at.to_string());
+        std::fs::rename(self.clocks.write("next", offset), &file).unwrap();
+        file
+    }
+
+    /// Sets a node's clock, and waits until the node has noticed the jump.
+    fn jump(&self, at: usize, offset: &str) {
+        self.set(at, offset);
+        wait_until("the status names the jump", || {
+            let status = self.cluster.command(at, &["status"]);
+            if status.contains("troupe repair trust-clock") { Ok(()) } else { Err(status) }
+        });
+    }
+
+    fn trust(&self, at: usize) {
+        self.cluster.command(at, &["repair", "trust-clock", "--yes"]);
+    }
+
+    fn wait_until_deleted(&self, at: usize, items: u64) {
+        wait_until("expired values are deleted", || match self.cluster.gauge(at, "expiry_items") {
+            deleted if deleted == items => Ok(()),
+            deleted => Err(format!("{deleted} items")),
+        });
+    }
+}
+
+fn now_s() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs()
+}
+
+fn put(client: &Client, sk: &str, name: &str, seconds: u64) {
+    let request = client.request("PUT", Some("pk"), &[("sort_key", sk), (name, &seconds.to_string())]);
+    client.call(request.with_body("v")).expect(204);
+}
+
+fn get(client: &Client, sk: &str) -> Response {
+    client.get_accepting("pk", sk, "application/json").expect(200)
+}
+
+/// Waits until the item read, the listing and the index all show `live`, or all do not.
+fn wait_until_shown(client: &Client, is_shown: bool) {
+    wait_until("all reads agree", || {
+        let read = Item::of_answer(&get(client, "live")).holds(&[Some("v")]);
+        let listed = !client.list(&json!({ "partitionKey": "pk", "prefix": "live" })).is_empty();
+        let counted = client.index(&[]).expect(200).json()["partitionKeys"] != json!([]);
+        let shown = [read, listed, counted];
+        if shown == [is_shown; 3] { Ok(()) } else { Err(format!("{shown:?}")) }
+    });
+}
+
+#[test]
+fn a_single_node_deletes_nothing_after_a_jump_until_an_operator_confirms_it() {
+    let Some(clocked) = Clocked::start(1) else { return };
+    let client = clocked.cluster.client(0);
+    put(&client, "live", "ttl", TTL_S);
+    clocked.jump(0, AHEAD);
+    // Once this value is deleted, a pass has run after the jump.
+    put(&client, "short", "expires", now_s() + 1);
+    clocked.wait_until_deleted(0, 1);
+    wait_until_shown(&client, true);
+
+    clocked.trust(0);
+    wait_until_shown(&client, false);
+    clocked.wait_until_deleted(0, 2);
+}
+
+#[test]
+fn wrong_clocks_in_a_cluster_destroy_no_value() {
+    let Some(clocked) = Clocked::start(3) else { return };
+    let client = clocked.cluster.client(1);
+    put(&client, "live", "ttl", TTL_S);
+
+    // All clocks jump together: the value is hidden, and it is back when they are.
+    (0..3).for_each(|at| clocked.jump(at, AHEAD));
+    wait_until_shown(&client, false);
+    (0..3).for_each(|at| _ = clocked.set(at, "+0"));
+    (0..3).for_each(|at| wait_until_shown(&clocked.cluster.client(at), true));
+
+    // One node believes in its wrong clock, and is outvoted.
+    for (round, offset) in (1..).zip([AHEAD, BEHIND]) {
+        clocked.jump(1, offset);
+        clocked.trust(1);
+        // The peers' clocks were ahead a moment ago, and a setback is believed only when it has lasted.
+        wait_until("a time to live counts from the right time", || {
+            let (before, sk) = (now_s(), crate::harness::unique("ttl"));
+            put(&client, &sk, "ttl", TTL_S);
+            let answer = get(&client, &sk);
+            let at: u64 = answer.header("x-troupe-expires").unwrap().parse().unwrap();
+            // The peers' clocks are known only as well as their messages are fast.
+            let is_right = (before + TTL_S - 60..now_s() + TTL_S + 60).contains(&at);
+            if is_right { Ok(()) } else { Err(answer.to_string()) }
+        });
+        put(&client, &format!("short {round}"), "expires", now_s() - 60);
+        assert!(Item::of_answer(&get(&client, &format!("short {round}"))).holds(&[None]));
+        if offset == AHEAD {
+            clocked.wait_until_deleted(1, 1);
+        }
+        (0..3).for_each(|at| wait_until_shown(&clocked.cluster.client(at), true));
+    }
+}
