@@ -47,6 +47,7 @@ mod poll_race;
 mod poll_range;
 mod prefixes;
 mod private_files;
+mod queues;
 mod quotas;
 mod read_batch;
 mod remote;
