@@ -31,5 +31,5 @@ fn a_value_that_is_left_in_a_run_is_caught() {
 #[test]
 fn an_omitted_tombstone_that_is_taken_for_no_row_is_caught() {
     let caught = (Mutation::OmittedTombstoneTakenForNoRow, &[JOINED][..]);
-    assert_eq!(catch(CLUSTER, caught, 0, MUTATION_SEEDS_MAX, &shape()), None);
+    assert_eq!(catch(CLUSTER, caught, 5, MUTATION_SEEDS_MAX, &shape()), None);
 }
