@@ -5,6 +5,7 @@ mod bootstrap;
 mod budget;
 pub mod cli;
 pub mod config;
+mod console;
 mod edge;
 pub mod http;
 mod logging;

@@ -82,6 +82,7 @@ use upkeep::Upkeep;
 use variables::Variables;
 use view::StoreView;
 
+pub(crate) use admin::reachable;
 pub use error::NodeError;
 pub use new_cluster::NewClusterPlan;
 
@@ -234,12 +235,14 @@ impl Node {
             rpc: rpc.counted(),
         });
         actix_rt::spawn(finish_abandoned_deletions(control.clone(), view.clone()));
+        actix_rt::spawn(Arc::clone(&metrics.activity).keep_closing_minutes());
         let certificate = certificates.admin.clone();
         let parts = AdminParts {
             node: id,
             rpc_addr: rpc.addr,
             control: control.clone(),
             view,
+            replicas: replicas.clone(),
             operator,
             certificate,
         };

@@ -40,7 +40,44 @@ pub(super) enum Caller {
     Reader,
 }
 
+/// The holder of an admin token or of the socket, after the proof.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Login {
+    /// The socket, or the token of the configuration.
+    Operator,
+    /// A token of the control plane.
+    Token(AdminTokenId),
+}
+
+impl std::fmt::Display for Login {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Login::Operator => f.write_str("an operator"),
+            Login::Token(id) => write!(f, "admin token {id}"),
+        }
+    }
+}
+
+impl Login {
+    /// The caller, if the token still exists, has not expired, and has `name` in its scope.
+    pub(super) fn authorise(self, name: &str, snapshot: &ControlSnapshot, now: WallMs) -> Option<Caller> {
+        let Login::Token(id) = self else { return Some(Caller::Operator) };
+        let token = snapshot.admin_token(id).filter(|token| !token.is_expired(now.0))?;
+        // Consoles log in with this call, so every token may make it.
+        let is_allowed = name == "GetCurrentAdminTokenInfo" || allows(&token.scope, name);
+        is_allowed.then(|| Caller::Token { id, scope: token.scope.clone(), expires_ms: token.expires_ms })
+    }
+}
+
 impl PortTokens {
+    /// The login that the secret of an admin token proves.
+    pub(crate) fn identify(&self, given: &str, snapshot: &ControlSnapshot, now: WallMs) -> Option<Login> {
+        if self.admin.as_ref().is_some_and(|secret| same(secret.reveal(), given)) {
+            return Some(Login::Operator);
+        }
+        live_token(snapshot, given, now).map(|token| Login::Token(token.id))
+    }
+
     /// Authorises a call that arrived on a port, and returns its caller.
     pub(super) fn check(
         &self,
@@ -64,23 +101,13 @@ impl PortTokens {
             return Err(AdminError::NoTokenConfigured);
         }
         let given = given.ok_or(AdminError::NoToken)?;
-        let is = |secret: &Option<Secret>| secret.as_ref().is_some_and(|s| same(s.reveal(), given));
-        if is(&self.admin) {
-            return Ok(Caller::Operator);
+        let login = self.identify(given, snapshot, now);
+        if let Some(caller) = login.and_then(|login| login.authorise(name, snapshot, now)) {
+            return Ok(caller);
         }
-        // Consoles log in with this call, so every token may make it.
         let is_about_caller = endpoint == Endpoint::GetCurrentAdminTokenInfo;
-        if (is_metrics || is_about_caller) && is(&self.metrics) {
+        if (is_metrics || is_about_caller) && self.metrics.as_ref().is_some_and(|s| same(s.reveal(), given)) {
             return Ok(Caller::Reader);
-        }
-        if let Some(token) = live_token(snapshot, given, now)
-            && (is_about_caller || allows(&token.scope, name))
-        {
-            return Ok(Caller::Token {
-                id: token.id,
-                scope: token.scope.clone(),
-                expires_ms: token.expires_ms,
-            });
         }
         let none = self.admin.is_none() && snapshot.admin_tokens().next().is_none() && !is_metrics;
         Err(if none { AdminError::NoTokenConfigured } else { AdminError::TokenRefused })

@@ -4,7 +4,7 @@ use super::Admin;
 use super::access::Caller;
 use super::dates::rfc3339;
 use super::error::{AdminError, AdminResult};
-use actix_web::web::{Bytes, Query};
+use actix_web::web::Bytes;
 use actix_web::{HttpRequest, HttpResponse};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -27,13 +27,12 @@ impl AdminCall {
     pub(super) fn new(
         head: &HttpRequest,
         endpoint: &'static str,
+        query: BTreeMap<String, String>,
         body: Bytes,
         caller: Caller,
         now: WallMs,
-    ) -> Result<AdminCall, AdminError> {
-        let query = Query::<BTreeMap<String, String>>::from_query(head.query_string());
-        let query = query.map_err(|e| AdminError::Query(e.to_string()))?.into_inner();
-        Ok(AdminCall { head: head.clone(), endpoint, query, body, caller, now })
+    ) -> AdminCall {
+        AdminCall { head: head.clone(), endpoint, query, body, caller, now }
     }
 
     /// Submits a change on behalf of the caller. The control plane checks a token again when it decides on the change.

@@ -62,14 +62,24 @@ pub(crate) enum Endpoint {
     GetTop,
     ListFindings,
     DownloadSnapshot,
+    GetTraffic,
+    ListRecentRequests,
+    ListLargestPartitions,
+    CreateConsoleLink,
     /// A call of Garage that Troupe does not offer, with the reason.
     NotOffered(&'static str),
 }
 
+/// The name in a scope that lets the console read the items of all buckets.
+pub(crate) const READ_ITEMS: &str = "ReadItems";
+
+/// The name in a scope that lets the console write and delete the items of all buckets.
+pub(crate) const WRITE_ITEMS: &str = "WriteItems";
+
 const NO_OBJECTS: &str = "Troupe keeps K2V items, no objects and no blocks";
 
 /// Every call, with its name (as used in token scopes) and its method.
-pub(super) static CALLS: [(&str, Method, Endpoint); 62] = [
+pub(super) static CALLS: [(&str, Method, Endpoint); 66] = [
     ("GetClusterStatus", Method::GET, Endpoint::GetClusterStatus),
     ("GetClusterHealth", Method::GET, Endpoint::GetClusterHealth),
     ("GetClusterStatistics", Method::GET, Endpoint::GetClusterStatistics),
@@ -114,6 +124,10 @@ pub(super) static CALLS: [(&str, Method, Endpoint); 62] = [
     ("GetTop", Method::GET, Endpoint::GetTop),
     ("ListFindings", Method::GET, Endpoint::ListFindings),
     ("DownloadSnapshot", Method::POST, Endpoint::DownloadSnapshot),
+    ("GetTraffic", Method::GET, Endpoint::GetTraffic),
+    ("ListRecentRequests", Method::GET, Endpoint::ListRecentRequests),
+    ("ListLargestPartitions", Method::GET, Endpoint::ListLargestPartitions),
+    ("CreateConsoleLink", Method::POST, Endpoint::CreateConsoleLink),
     ("CreateMetadataSnapshot", Method::POST, Endpoint::CreateMetadataSnapshot),
     ("CleanupIncompleteUploads", Method::POST, Endpoint::NotOffered(NO_OBJECTS)),
     ("InspectObject", Method::GET, Endpoint::NotOffered(NO_OBJECTS)),
@@ -152,6 +166,10 @@ fn path_parts(name: &str) -> (&'static str, &str) {
         | "GetTop"
         | "ListFindings"
         | "DownloadSnapshot"
+        | "GetTraffic"
+        | "ListRecentRequests"
+        | "ListLargestPartitions"
+        | "CreateConsoleLink"
         | "WithdrawClusterLayout" => ("/troupe/v1/", name),
         name => ("/v2/", name),
     }
@@ -191,9 +209,9 @@ fn json_calls() -> impl Iterator<Item = &'static (&'static str, Method, Endpoint
         .filter(move |(_, _, endpoint)| !is_text(*endpoint) && *endpoint != Endpoint::DownloadSnapshot)
 }
 
-/// Whether this name in a scope allows any call.
+/// Whether this name in a scope allows anything.
 pub(crate) fn is_scope(name: &str) -> bool {
-    name == "*" || CALLS.iter().any(|(known, _, _)| *known == name)
+    ["*", READ_ITEMS, WRITE_ITEMS].contains(&name) || CALLS.iter().any(|(known, _, _)| *known == name)
 }
 
 #[cfg(test)]

@@ -65,6 +65,8 @@ pub(super) enum AdminError {
     BeyondCaller { scope: String, expires: String },
     #[error("{endpoint} is not offered: {reason}")]
     NotOffered { endpoint: String, reason: &'static str },
+    #[error("this node has no console, because it has no admin port: set `api_bind_addr` in section [admin]")]
+    NoConsole,
     #[error("there is no such call in this API")]
     UnknownEndpoint,
     #[error("{endpoint} requires the method {method}")]
@@ -99,6 +101,7 @@ impl AdminError {
             AdminError::Name(
                 NameError::KeyId | NameError::SecretKey | NameError::AdminTokenId | NameError::FreeText,
             )
+            | AdminError::NoConsole
             | AdminError::Body(_)
             | AdminError::Query(_)
             | AdminError::Missing(_)
@@ -126,6 +129,10 @@ impl AdminError {
                 (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable")
             }
         }
+    }
+
+    pub(super) fn status(&self) -> StatusCode {
+        self.kind().0
     }
 
     /// The response to a request for `path`.

@@ -26,3 +26,18 @@ pub(crate) const SNAPSHOT_DOWNLOADS_MAX: usize = 1;
 /// Requested snapshots that a node keeps: a week of daily ones, plus one. Each needs disk space for a copy of the
 /// store. Further requests are refused until an operator removes one.
 pub(crate) const SNAPSHOTS_REQUESTED_MAX: usize = 8;
+
+/// How long a link to the console is valid. After that the console asks for a new one.
+pub(crate) const LINK_LIFETIME: Duration = Duration::from_mins(15);
+
+/// Sessions of the console that one admin token has at a node, and unused links. At the limit, its oldest one ends.
+pub(super) const TICKETS_PER_LOGIN_MAX: usize = 32;
+
+/// The same for all tokens together.
+pub(super) const TICKETS_MAX: usize = 512;
+
+/// Partitions that `ListLargestPartitions` scans at most, and by default. Beyond it, the response is not `complete`.
+pub(crate) const PARTITIONS_SCANNED_MAX: u64 = 1_000_000;
+
+/// Partitions that `ListLargestPartitions` returns.
+pub(crate) const LARGEST_PARTITIONS_MAX: usize = 20;

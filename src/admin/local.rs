@@ -6,7 +6,7 @@ use super::model::{
     LocalGetWorkerInfoRequest, LocalGetWorkerVariableRequest, LocalLaunchRepairOperationRequest,
     LocalListWorkersRequest, PollersResp, WorkerInfoResp, WorkerStateResp, WorkerVariable,
 };
-use super::{Admin, BucketUsage, Gauge, NodeView, VariableError, findings, top};
+use super::{Admin, BucketUsage, Gauge, NodeView, VariableError, activity, findings, top};
 use crate::config::Bytes;
 use jiff::SignedDuration;
 use serde::{Deserialize, Serialize};
@@ -52,6 +52,10 @@ pub enum LocalCall {
     GetPollers,
     /// Whether the node can serve reads and writes as a replica. Used between nodes.
     GetServing,
+    /// The requests of the last hour.
+    GetTraffic,
+    /// The last refused and slow requests.
+    ListRecentRequests,
 }
 
 /// Whether a node can serve reads and writes as a replica.
@@ -99,6 +103,8 @@ pub(crate) async fn answer(admin: &Admin, call: LocalCall) -> LocalAnswer {
         LocalCall::ListFindings => {
             Ok(findings::all(admin).await.iter().map(|finding| json!(FindingResp::from(finding))).collect())
         }
+        LocalCall::GetTraffic => Ok(json!(activity::traffic(admin))),
+        LocalCall::ListRecentRequests => Ok(json!(activity::recent_requests(admin))),
         call => {
             let (node, view) = (admin.identity.node, admin.view.clone());
             let answered = blocking::run(move || answer_blocking(node, &*view, call)).await;
@@ -111,7 +117,10 @@ pub(crate) async fn answer(admin: &Admin, call: LocalCall) -> LocalAnswer {
 /// Handles the calls that may read stores or disks.
 fn answer_blocking(node: NodeId, view: &dyn NodeView, call: LocalCall) -> Result<Value, String> {
     match call {
-        LocalCall::GetTop { .. } | LocalCall::ListFindings => unreachable!("`answer` awaits these itself"),
+        LocalCall::GetTop { .. }
+        | LocalCall::ListFindings
+        | LocalCall::GetTraffic
+        | LocalCall::ListRecentRequests => unreachable!("`answer` handles these itself"),
         LocalCall::GetNodeInfo => Ok(json!(LocalGetNodeInfoResponse {
             node_id: node.to_string(),
             garage_version: version(),

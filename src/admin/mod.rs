@@ -8,6 +8,7 @@
 //! ```
 
 mod access;
+mod activity;
 mod call;
 mod dates;
 pub(crate) mod deletion;
@@ -18,6 +19,7 @@ pub(crate) mod findings;
 pub(crate) mod guarantees;
 mod handlers;
 pub(crate) mod health;
+mod in_process;
 pub(crate) mod limits;
 pub(crate) mod local;
 pub mod model;
@@ -27,9 +29,12 @@ mod search;
 pub mod socket;
 #[cfg(test)]
 mod tests;
+pub(crate) mod tickets;
 mod top;
 
+pub(crate) use access::Login;
 pub use access::{ListenerAuth, PortTokens};
+pub(crate) use in_process::{CallFailure, InProcessClient};
 pub use local::{LocalAnswer, LocalBucketTotals, LocalBucketTotalsAnswer, LocalCall, LocalServing};
 pub use node_view::{
     BucketUsage, Gauge, NodeIdentity, NodeView, PeerInfo, PeerLiveness, ShardAvailability, SnapshotArchive,
@@ -46,8 +51,10 @@ use actix_web::{HttpMessage, HttpRequest, HttpResponse, web};
 use call::AdminCall;
 use endpoint::Endpoint;
 use error::{AdminError, AdminResult};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use tickets::Tickets;
 use troupe_actors::clock::{WallMs, wall_now};
 use troupe_actors::control::Control;
 
@@ -70,10 +77,20 @@ pub struct Admin {
     pub tokens: PortTokens,
     /// How this listener identifies its callers.
     pub access: ListenerAuth,
+    /// `None` if the node has no admin port, and so no console.
+    pub(crate) console: Option<Arc<ConsoleEntrance>>,
+}
+
+/// What the admin API shares with the console.
+pub(crate) struct ConsoleEntrance {
+    /// The URL of the port on this machine; `None` for a Unix socket.
+    pub(crate) origin: Option<String>,
+    /// The links that were not used yet.
+    pub(crate) links: Tickets<()>,
 }
 
 impl Admin {
-    /// Adds the API to an application that serves nothing else:
+    /// Makes the API the default service of an application:
     /// `App::new().configure(|app| admin.clone().configure(app))`.
     pub fn configure(self, app: &mut web::ServiceConfig) {
         app.app_data(web::Data::new(self)).default_service(web::to(answer));
@@ -103,11 +120,23 @@ async fn dispatch(request: &HttpRequest, payload: web::Payload, admin: &Admin) -
     let body = read_body(payload, &caller).await?;
     // The token may have been revoked while the body arrived.
     let (name, endpoint, caller) = check()?;
-    let call = AdminCall::new(request, name, body, caller, wall_now())?;
-    let answer = handlers::run(admin, name, endpoint, &call).await;
+    let query = web::Query::<BTreeMap<String, String>>::from_query(request.query_string())
+        .map_err(|e| AdminError::Query(e.to_string()))?;
+    let call = AdminCall::new(request, name, query.into_inner(), body, caller, wall_now());
+    execute(admin, (name, request.method(), endpoint), &call, || check().map(drop)).await
+}
+
+/// Runs an authorised call. `check` authorises it again.
+async fn execute(
+    admin: &Admin,
+    (name, method, endpoint): (&str, &Method, Endpoint),
+    call: &AdminCall,
+    check: impl Fn() -> Result<(), AdminError>,
+) -> AdminResult {
+    let answer = handlers::run(admin, name, endpoint, call).await;
     // A read may have waited, so its token is checked again. A completed change is always reported, even one that
     // revoked its own token.
-    if request.method().is_safe() {
+    if method.is_safe() {
         check()?;
     }
     answer

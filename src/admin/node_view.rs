@@ -1,6 +1,8 @@
 use super::local::{LocalAnswer, LocalBucketTotals, LocalBucketTotalsAnswer, LocalCall, LocalServing};
-use super::model::{FreeSpaceResp, PartitionConflicts, RepairType, WorkerInfoResp};
-use crate::metrics::{Exposition, Top};
+use super::model::{
+    FreeSpaceResp, ListLargestPartitionsResponse, PartitionConflicts, RepairType, WorkerInfoResp,
+};
+use crate::metrics::{Activity, Exposition, Top};
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -49,6 +51,19 @@ pub trait NodeView: Send + Sync + 'static {
         bucket: BucketId,
         after: Option<String>,
     ) -> LocalBoxFuture<'static, Result<Vec<PartitionConflicts>, UsageError>>;
+
+    /// The largest of the first `scan` partitions of a bucket.
+    ///
+    /// # Errors
+    /// [`UsageError`].
+    fn largest_partitions(
+        &self,
+        bucket: BucketId,
+        scan: u64,
+    ) -> LocalBoxFuture<'static, Result<ListLargestPartitionsResponse, UsageError>>;
+
+    /// The gateway's recent past.
+    fn activity(&self) -> &Activity;
 
     /// The node's current gauges.
     fn gauges(&self) -> Vec<Gauge>;

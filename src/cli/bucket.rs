@@ -8,7 +8,7 @@ use super::table::{fields, table};
 use crate::admin::model::{
     ApiBucketKeyPerm, ApiBucketQuotas, ApiCorsRule, BucketAliasRequest, BucketKeyPermChangeRequest,
     CreateBucketRequest, GetBucketInfoKey, GetBucketInfoResponse, GetKeyInfoResponse,
-    ListBucketsResponseItem, SetBucketCorsRequest, UpdateBucketRequestBody,
+    ListBucketsResponseItem, ListLargestPartitionsResponse, SetBucketCorsRequest, UpdateBucketRequestBody,
 };
 use crate::config::Bytes;
 use clap::builder::NonEmptyStringValueParser;
@@ -23,6 +23,11 @@ pub(super) enum BucketCommand {
     List,
     /// Show a bucket, its usage and its access keys
     Info {
+        /// A name, an id, or the beginning of an id
+        bucket: String,
+    },
+    /// Show the largest partitions of a bucket
+    Largest {
         /// A name, an id, or the beginning of an id
         bucket: String,
     },
@@ -155,6 +160,7 @@ pub(super) async fn run(client: &Client, command: BucketCommand) -> Result<Repor
     match command {
         BucketCommand::List => list(client).await,
         BucketCommand::Info { bucket } => Ok(show(&find(client, &bucket).await?)),
+        BucketCommand::Largest { bucket } => largest(client, &bucket).await,
         BucketCommand::Create { name } => {
             let request = CreateBucketRequest { global_alias: Some(name.clone()), local_alias: None };
             let made: GetBucketInfoResponse = client.post("CreateBucket", &[], &request).await?;
@@ -183,6 +189,24 @@ pub(super) async fn run(client: &Client, command: BucketCommand) -> Result<Repor
 /// Finds a bucket by name, id or id prefix.
 pub(super) async fn find(client: &Client, search: &str) -> Result<GetBucketInfoResponse, CliError> {
     Ok(client.get("GetBucketInfo", &[("search", search)]).await?)
+}
+
+async fn largest(client: &Client, bucket: &str) -> Result<Report, CliError> {
+    let id = find(client, bucket).await?.id;
+    let found: ListLargestPartitionsResponse = client.get("ListLargestPartitions", &[("id", &id)]).await?;
+    // Tenants choose partition keys: their control characters must not reach the terminal.
+    let rows = found.partitions.iter().map(|row| {
+        vec![
+            Bytes(row.bytes).to_string(),
+            row.entries.to_string(),
+            row.partition_key.escape_debug().to_string(),
+        ]
+    });
+    let mut text = table(&["Size", "Items", "Partition"], rows);
+    if !found.complete {
+        text += &format!("\n\nOnly the first {} partitions were scanned.", found.scanned);
+    }
+    Ok(Report::new(&found, text))
 }
 
 async fn list(client: &Client) -> Result<Report, CliError> {

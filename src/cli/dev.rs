@@ -1,8 +1,10 @@
+use super::client::Client;
+use super::console::{self, ConsoleArgs};
 use super::error::CliError;
 use super::table::print;
 use crate::config::{self, Config};
 use crate::logging;
-use crate::node::Node;
+use crate::node::{Node, reachable};
 use crate::provision::{self, Credentials};
 use clap::Args;
 use std::fs;
@@ -46,9 +48,11 @@ pub(super) async fn run(args: DevArgs) -> Result<(), CliError> {
         Ok(()) => provision(&config, &node).await,
         Err(source) => Err(unwritable(source)),
     };
+    let link = console::link(&Client::Socket(config.admin_socket()), ConsoleArgs::default()).await;
     let shown = ready.and_then(|credentials| {
+        let (link, _) = link?;
         node.serve();
-        print(&exports(&config, &node, &credentials, &file)).map_err(CliError::Output)
+        print(&exports(&config, &node, &credentials, &file, &link)).map_err(CliError::Output)
     });
     match shown {
         Ok(()) => Ok(node.run_until_signal(|| ()).await?),
@@ -86,12 +90,13 @@ async fn provision(config: &Config, node: &Node) -> Result<Credentials, CliError
 }
 
 /// Lines to paste into a shell.
-fn exports(config: &Config, node: &Node, credentials: &Credentials, file: &Path) -> String {
+fn exports(config: &Config, node: &Node, credentials: &Credentials, file: &Path, console: &str) -> String {
     let endpoint = node.k2v_addr.map_or_else(String::new, |addr| format!("http://{}", reachable(addr)));
     let mut text = "# Troupe serves.\n".to_owned();
     if let Some(addr) = node.admin_addr {
         text += &format!("# Admin API: http://{} (see `troupe admin-token create`)\n", reachable(addr));
     }
+    text += &format!("# Console: {console} (works once; `troupe console` prints another)\n");
     text += &format!(
         "export K2V_ENDPOINT={endpoint}\nexport AWS_REGION={}\nexport AWS_ACCESS_KEY_ID={}\nexport \
          AWS_SECRET_ACCESS_KEY={}\nexport TROUPE_CONFIG_FILE={}\nexport K2V_BUCKET={BUCKET}",
@@ -106,13 +111,4 @@ fn exports(config: &Config, node: &Node, credentials: &Credentials, file: &Path)
 /// Quotes a path for a shell.
 fn quoted(path: &Path) -> String {
     format!("'{}'", path.display().to_string().replace('\'', r"'\''"))
-}
-
-/// The address at which this machine reaches a listener.
-fn reachable(addr: SocketAddr) -> SocketAddr {
-    match addr {
-        SocketAddr::V4(v4) if v4.ip().is_unspecified() => ([127, 0, 0, 1], v4.port()).into(),
-        SocketAddr::V6(v6) if v6.ip().is_unspecified() => (std::net::Ipv6Addr::LOCALHOST, v6.port()).into(),
-        addr => addr,
-    }
 }

@@ -3,13 +3,14 @@
 use super::definitions;
 use std::path::Path;
 
-const PAGES: [&str; 9] = [
+const PAGES: [&str; 10] = [
     "README.md",
     "CHANGELOG.md",
     "docs/admin-api.md",
     "docs/clients.md",
     "docs/cluster.md",
     "docs/configuration.md",
+    "docs/console.md",
     "docs/k2v-api.md",
     "docs/operating.md",
     "docs/reliability.md",

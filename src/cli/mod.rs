@@ -4,11 +4,13 @@
 //! configuration file leads to or through `--endpoint`. Each returns a `report`, which is printed as text, as JSON or
 //! in a short form for scripts.
 
+mod activity;
 mod admin_token;
 mod alarms;
 mod bucket;
 mod client;
 mod confirm;
+mod console;
 mod delegate;
 mod dev;
 #[cfg(test)]
@@ -75,12 +77,16 @@ enum Command {
     Server(server::ServerArgs),
     /// Run a single node in a folder, and print how to reach it
     Dev(dev::DevArgs),
+    /// Print a link that opens the web console in a browser; it works once
+    Console(console::ConsoleArgs),
     /// Show the nodes and their roles
     Status,
     /// List what needs attention on any node; fails if there is a warning or worse
     Alarms,
     /// Count requests for some seconds, and show the busiest partitions, buckets and access keys
     Top(top::TopArgs),
+    /// Show the traffic of the last hour, and the last refused and slow requests with their reasons
+    Activity,
     /// Show the statistics of the cluster and its nodes
     Stats(status::StatsArgs),
     /// Succeed if the node runs and its cluster serves requests; for container engines
@@ -189,6 +195,8 @@ async fn run(cli: Cli) -> Result<(), CliError> {
         Command::Node(node::NodeCommand::Id) if remote.is_none() => node::id_from_files(&load()?),
         Command::Node(command) => node::run(&client()?, &command).await,
         Command::Alarms => alarms::run(&client()?).await,
+        Command::Console(args) => console::run(&client()?, args).await,
+        Command::Activity => activity::run(&client()?).await,
         Command::Top(args) => top::run(&client()?, &args).await,
         Command::Status => status::status(&client()?).await,
         Command::Healthcheck(args) => healthcheck::run(&client()?, &args).await,

@@ -39,7 +39,7 @@ pub(super) fn record(
     denials.count(reason, if known.is_some() { &key } else { "-" }, bucket);
 }
 
-fn reason(error: &ApiError, key: Option<&AccessKey>) -> &'static str {
+pub(super) fn reason(error: &ApiError, key: Option<&AccessKey>) -> &'static str {
     match error {
         ApiError::Signature(SigV4Error::NoCredentials) => "unsigned",
         ApiError::Signature(SigV4Error::TimeTooSkewed { .. }) => "clock_skew",

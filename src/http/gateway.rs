@@ -20,7 +20,7 @@ use super::k2v::{self, Admitted, Outcome, Service};
 use super::limits::{BATCH_ITEMS_MAX, BATCH_QUERIES_MAX, ELEMENT_BYTES, UNUSED_BODY_BYTES_MAX};
 use super::preconditions;
 use super::query::Query;
-use super::request_log::RequestInfo;
+use super::request_log::{self, RequestInfo};
 use super::response_budget::hold;
 use super::route::{Call, Target, route};
 use super::sigv4::{
@@ -29,7 +29,7 @@ use super::sigv4::{
 use crate::budget::limits::UNCOUNTED_BYTES_MAX;
 use crate::budget::{BudgetExhausted, Owner, Share};
 use crate::edge::{self, Principal, Purpose, ShareUsedUp};
-use crate::metrics::{CallKind, Denials, Top};
+use crate::metrics::{Activity, CallKind, Denials, Top};
 use actix_http::{Request, Response};
 use actix_web::HttpMessage;
 use actix_web::body::BoxBody;
@@ -54,6 +54,8 @@ pub(crate) struct Gateway {
     pub(crate) top: Arc<Top>,
     /// Where 403s are counted.
     pub(crate) denials: Arc<Denials>,
+    /// Where refusals are kept for `troupe activity`.
+    pub(crate) activity: Arc<Activity>,
     /// Region and clock window.
     pub(crate) verifier: VerifierConfig,
     /// Longest body in bytes.
@@ -234,6 +236,7 @@ impl Gateway {
         error: &ApiError,
     ) -> HttpResponse {
         denial::record(&self.denials, &self.service.control.snapshot(), head, signer, error);
+        request_log::note_refusal(&self.activity, &self.service.control, head, signer, error);
         error.response(&self.verifier.region, head.raw_path)
     }
 

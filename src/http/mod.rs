@@ -11,6 +11,7 @@ mod grant;
 mod json;
 pub(crate) mod k2v;
 pub(crate) mod limits;
+pub(crate) mod operator;
 mod percent;
 mod preconditions;
 mod query;

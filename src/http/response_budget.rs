@@ -24,6 +24,11 @@ impl ResponseBudget {
         ResponseBudget { answers: Arc::clone(answers), owner: Owner::Key(key) }
     }
 
+    /// For a budget that has one owner.
+    pub(crate) fn of_operators(answers: &Arc<Budget>) -> ResponseBudget {
+        ResponseBudget { answers: Arc::clone(answers), owner: Owner::Anonymous }
+    }
+
     /// Waits for a share of about `bytes`. The caller must build the response at once.
     ///
     /// # Errors

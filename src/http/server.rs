@@ -102,6 +102,7 @@ pub(crate) fn bind(addr: &ListenAddr, config: &Config, parts: K2vParts) -> io::R
         },
         top: parts.top,
         denials: Arc::clone(&parts.metrics.denials),
+        activity: Arc::clone(&parts.metrics.activity),
         verifier: VerifierConfig {
             region: config.k2v.region.clone(),
             clock_window: config.requests.clock_window,
@@ -163,8 +164,9 @@ async fn serve(
     let took = started.elapsed();
     let status = response.status().as_u16();
     metrics.answered(asked.call, status, took);
+    metrics.activity.count((!is_poll).then_some(took));
     if took > slow.after && !is_poll {
-        slow.write(asked, partition.as_ref(), status, took, &timing);
+        slow.write(&metrics.activity, asked, partition.as_ref(), status, took, &timing);
     }
     if let Some(code) = refusal {
         request_log::refused(asked, status, code);

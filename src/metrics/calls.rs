@@ -1,5 +1,5 @@
 use super::histogram::Histogram;
-use super::{Denials, Exposition, Kind};
+use super::{Activity, Denials, Exposition, Kind};
 use crate::http::route::Call;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -62,11 +62,13 @@ impl CallKind {
 const ERROR_FIRST: u16 = 400;
 const ERROR_STATUSES: usize = 200;
 
-/// Requests to the K2V API: how many, how they failed, how long they took. Shared by all workers; only a 403 takes a lock.
+/// Requests to the K2V API: how many, how they failed, how long they took. Shared by all workers; only a refusal takes a lock.
 #[derive(Debug, Default)]
 pub(crate) struct CallMetrics {
     /// The 403s among them.
     pub(crate) denials: Arc<Denials>,
+    /// The recent past.
+    pub(crate) activity: Arc<Activity>,
     kinds: [OfKind; NAMES.len()],
     in_flight: AtomicU64,
 }

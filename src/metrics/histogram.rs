@@ -3,10 +3,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Upper bounds of the buckets, in microseconds: from a read from memory to a request that is logged as slow.
-const BOUNDS_US: [u64; 14] = [
+pub(crate) const BOUNDS_US: [u64; 14] = [
     250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 2_500_000,
     10_000_000,
 ];
+
+/// The index of the bucket that counts this duration.
+pub(super) fn bucket_of(took: Duration) -> usize {
+    BOUNDS_US.partition_point(|bound| u128::from(*bound) < took.as_micros())
+}
 
 /// Durations, counted without a lock.
 #[derive(Debug, Default)]
@@ -19,8 +24,7 @@ pub(super) struct Histogram {
 impl Histogram {
     pub(super) fn record(&self, took: Duration) {
         let us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-        let bucket = BOUNDS_US.partition_point(|bound| *bound < us);
-        self.buckets[bucket].fetch_add(1, Ordering::Relaxed);
+        self.buckets[bucket_of(took)].fetch_add(1, Ordering::Relaxed);
         self.sum_us.fetch_add(us, Ordering::Relaxed);
     }
 

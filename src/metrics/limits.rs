@@ -1,4 +1,4 @@
-//! The bounds of what `troupe top` counts.
+//! The bounds of what `troupe top` and `troupe activity` count.
 
 /// Rows of each table of a sample. When a table is full, its less busy half is dropped: a count is then too low by at most one
 /// in 512 of all operations. A table of the longest partition keys takes a little over 1 MiB.
@@ -15,3 +15,9 @@ pub(crate) const TOP_SECONDS_MAX: u8 = 30;
 
 /// The length of a sample unless the caller gives one, in seconds.
 pub(crate) const TOP_SECONDS_DEFAULT: u8 = 3;
+
+/// Minutes of traffic that a node keeps. Older ones are dropped.
+pub(crate) const TRAFFIC_MINUTES: u64 = 60;
+
+/// Slow requests that a node keeps, and kinds of refusals. The oldest is dropped for a new one.
+pub(super) const RECENT_REQUESTS_MAX: usize = 100;

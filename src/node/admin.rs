@@ -2,10 +2,16 @@
 
 use super::operator::OperatorService;
 use super::{NodeError, first_layout, servers};
-use crate::admin::{Admin, ListenerAuth, NodeIdentity, NodeView, PortTokens, findings, socket};
+use crate::admin::limits::LINK_LIFETIME;
+use crate::admin::tickets::Tickets;
+use crate::admin::{
+    Admin, ConsoleEntrance, ListenerAuth, NodeIdentity, NodeView, PortTokens, findings, socket,
+};
 use crate::budget::Budget;
 use crate::config::{Config, ListenAddr};
+use crate::console::Console;
 use crate::edge::{self, BoundSocket, Certificate, ConnectionLimits, Listener};
+use crate::http::operator::OperatorItems;
 use crate::watchdog::Beats;
 use actix_http::Request;
 use actix_web::App;
@@ -18,6 +24,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::task::JoinHandle;
 use troupe_actors::control::Control;
 use troupe_actors::ids::NodeId;
+use troupe_actors::replication::Replicas;
 
 /// Administration is rare: one thread per listener is plenty.
 const WORKERS: usize = 1;
@@ -45,6 +52,8 @@ pub(super) struct AdminParts {
     pub(super) rpc_addr: SocketAddr,
     pub(super) control: Control,
     pub(super) view: Arc<dyn NodeView>,
+    /// For the console.
+    pub(super) replicas: Replicas,
     /// Handles the calls that other nodes forward.
     pub(super) operator: OperatorService,
     /// The port's certificate, if it uses TLS.
@@ -60,7 +69,15 @@ impl AdminServers {
         failures: &UnboundedSender<NodeError>,
     ) -> Result<AdminServers, NodeError> {
         let (certificate, operator) = (parts.certificate.clone(), parts.operator.clone());
-        let admin = admin_of(config, parts)?;
+        let items = OperatorItems::new(
+            parts.replicas.clone(),
+            parts.control.clone(),
+            config.requests.value_bytes_max,
+        );
+        let bind = |addr| BoundSocket::bind(addr).map(|bound| (addr, bound)).map_err(cannot_listen(addr));
+        let port = config.admin.bind_addr.as_ref().map(bind).transpose()?;
+        let console = port.as_ref().map(|(_, bound)| Arc::new(entrance(bound, certificate.is_some())));
+        let admin = Admin { console, ..admin_of(config, parts)? };
         operator.start(admin.clone());
         let socket = config.admin_socket();
         let failures = failures.clone();
@@ -69,13 +86,15 @@ impl AdminServers {
         let (handles, path) = (Vec::new(), socket.clone());
         let mut servers = AdminServers { addr: None, handles, logging, socket: path, failures };
         servers
-            .serve(admin.clone(), bound, None, connection_limits)
+            .serve(admin.clone(), None, bound, None, connection_limits)
             .map_err(cannot_listen(&ListenAddr::Unix(socket)))?;
-        if let Some(addr) = &config.admin.bind_addr {
+        if let Some((addr, bound)) = port {
             let admin = Admin { access: ListenerAuth::Port, ..admin };
-            let bound = BoundSocket::bind(addr).map_err(cannot_listen(addr))?;
+            let console = Console::new(admin.clone(), items, certificate.is_some());
             servers.addr = bound.addrs().first().copied();
-            servers.serve(admin, bound, certificate, connection_limits).map_err(cannot_listen(addr))?;
+            servers
+                .serve(admin, Some(console), bound, certificate, connection_limits)
+                .map_err(cannot_listen(addr))?;
         }
         Ok(servers)
     }
@@ -93,6 +112,7 @@ impl AdminServers {
     fn serve(
         &mut self,
         admin: Admin,
+        console: Option<Console>,
         bound: BoundSocket,
         certificate: Option<Arc<Certificate>>,
         connection_limits: ConnectionLimits,
@@ -102,8 +122,10 @@ impl AdminServers {
             move |request: &Request| admin.check_expect(request)
         };
         let app = move || {
-            let admin = admin.clone();
-            App::new().configure(|app| admin.configure(app))
+            App::new().configure(|app| {
+                console.iter().for_each(|console| console.configure(app));
+                admin.clone().configure(app);
+            })
         };
         let listener = Listener {
             name: "admin API",
@@ -124,6 +146,21 @@ impl AdminServers {
     }
 }
 
+fn entrance(bound: &BoundSocket, is_tls: bool) -> ConsoleEntrance {
+    let scheme = if is_tls { "https" } else { "http" };
+    let origin = bound.addrs().first().map(|addr| format!("{scheme}://{}", reachable(*addr)));
+    ConsoleEntrance { origin, links: Tickets::new(LINK_LIFETIME) }
+}
+
+/// The address at which this machine reaches a listener.
+pub(crate) fn reachable(addr: SocketAddr) -> SocketAddr {
+    match addr {
+        SocketAddr::V4(v4) if v4.ip().is_unspecified() => ([127, 0, 0, 1], v4.port()).into(),
+        SocketAddr::V6(v6) if v6.ip().is_unspecified() => (std::net::Ipv6Addr::LOCALHOST, v6.port()).into(),
+        addr => addr,
+    }
+}
+
 fn cannot_listen(addr: &ListenAddr) -> impl Fn(io::Error) -> NodeError {
     move |source| NodeError::Bind { what: "admin API", addr: addr.to_string(), source }
 }
@@ -141,5 +178,5 @@ fn admin_of(config: &Config, parts: AdminParts) -> Result<Admin, NodeError> {
         metrics: config.admin.metrics_token.clone(),
         metrics_require_token: config.admin.metrics_require_token,
     };
-    Ok(Admin { control, view, identity, tokens, access: ListenerAuth::Socket })
+    Ok(Admin { control, view, identity, tokens, access: ListenerAuth::Socket, console: None })
 }

@@ -5,12 +5,14 @@ use super::totals::CollectedTotals;
 use super::view::StoreView;
 use super::{entropy, metrics, operator, peers, workers};
 use crate::admin::limits::BUCKETS_PER_REQUEST_MAX;
-use crate::admin::model::{FreeSpaceResp, PartitionConflicts, RepairType, WorkerInfoResp};
+use crate::admin::model::{
+    FreeSpaceResp, ListLargestPartitionsResponse, PartitionConflicts, RepairType, WorkerInfoResp,
+};
 use crate::admin::{
     BucketUsage, Gauge, LocalAnswer, LocalBucketTotals, LocalBucketTotalsAnswer, LocalCall, LocalServing,
     NodeView, PeerInfo, ShardAvailability, SnapshotArchive, UsageError, VariableError, local,
 };
-use crate::metrics::{Exposition, Top};
+use crate::metrics::{Activity, Exposition, Top};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 use std::collections::BTreeMap;
@@ -85,6 +87,18 @@ impl NodeView for StoreView {
         let CollectedTotals { held, shards } = self.upkeep.totals.own(&buckets, &asked.shards);
         let held = held.into_iter().map(|(bucket, usage)| (bucket.to_string(), usage)).collect();
         LocalBucketTotalsAnswer { held, shards }
+    }
+
+    fn largest_partitions(
+        &self,
+        bucket: BucketId,
+        scan: u64,
+    ) -> LocalBoxFuture<'static, Result<ListLargestPartitionsResponse, UsageError>> {
+        self.index().largest(bucket, scan).boxed_local()
+    }
+
+    fn activity(&self) -> &Activity {
+        &self.calls.activity
     }
 
     fn pollers(&self) -> usize {

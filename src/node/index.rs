@@ -1,11 +1,13 @@
 //! Reads a bucket's partitions from a quorum of the replicas of each shard.
 
 use crate::admin::UsageError;
-use crate::admin::model::PartitionConflicts;
+use crate::admin::limits::LARGEST_PARTITIONS_MAX;
+use crate::admin::model::{ListLargestPartitionsResponse, PartitionConflicts, PartitionSize};
 use std::time::Duration;
 use tokio::time::interval;
 use troupe_actors::control::Control;
 use troupe_actors::ids::BucketId;
+use troupe_actors::limits::INDEX_PAGE_ROWS_MAX;
 use troupe_actors::replication::index::shell::IndexEntry;
 use troupe_actors::replication::{ReadError, Replicas};
 use troupe_actors::store::range::KeyRange;
@@ -53,6 +55,38 @@ impl Index {
             }
         }
         Ok(false)
+    }
+
+    /// The largest of the first `scan` partitions.
+    pub(super) async fn largest(
+        self,
+        bucket: BucketId,
+        scan: u64,
+    ) -> Result<ListLargestPartitionsResponse, UsageError> {
+        let mut found = ListLargestPartitionsResponse { complete: true, ..Default::default() };
+        if !self.control.snapshot().layout.is_assigned() {
+            return Ok(found);
+        }
+        let mut pages = self.replicas.index(bucket, KeyRange::all(), Some(scan));
+        loop {
+            let (partition_key, counters) = match pages.next().await? {
+                IndexEntry::Partition(key, counters) => (key, counters),
+                IndexEntry::End(next) => {
+                    return Ok(ListLargestPartitionsResponse { complete: next.is_none(), ..found });
+                }
+            };
+            let at = found.partitions.partition_point(|larger| larger.bytes >= counters.bytes);
+            found.partitions.insert(
+                at,
+                PartitionSize { partition_key, entries: counters.entries, bytes: counters.bytes },
+            );
+            found.partitions.truncate(LARGEST_PARTITIONS_MAX);
+            found.scanned += 1;
+            // Local pages never wait, and this thread also answers the health probes.
+            if found.scanned.is_multiple_of(INDEX_PAGE_ROWS_MAX as u64) {
+                tokio::task::yield_now().await;
+            }
+        }
     }
 
     /// The partitions with concurrent values, starting after the given one.

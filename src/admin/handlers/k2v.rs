@@ -2,7 +2,8 @@
 
 use crate::admin::Admin;
 use crate::admin::call::{AdminCall, json};
-use crate::admin::error::AdminResult;
+use crate::admin::error::{AdminError, AdminResult};
+use crate::admin::limits::PARTITIONS_SCANNED_MAX;
 use crate::admin::model::{GetShardMapResponse, ListConflictsResponse, ShardMapReplicas, ShardMapVersion};
 use std::collections::BTreeMap;
 use troupe_actors::ids::ShardIndex;
@@ -19,6 +20,14 @@ pub(super) async fn conflicts(admin: &Admin, call: &AdminCall) -> AdminResult {
     // Only a list without `next` marks the end. The list after a full one may be empty.
     let next = partitions.last().map(|partition| partition.partition_key.clone());
     json(&ListConflictsResponse { partitions, next })
+}
+
+pub(super) async fn largest_partitions(admin: &Admin, call: &AdminCall) -> AdminResult {
+    let bucket = super::bucket::existing(&admin.control.snapshot(), call.needed("id")?)?.id;
+    let scan = call.parameter("scan").map_or(Some(PARTITIONS_SCANNED_MAX), |text| text.parse().ok());
+    let scan = scan.filter(|scan| (1..=PARTITIONS_SCANNED_MAX).contains(scan));
+    let scan = scan.ok_or(AdminError::Field { field: "scan", expected: "a number from 1 to 1000000" })?;
+    json(&admin.view.largest_partitions(bucket, scan).await?)
 }
 
 pub(super) fn shard_map(admin: &Admin) -> AdminResult {

@@ -3,6 +3,7 @@
 mod alias;
 mod bucket;
 mod cluster;
+mod console;
 mod down_nodes;
 mod k2v;
 mod key;
@@ -92,6 +93,10 @@ pub(super) async fn run(admin: &Admin, name: &str, endpoint: Endpoint, call: &Ad
         Endpoint::GetPollers => local::run(admin, call, LocalCall::GetPollers).await,
         Endpoint::GetTop => local::run(admin, call, LocalCall::GetTop { seconds: top::seconds(call)? }).await,
         Endpoint::ListFindings => local::run(admin, call, LocalCall::ListFindings).await,
+        Endpoint::GetTraffic => local::run(admin, call, LocalCall::GetTraffic).await,
+        Endpoint::ListRecentRequests => local::run(admin, call, LocalCall::ListRecentRequests).await,
+        Endpoint::ListLargestPartitions => k2v::largest_partitions(admin, call).await,
+        Endpoint::CreateConsoleLink => console::create_link(admin, call),
         Endpoint::DownloadSnapshot => snapshot::download(admin, call).await,
         Endpoint::AcceptDataLoss => node::accept_data_loss(admin).await,
         Endpoint::NotOffered(reason) => Err(AdminError::NotOffered { endpoint: name.to_owned(), reason }),

@@ -78,3 +78,26 @@ pub struct TopRow {
     /// Operations that insert or delete.
     pub writes: u64,
 }
+
+/// The largest of the partitions that were scanned.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct ListLargestPartitionsResponse {
+    /// At most 20 partitions, in descending order of their bytes.
+    pub partitions: Vec<PartitionSize>,
+    /// How many partitions were scanned, in the order of their keys.
+    pub scanned: u64,
+    /// Whether these are all partitions of the bucket.
+    pub complete: bool,
+}
+
+/// The size of a partition.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct PartitionSize {
+    /// The partition key.
+    pub partition_key: String,
+    /// Items that hold a value.
+    pub entries: u64,
+    /// The total length of their values.
+    pub bytes: u64,
+}

@@ -3,6 +3,7 @@
 //!
 //! Fields that Garage does not have are marked as Troupe extensions. The API and the command line use the same types.
 
+mod activity;
 mod bucket;
 mod cluster;
 mod k2v;
@@ -11,6 +12,7 @@ mod layout;
 mod token;
 mod worker;
 
+pub use activity::*;
 pub use bucket::*;
 pub use cluster::*;
 pub use k2v::*;

@@ -72,6 +72,8 @@ const FIND_BUCKET: &[Parameter] = &[
 const TOTALS: &[Parameter] = &[one_of("totals", "`true` to include the usage of each bucket")];
 const TOP: &[Parameter] =
     &[NODE[0], one_of("seconds", "The length of the sample in seconds: 1 to 30; default 3")];
+const LARGEST: &[Parameter] =
+    &[ID[0], one_of("scan", "How many partitions to scan at most: 1 to 1,000,000, the default")];
 const DOMAIN: &[Parameter] = &[needed("domain", "A domain name")];
 
 impl Operation {
@@ -282,6 +284,21 @@ pub(super) fn operation(endpoint: Endpoint) -> Operation {
             "Conditions that need an operator's attention, by node",
         )
         .with(NODE),
+        Endpoint::GetTraffic => Operation::json::<MultiResponse<TrafficResp>>(
+            "The K2V requests, refusals and latencies of the last hour, by node and minute",
+        )
+        .with(NODE),
+        Endpoint::ListRecentRequests => Operation::json::<MultiResponse<RecentRequestsResp>>(
+            "The last refused and slow K2V requests with their reasons, by node",
+        )
+        .with(NODE),
+        Endpoint::ListLargestPartitions => {
+            Operation::json::<ListLargestPartitionsResponse>("The largest partitions of a bucket")
+                .with(LARGEST)
+        }
+        Endpoint::CreateConsoleLink => Operation::json::<CreateConsoleLinkResponse>(
+            "A link that signs one browser in to this node's console, with the caller's rights",
+        ),
         Endpoint::DownloadSnapshot => Operation {
             response: SuccessResponse::Tar,
             is_open: false,

@@ -9,10 +9,11 @@ mod workers;
 
 use super::*;
 use crate::admin::model::{
-    FreeSpaceResp, PartitionConflicts, RepairType, WorkerInfoResp, WorkerLastError, WorkerStateResp,
+    FreeSpaceResp, ListLargestPartitionsResponse, PartitionConflicts, RepairType, WorkerInfoResp,
+    WorkerLastError, WorkerStateResp,
 };
 use crate::config::Secret;
-use crate::metrics::Top;
+use crate::metrics::{Activity, Top};
 use actix::Arbiter;
 use actix_web::body::to_bytes;
 use actix_web::http::StatusCode;
@@ -52,6 +53,7 @@ pub(super) struct FixedView {
     free_space: Mutex<Option<FreeSpaceResp>>,
     certificates: Mutex<Vec<(&'static str, WallMs)>>,
     top: Top,
+    activity: Activity,
 }
 
 impl NodeView for FixedView {
@@ -77,6 +79,18 @@ impl NodeView for FixedView {
 
     fn bucket_totals(&self, asked: LocalBucketTotals) -> LocalBucketTotalsAnswer {
         LocalBucketTotalsAnswer { held: BTreeMap::new(), shards: asked.shards }
+    }
+
+    fn largest_partitions(
+        &self,
+        _bucket: BucketId,
+        _scan: u64,
+    ) -> LocalBoxFuture<'static, Result<ListLargestPartitionsResponse, UsageError>> {
+        async { Ok(ListLargestPartitionsResponse::default()) }.boxed_local()
+    }
+
+    fn activity(&self) -> &Activity {
+        &self.activity
     }
 
     fn pollers(&self) -> usize {
@@ -271,7 +285,7 @@ impl Api {
             region: "garage".to_owned(),
             configured: LayoutParameters::replicated(1),
         };
-        Api { admin: Admin { control, view: view.clone(), identity, tokens, access }, view }
+        Api { admin: Admin { control, view: view.clone(), identity, tokens, access, console: None }, view }
     }
 
     pub(super) async fn on_socket() -> Api {

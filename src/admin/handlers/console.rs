@@ -1,0 +1,24 @@
+//! `CreateConsoleLink`.
+
+use crate::admin::Admin;
+use crate::admin::access::{Caller, Login};
+use crate::admin::call::{AdminCall, json};
+use crate::admin::error::{AdminError, AdminResult};
+use crate::admin::limits::LINK_LIFETIME;
+use crate::admin::model::CreateConsoleLinkResponse;
+use troupe_actors::clock::monotonic_now;
+
+pub(super) fn create_link(admin: &Admin, call: &AdminCall) -> AdminResult {
+    let console = admin.console.as_ref().ok_or(AdminError::NoConsole)?;
+    let login = match call.caller {
+        Caller::Operator => Login::Operator,
+        Caller::Token { id, .. } => Login::Token(id),
+        Caller::Reader => return Err(AdminError::TokenRefused),
+    };
+    let code = console.links.issue(login, (), monotonic_now());
+    json(&CreateConsoleLinkResponse {
+        origin: console.origin.clone(),
+        path: format!("/console/login?code={code}"),
+        expires_in_secs: LINK_LIFETIME.as_secs(),
+    })
+}

@@ -1,0 +1,109 @@
+//! The console's client of the admin API. Its calls pass the same scope check and run the same handlers as calls over
+//! HTTP.
+
+use super::access::{Caller, Login};
+use super::call::AdminCall;
+use super::error::AdminError;
+use super::{Admin, endpoint, execute};
+use crate::edge::{self, Principal, Purpose, ShareUsedUp};
+use actix_web::HttpRequest;
+use actix_web::body::to_bytes;
+use actix_web::http::StatusCode;
+use actix_web::web::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use troupe_actors::clock::wall_now;
+
+/// Makes calls on behalf of a login. Each call looks up the login's token again.
+#[derive(Clone)]
+pub(crate) struct InProcessClient {
+    admin: Admin,
+    login: Login,
+    /// The request that causes the calls.
+    head: HttpRequest,
+}
+
+/// A call was refused, or failed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct CallFailure {
+    pub(crate) status: StatusCode,
+    pub(crate) message: String,
+}
+
+impl From<AdminError> for CallFailure {
+    fn from(error: AdminError) -> CallFailure {
+        if let AdminError::Store(error) = &error {
+            log::error!("admin: the store cannot be read: {error}");
+        }
+        CallFailure { status: error.status(), message: error.to_string() }
+    }
+}
+
+impl InProcessClient {
+    /// Counts the request in the login's share of the connections.
+    pub(crate) fn new(
+        admin: &Admin,
+        login: Login,
+        head: &HttpRequest,
+    ) -> Result<InProcessClient, CallFailure> {
+        let principal = match login {
+            Login::Operator => Principal::Operator,
+            Login::Token(id) => Principal::Token(id),
+        };
+        edge::claim(head, principal, Purpose::Call).map_err(|ShareUsedUp| AdminError::ShareUsedUp)?;
+        Ok(InProcessClient { admin: admin.clone(), login, head: head.clone() })
+    }
+
+    /// Whether the login's scope has this name now.
+    pub(crate) fn allows(&self, name: &str) -> bool {
+        self.caller(name).is_ok()
+    }
+
+    /// Fails unless the login's scope has this name now.
+    pub(crate) fn require(&self, name: &str) -> Result<(), CallFailure> {
+        self.caller(name).map(drop).map_err(|error| CallFailure {
+            status: error.status(),
+            message: format!("this needs {name} in the scope of your admin token"),
+        })
+    }
+
+    /// Makes a call without a body.
+    pub(crate) async fn get<T: DeserializeOwned>(
+        &self,
+        name: &str,
+        query: &[(&str, &str)],
+    ) -> Result<T, CallFailure> {
+        self.post(name, query, &()).await
+    }
+
+    /// Makes a call with a body.
+    pub(crate) async fn post<T: DeserializeOwned>(
+        &self,
+        name: &str,
+        query: &[(&str, &str)],
+        body: &impl Serialize,
+    ) -> Result<T, CallFailure> {
+        let body = serde_json::to_vec(body).expect("the bodies of the admin API have a JSON form");
+        // Boxed, because the future of the handlers is large and a page makes several calls.
+        let answer = Box::pin(self.call(name, query, body.into())).await?;
+        serde_json::from_slice(&answer).map_err(|error| CallFailure {
+            status: StatusCode::BAD_GATEWAY,
+            message: format!("the response to {name} cannot be read: {error}"),
+        })
+    }
+
+    async fn call(&self, name: &str, query: &[(&str, &str)], body: Bytes) -> Result<Bytes, CallFailure> {
+        let (name, method, endpoint) =
+            endpoint::find(&endpoint::path_of(name)).ok_or(AdminError::UnknownEndpoint)?;
+        self.require(name)?;
+        let query = query.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+        let call = AdminCall::new(&self.head, name, query, body, self.caller(name)?, wall_now());
+        let check = || self.caller(name).map(drop);
+        let response = execute(&self.admin, (name, method, *endpoint), &call, check).await?;
+        Ok(to_bytes(response.into_body()).await.unwrap_or_default())
+    }
+
+    fn caller(&self, name: &str) -> Result<Caller, AdminError> {
+        self.login.authorise(name, &self.admin.control.snapshot(), wall_now()).ok_or(AdminError::TokenRefused)
+    }
+}

@@ -1,0 +1,35 @@
+//! `troupe console`: a link that signs a browser in.
+
+use super::client::Client;
+use super::error::CliError;
+use super::report::Report;
+use crate::admin::model::CreateConsoleLinkResponse;
+use clap::Args;
+
+#[derive(Debug, Default, Args)]
+pub(super) struct ConsoleArgs {
+    /// Where the browser reaches this node's admin port, such as `https://node1:3903` [default: --endpoint, or else the
+    /// port's own address]
+    #[arg(long, value_name = "URL")]
+    url: Option<String>,
+}
+
+pub(super) async fn run(client: &Client, args: ConsoleArgs) -> Result<Report, CliError> {
+    let (url, link) = link(client, args).await?;
+    let minutes = link.expires_in_secs / 60;
+    let text = format!("Open this link in a browser. It works once, within {minutes} minutes:\n\n    {url}");
+    Ok(Report::new(&link, text).short(url))
+}
+
+/// A new link, as a URL and as the node describes it.
+pub(super) async fn link(
+    client: &Client,
+    args: ConsoleArgs,
+) -> Result<(String, CreateConsoleLinkResponse), CliError> {
+    let link: CreateConsoleLinkResponse = client.post("CreateConsoleLink", &[], &()).await?;
+    let origin = args.url.or_else(|| match client {
+        Client::Socket(_) => link.origin.clone(),
+        Client::Port(remote) => Some(remote.url.to_string()),
+    });
+    Ok((format!("{}{}", origin.unwrap_or_default().trim_end_matches('/'), link.path), link))
+}

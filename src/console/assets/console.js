@@ -1,0 +1,191 @@
+// Every page works without this script. It fetches the same pages again, and replaces their `data-live` elements.
+
+const HEADERS = { "x-console-script": "1" };
+const REFRESH_MS = 4000;
+const AFTER_CHANGE_MS = 250;
+const TYPING_MS = 150;
+
+const main = document.querySelector("main");
+const parse = (html) => new DOMParser().parseFromString(html, "text/html");
+
+function element(name, properties) {
+  return Object.assign(document.createElement(name), properties);
+}
+
+// The markup that each live element had when it came from the server.
+const served = new Map([...document.querySelectorAll("[data-live]")].map((part) => [part.id, part.innerHTML]));
+
+// Whether replacing the element would take something from under the user's hands.
+function isInUse(part) {
+  const selection = getSelection();
+  return part.querySelector("details.popup[open]") || (!selection.isCollapsed && part.contains(selection.anchorNode));
+}
+
+// Returns false if an element was in use and is therefore out of date.
+function replaceLiveParts(page, isForced) {
+  let isComplete = true;
+  for (const fresh of page.querySelectorAll("[data-live]")) {
+    const part = document.getElementById(fresh.id);
+    if (!part || served.get(fresh.id) === fresh.innerHTML) continue;
+    if (!isForced && isInUse(part)) {
+      isComplete = false;
+      continue;
+    }
+    const focused = part.contains(document.activeElement) ? document.activeElement.outerHTML : null;
+    const oldRows = new Set([...part.querySelectorAll("tbody tr")].map((row) => row.textContent));
+    served.set(fresh.id, fresh.innerHTML);
+    part.replaceChildren(...fresh.childNodes);
+    [...part.querySelectorAll("a, summary, pre")].find((candidate) => candidate.outerHTML === focused)?.focus();
+    if (!isForced && /^\d/.test(main.dataset.updates)) {
+      for (const row of part.querySelectorAll("tbody tr")) row.classList.toggle("changed", !oldRows.has(row.textContent));
+    }
+    addCopyButtons(part);
+  }
+  return isComplete;
+}
+
+// Fetches this page. Rejects with the server's message if it fails.
+async function refresh({ signal, seen, isForced }) {
+  const url = new URL(location);
+  if (seen) url.searchParams.set("seen", seen);
+  const response = await fetch(url, { headers: HEADERS, signal });
+  if (response.redirected) return location.reload();
+  const page = parse(await response.text());
+  if (!response.ok) throw new Error(page.querySelector("[role=alert]")?.textContent ?? response.statusText);
+  if (replaceLiveParts(page, isForced) && main.dataset.updates) {
+    main.dataset.updates = page.querySelector("main").dataset.updates ?? "periodic";
+  }
+}
+
+function showError(after, error) {
+  after.parentElement.querySelector(":scope > .from-script")?.remove();
+  if (!error) return;
+  after.after(element("p", { className: "note bad from-script", role: "alert", textContent: error }));
+}
+
+// Live updates. They stop while the tab is hidden or the user has paused them.
+
+const toggle = element("button", { className: "live", type: "button", textContent: "Live", ariaPressed: "true" });
+let updates = new AbortController();
+
+async function keepUpdating(signal) {
+  let pause = main.dataset.updates === "periodic" ? REFRESH_MS : 0;
+  while (true) {
+    await new Promise((resume) => setTimeout(resume, pause));
+    if (signal.aborted) return;
+    const seen = main.dataset.updates === "periodic" ? null : main.dataset.updates;
+    try {
+      await refresh({ signal, seen });
+      Object.assign(toggle, { textContent: "Live", className: "live", title: "" });
+      pause = seen ? AFTER_CHANGE_MS : REFRESH_MS;
+    } catch (error) {
+      if (signal.aborted) return;
+      Object.assign(toggle, { textContent: "Not up to date", className: "live stale", title: error.message });
+      pause = REFRESH_MS;
+    }
+  }
+}
+
+function restartUpdates() {
+  updates.abort();
+  updates = new AbortController();
+  if (main.dataset.updates && !document.hidden && toggle.ariaPressed === "true") keepUpdating(updates.signal);
+}
+
+if (main.dataset.updates) {
+  main.querySelector(".actions").prepend(toggle);
+  toggle.addEventListener("click", () => {
+    toggle.ariaPressed = String(toggle.ariaPressed !== "true");
+    restartUpdates();
+  });
+  document.addEventListener("visibilitychange", restartUpdates);
+  restartUpdates();
+}
+
+// Filters apply while one types.
+
+for (const form of document.querySelectorAll("form.filter")) {
+  let timer;
+  const apply = async () => {
+    updates.abort();
+    const { signal } = (updates = new AbortController());
+    const query = new URLSearchParams([...new FormData(form)].filter(([, value]) => value));
+    history.replaceState(null, "", `${form.action}?${query}`);
+    const error = await refresh({ signal, isForced: true }).then(() => null, (error) => error.message);
+    if (signal.aborted) return;
+    showError(form, error);
+    if (!error) restartUpdates();
+  };
+  form.addEventListener("input", () => {
+    clearTimeout(timer);
+    timer = setTimeout(apply, TYPING_MS);
+  });
+}
+
+// A form that fails keeps what was typed, and shows the reason.
+
+document.addEventListener("submit", async (event) => {
+  const form = event.target;
+  if (form.method !== "post" || "submit" in form.dataset) return;
+  event.preventDefault();
+  if (form.ariaBusy) return;
+  form.ariaBusy = "true";
+  let error = "The node did not answer. The change may or may not have been made.";
+  try {
+    const action = event.submitter?.getAttribute("formaction") ?? form.action;
+    const body = new URLSearchParams(new FormData(form));
+    const response = await fetch(action, { method: "POST", headers: HEADERS, body });
+    if (response.ok) return location.assign(response.headers.get("location"));
+    error = parse(await response.text()).querySelector("[role=alert]")?.textContent ?? error;
+  } catch {
+    // The message above applies.
+  }
+  form.ariaBusy = null;
+  showError(form.lastElementChild, error);
+});
+
+// The back button can restore a page as it was left.
+addEventListener("pageshow", (event) => event.persisted && location.reload());
+
+// The link of `troupe console` signs in without a click.
+document.querySelector("form[data-submit]")?.submit();
+
+// Pop-up forms take the focus, and close on Escape or a click elsewhere.
+
+const openPopups = () => document.querySelectorAll("details.popup[open]");
+
+document.addEventListener("toggle", ({ target }) => {
+  if (target.matches(".popup[open]")) target.querySelector("input:not([type=hidden])")?.focus();
+}, true);
+
+document.addEventListener("pointerdown", ({ target }) => {
+  for (const popup of openPopups()) popup.open = popup.contains(target);
+});
+
+document.addEventListener("keydown", (event) => {
+  if (event.key === "Escape") {
+    for (const popup of openPopups()) {
+      popup.open = false;
+      popup.querySelector("summary").focus();
+    }
+  } else if (event.key === "/" && !event.target.matches("input, textarea, select")) {
+    event.preventDefault();
+    document.querySelector("form.filter input:not([type=hidden])")?.focus();
+  }
+});
+
+function addCopyButtons(root) {
+  for (const box of root.querySelectorAll(".copyable")) {
+    const text = box.querySelector("pre");
+    const button = element("button", { type: "button", textContent: "Copy", ariaLive: "polite" });
+    button.addEventListener("click", async () => {
+      // Without HTTPS there is no clipboard API.
+      if (navigator.clipboard) await navigator.clipboard.writeText(text.textContent);
+      else getSelection().selectAllChildren(text), document.execCommand("copy");
+      button.textContent = "Copied";
+    });
+    box.append(button);
+  }
+}
+
+addCopyButtons(document);

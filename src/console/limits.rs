@@ -1,0 +1,66 @@
+//! The bounds of the console. Those on markup keep a page under 100 kB, whatever the store holds.
+
+use std::time::Duration;
+
+/// How long a session lasts after signing in. After that: the sign-in page.
+pub(super) const SESSION_LIFETIME: Duration = Duration::from_hours(12);
+
+/// Bytes of the sign-in form, which strangers can send. At the limit: 413.
+pub(super) const LOGIN_BYTES_MAX: usize = 4 << 10;
+
+/// Bytes of any other form: the longest value that can be edited, percent-encoded. At the limit: 413.
+pub(super) const FORM_BYTES_MAX: usize = 1 << 20;
+
+/// Fields of one query string or form. No form has as many; further ones are ignored.
+pub(super) const FIELDS_MAX: usize = 32;
+
+/// Cookies of the console's name that are tried for one request. Further ones are ignored.
+pub(super) const COOKIES_MAX: usize = 4;
+
+/// How long a browser may take to send a form. After that: 408.
+pub(super) const FORM_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The longest value that can be edited. Longer ones can be downloaded, replaced and deleted.
+pub(super) const EDIT_BYTES_MAX: usize = 128 << 10;
+
+/// Rows of one page of a list. A link leads to the next page.
+pub(super) const ROWS_MAX: usize = 50;
+
+/// Bytes of markup in the main list of a page. At the limit, the list ends with a link or a command for the rest.
+pub(super) const LIST_BYTES_MAX: usize = 40_000;
+
+/// The same for each of the lists that share a page.
+pub(super) const SIDE_LIST_BYTES_MAX: usize = 16_000;
+
+/// Bytes of markup for a name, a key or a value in a list. The rest is replaced by an ellipsis.
+pub(super) const CELL_BYTES_MAX: usize = 240;
+
+/// Bytes of markup for a key in a heading, or a message.
+pub(super) const LINE_BYTES_MAX: usize = 2_000;
+
+/// Bytes of markup that the values of an item share. A link leads to each whole value.
+pub(super) const VALUES_BYTES_MAX: usize = 24_000;
+
+/// Bytes of markup for the commands to copy. They are left out beyond it, which takes long keys of control characters.
+pub(super) const SNIPPETS_BYTES_MAX: usize = 12_000;
+
+/// Siblings on one page of an item. A link leads to the next page.
+pub(super) const SIBLINGS_MAX: usize = 24;
+
+/// Bytes of markup for a whole value: a mebibyte in hex fits. Beyond it, only the download is complete.
+pub(super) const WHOLE_BYTES_MAX: usize = 6 << 20;
+
+/// Levels by which JSON is indented. Deeper levels are not indented further.
+pub(super) const INDENT_LEVELS_MAX: usize = 16;
+
+/// Names that a field suggests. Other names can be typed.
+pub(super) const SUGGESTIONS_MAX: usize = 100;
+
+/// Partitions that the page of a bucket scans for the largest. A link scans as many as the admin API allows.
+pub(super) const PARTITIONS_SCANNED: u64 = 2_000;
+
+/// How long a page waits for a change before it answers unchanged. Proxies end requests that are silent for much longer.
+pub(super) const WATCH_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// How often a waiting page checks whether the node is stopping.
+pub(super) const WATCH_CHECK_INTERVAL: Duration = Duration::from_secs(1);

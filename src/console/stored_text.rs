@@ -1,0 +1,263 @@
+//! Keys, names and values as markup. Tenants choose them, so they are hostile: they must not become markup, reorder or
+//! hide the text around them, pass for another key, or make a page long.
+
+use super::limits::{CELL_BYTES_MAX, INDENT_LEVELS_MAX, LINE_BYTES_MAX};
+use maud::{Markup, PreEscaped, html};
+use serde::de::IgnoredAny;
+use std::fmt::Write;
+
+/// How a value is displayed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum ValueFormat {
+    Text,
+    Json,
+    Hex,
+}
+
+impl ValueFormat {
+    /// The format that was asked for if the value has it, and otherwise the most readable one.
+    pub(super) fn of(bytes: &[u8], asked: &str) -> ValueFormat {
+        let is_json = || serde_json::from_slice::<IgnoredAny>(bytes).is_ok() && str::from_utf8(bytes).is_ok();
+        match asked {
+            "hex" => ValueFormat::Hex,
+            "text" => ValueFormat::Text,
+            _ if is_json() && (asked == "json" || matches!(bytes.trim_ascii_start(), [b'{' | b'[', ..])) => {
+                ValueFormat::Json
+            }
+            _ if str::from_utf8(bytes).is_ok() && !bytes.contains(&0) => ValueFormat::Text,
+            _ => ValueFormat::Hex,
+        }
+    }
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            ValueFormat::Text => "text",
+            ValueFormat::Json => "JSON",
+            ValueFormat::Hex => "hex",
+        }
+    }
+}
+
+/// A key or a name in a list.
+pub(super) fn cell(text: &str) -> Markup {
+    isolated(text, CELL_BYTES_MAX)
+}
+
+/// A key in a heading, or a message.
+pub(super) fn line(text: &str) -> Markup {
+    isolated(text, LINE_BYTES_MAX)
+}
+
+/// Text for places that take no markup, such as the title of a document.
+pub(super) fn plain(text: &str) -> String {
+    text.chars().take(80).map(|c| if is_invisible(c) { char::REPLACEMENT_CHARACTER } else { c }).collect()
+}
+
+/// The beginning of a value on one line. `bytes` may end within a character.
+pub(super) fn preview(bytes: &[u8]) -> Markup {
+    let text = bytes.utf8_chunks().next().map_or("", |chunk| chunk.valid());
+    if bytes.is_empty() {
+        html! { span.faint { "empty" } }
+    } else if text.contains('\0') || (text.len() < bytes.len() && text.len() + 3 < CELL_BYTES_MAX) {
+        html! { span.faint { @for byte in bytes.iter().take(24) { (format!("{byte:02x} ")) } } }
+    } else {
+        cell(&text.split_ascii_whitespace().collect::<Vec<_>>().join(" "))
+    }
+}
+
+/// A value in about `bytes_max` bytes of markup, and whether it was cut.
+pub(super) fn value(bytes: &[u8], format: ValueFormat, bytes_max: usize) -> (Markup, bool) {
+    let mut out = Clipped { markup: String::new(), bytes_max, is_cut: false };
+    match format {
+        ValueFormat::Text => out.bytes(bytes),
+        ValueFormat::Json => out.json(str::from_utf8(bytes).unwrap_or_default()),
+        ValueFormat::Hex => out.hex(bytes),
+    }
+    let is_cut = out.is_cut;
+    (out.finish(), is_cut)
+}
+
+/// Whether a character draws nothing, looks like a space, or changes the direction of text.
+pub(super) fn is_invisible(c: char) -> bool {
+    c.is_control()
+        || (c.is_whitespace() && c != ' ')
+        || matches!(
+            c,
+            '\u{ad}' | '\u{34f}' | '\u{61c}' | '\u{115f}' | '\u{1160}' | '\u{180e}' | '\u{200b}'..='\u{200f}'
+        )
+        || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{3164}' | '\u{feff}' | '\u{ffa0}')
+        || matches!(c, '\u{fff9}'..='\u{fffb}' | '\u{e0000}'..='\u{e0fff}')
+}
+
+fn isolated(text: &str, bytes_max: usize) -> Markup {
+    let mut out = Clipped { markup: String::new(), bytes_max, is_cut: false };
+    let inner = text.len() - text.trim_start_matches(' ').len()..text.trim_end_matches(' ').len();
+    for (at, c) in text.char_indices() {
+        if !out.char(c, is_invisible(c) || !inner.contains(&at)) {
+            break;
+        }
+    }
+    html! { bdi { (out.finish()) } }
+}
+
+/// Markup that stops growing at a limit.
+struct Clipped {
+    markup: String,
+    bytes_max: usize,
+    is_cut: bool,
+}
+
+impl Clipped {
+    fn has_room(&mut self) -> bool {
+        self.is_cut |= self.markup.len() >= self.bytes_max;
+        !self.is_cut
+    }
+
+    /// Appends a character, or its escape sequence. Returns false at the limit.
+    fn char(&mut self, c: char, is_escaped: bool) -> bool {
+        if !self.has_room() {
+            return false;
+        }
+        match c {
+            ' ' if is_escaped => self.mark("␣"),
+            '\0' | '\t' | '\n' | '\r' if is_escaped => self.mark(c.escape_debug()),
+            _ if is_escaped => self.mark(c.escape_unicode()),
+            '&' => self.markup.push_str("&amp;"),
+            '<' => self.markup.push_str("&lt;"),
+            '>' => self.markup.push_str("&gt;"),
+            _ => self.markup.push(c),
+        }
+        true
+    }
+
+    /// Appends an escape sequence. The element tells it from the same characters in a key.
+    fn mark(&mut self, sequence: impl std::fmt::Display) {
+        // Writing into a string cannot fail.
+        let _ = write!(self.markup, "<mark>{sequence}</mark>");
+    }
+
+    /// Appends text of several lines. The joiners of Persian and of emoji are part of such text.
+    fn text(&mut self, text: &str) -> bool {
+        text.chars()
+            .all(|c| self.char(c, is_invisible(c) && !matches!(c, '\n' | '\t' | '\u{200c}' | '\u{200d}')))
+    }
+
+    fn bytes(&mut self, bytes: &[u8]) {
+        for chunk in bytes.utf8_chunks() {
+            if !self.text(chunk.valid()) || (!chunk.invalid().is_empty() && !self.has_room()) {
+                return;
+            }
+            chunk.invalid().iter().for_each(|byte| self.mark(format_args!("\\x{byte:02x}")));
+        }
+    }
+
+    fn hex(&mut self, bytes: &[u8]) {
+        for (row, bytes) in bytes.chunks(16).enumerate() {
+            if !self.has_room() {
+                return;
+            }
+            let digits: String = bytes.iter().map(|byte| format!("{byte:02x} ")).collect();
+            let ascii: String =
+                bytes.iter().map(|b| if b.is_ascii_graphic() { char::from(*b) } else { '.' }).collect();
+            self.text(&format!("{:06x}  {digits:48} {ascii}\n", row * 16));
+        }
+    }
+
+    /// Indents valid JSON. Its tokens are copied, so the order of fields and the digits of numbers stay as they are.
+    fn json(&mut self, mut rest: &str) {
+        let (mut depth, mut previous) = (0usize, "");
+        loop {
+            rest = rest.trim_ascii_start();
+            if rest.is_empty() || !self.has_room() {
+                return;
+            }
+            let token;
+            (token, rest) = rest.split_at(token_length(rest));
+            let (closes, follows_opening) = (matches!(token, "}" | "]"), matches!(previous, "{" | "["));
+            depth = (depth + usize::from(follows_opening)).saturating_sub(usize::from(closes));
+            if closes != follows_opening || previous == "," {
+                self.markup.push('\n');
+                self.markup.push_str(&"  ".repeat(depth.min(INDENT_LEVELS_MAX)));
+            }
+            let (open, close) = match token {
+                ":" => ("", " "),
+                "{" | "}" | "[" | "]" | "," => ("", ""),
+                _ if rest.trim_ascii_start().starts_with(':') => ("<bdi class=n>", "</bdi>"),
+                _ if token.starts_with('"') => ("<bdi class=s>", "</bdi>"),
+                _ => ("<bdi class=l>", "</bdi>"),
+            };
+            self.markup.push_str(open);
+            self.text(token);
+            self.markup.push_str(close);
+            previous = token;
+        }
+    }
+
+    fn finish(mut self) -> Markup {
+        if self.is_cut {
+            self.markup.push('…');
+        }
+        PreEscaped(self.markup)
+    }
+}
+
+/// The length of the first token of valid JSON.
+fn token_length(json: &str) -> usize {
+    let is_punctuation = |c: char| "{}[],:".contains(c);
+    if json.starts_with(is_punctuation) {
+        return 1;
+    }
+    if !json.starts_with('"') {
+        return json.find(|c: char| is_punctuation(c) || c.is_ascii_whitespace()).unwrap_or(json.len());
+    }
+    let mut is_escaped = false;
+    let end = json.bytes().skip(1).position(|byte| {
+        let ends = byte == b'"' && !is_escaped;
+        is_escaped = byte == b'\\' && !is_escaped;
+        ends
+    });
+    end.map_or(json.len(), |end| end + 2)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    fn without_own_tags(markup: &Markup) -> String {
+        let tags =
+            ["<bdi>", "<bdi class=n>", "<bdi class=s>", "<bdi class=l>", "</bdi>", "<mark>", "</mark>"];
+        tags.iter().fold(markup.0.clone(), |text, tag| text.replace(tag, ""))
+    }
+
+    #[test]
+    fn a_key_shows_what_would_be_invisible() {
+        let expected = r"<bdi><mark>␣</mark>a b<mark>\u{202e}</mark>&lt;ع<mark>\n</mark><mark>␣</mark></bdi>";
+        assert_eq!(cell(" a b\u{202e}<ع\n ").0, expected);
+    }
+
+    #[test]
+    fn json_is_indented_and_keeps_its_order_and_its_digits() {
+        let json = br#"{"z":[1.10,{},"a\"],\\"], "a":123456789012345678901234567890}"#;
+        let expected = "{\n  \"z\": [\n    1.10,\n    {},\n    \"a\\\"],\\\\\"\n  ],\n  \"a\": 123456789012345678901234567890\n}";
+        assert_eq!(without_own_tags(&value(json, ValueFormat::of(json, ""), 1000).0), expected);
+    }
+
+    proptest! {
+           #[test]
+           fn no_value_becomes_markup_or_exceeds_its_limit(
+               text in "[<>&\"a\\\\\\x00\\x1b\u{202e}ع\\[\\]{}:, ]{0,200}",
+               tail in proptest::collection::vec(any::<u8>(), 0..8),
+           ) {
+               let json = serde_json::json!({ &text: [&text] }).to_string().into_bytes();
+               for bytes in [[text.as_bytes(), &tail].concat(), json] {
+                   let values = ["", "text", "json", "hex"].map(|asked| value(&bytes, ValueFormat::of(&bytes, asked), 240).0);
+                   for markup in values.into_iter().chain([cell(&text)]) {
+                       prop_assert!(markup.0.len() < 400);
+                       let forbidden = ['<', '\0', '\x1b', '\u{202e}'];
+    prop_assert!(!without_own_tags(&markup).contains(forbidden));
+                   }
+               }
+           }
+       }
+}

@@ -1,0 +1,251 @@
+"""The console in Chromium, with and without its script. Elements are found by role and name, as a screen reader finds them."""
+
+import os
+import re
+import subprocess
+import unittest
+
+import chromium
+from axe_playwright_python.sync_playwright import Axe
+from harness import HOSTILE_KEYS, HOSTILE_VALUE, Node, connected_nodes, page_path, until
+from playwright.sync_api import expect
+
+
+def setUpModule():
+    global node, browser
+    node, browser = Node(unittest.addModuleCleanup), chromium.launch(unittest.addModuleCleanup)
+
+
+class InBrowser(unittest.TestCase):
+    """Fails a test in which a script fails, the content policy is violated, or anything is loaded from elsewhere."""
+
+    has_script = True
+
+    def sign_in(self, at):
+        context, self.node, problems = browser.new_context(java_script_enabled=self.has_script), at, []
+        self.addCleanup(lambda: self.assertEqual(problems, []))
+        self.addCleanup(context.close)
+        context.on("weberror", lambda error: problems.append(error.error))
+        context.on("dialog", lambda dialog: (problems.append(dialog.message), dialog.dismiss()))
+        context.on("console", lambda message: "Content Security Policy" in message.text and problems.append(message.text))
+        context.on("request", lambda request: request.url.startswith(at.origin + "/console") or problems.append(request.url))
+        if self.has_script:
+            self.page = chromium.signed_in(context, at)
+        else:
+            self.page = context.new_page()
+            self.page.goto(at.link())
+            self.press("Open the console")
+        self.sees("Overview")
+
+    def visit(self, path, **query):
+        self.page.goto(self.node.origin + page_path(path, **query))
+
+    def press(self, name):
+        self.page.get_by_role("button", name=name, exact=True).click()
+
+    def follow(self, name):
+        with self.page.expect_navigation():
+            self.page.get_by_role("link", name=name, exact=True).first.click()
+
+    def submit(self, name):
+        with self.page.expect_navigation():
+            self.press(name)
+
+    def reveal(self, name, within=None):
+        (within or self.page).locator("summary", has_text=name).click()
+
+    def fill(self, label, text):
+        self.page.get_by_role("textbox", name=label).or_(self.page.get_by_role("combobox", name=label)).fill(text)
+
+    def sees(self, text):
+        expect(self.page.get_by_role("main")).to_contain_text(text)
+
+
+class WithScript(InBrowser):
+    def setUp(self):
+        self.sign_in(node)
+        self.name = f"{type(self).__name__}-{self._testMethodName[5:40]}".lower().replace("_", "-").strip("-")
+
+    def test_a_key_is_made_granted_restricted_expired_and_revoked(self):
+        self.follow("Buckets")
+        self.reveal("New bucket")
+        self.page.get_by_role("textbox", name="Name", exact=True).fill(self.name)
+        self.submit("Create the bucket")
+        self.follow("Keys")
+        self.reveal("New key")
+        self.page.get_by_role("textbox", name="Name", exact=True).fill(self.name)
+        self.submit("Create the key")
+        key = re.findall(r"=(\w+)", self.page.get_by_role("status").locator("pre").inner_text())
+        write = lambda pk: node.k2v("POST", self.name, [{"pk": pk, "sk": "s", "v": ""}], key).status
+        self.assertEqual(write("u/ann"), 403)
+
+        self.reveal("Grant or restrict")
+        self.fill("Bucket name or id", self.name)
+        self.fill("Only partition keys", "u/")
+        self.submit("Grant")
+        self.sees("write only u/")
+        self.assertEqual((write("u/ann"), write("other")), (204, 403))
+
+        for expiry, status in [("2020-01-01T00:00:00Z", 403), ("30d", 204)]:
+            self.reveal("Rename or expire")
+            self.fill("Expires", expiry)
+            self.submit("Save")
+            self.assertEqual(write("u/ann"), status)
+
+        self.reveal("Revoke")
+        self.submit("Revoke these")
+        self.assertEqual(write("u/ann"), 403)
+        self.reveal("Delete")
+        self.submit("Delete the key")
+        self.assertNotIn(key[0], node.command("key", "list"))
+
+    def test_a_conflicting_edit_shows_both_values_and_is_merged(self):
+        item = dict(bucket="dev", pk=self.name, sk="ann")
+        self.visit("/item/new", bucket="dev")
+        self.fill("Partition key", self.name)
+        self.fill("Sort key", "ann")
+        self.fill("Value", "\n2 apples\n")
+        self.submit("Save")
+        self.follow("Edit")
+        self.submit("Save")
+        self.assertEqual(node.item(**item)["values"], [b"\n2 apples\n"])
+
+        self.follow("Edit")
+        node.put("dev", [(self.name, "ann", b"1 pear")], ct=node.item(**item)["ct"])
+        self.fill("Value", "3 apples")
+        self.submit("Save")
+        self.sees("2 concurrent values")
+        self.assertEqual(sorted(self.page.locator(".values pre").all_inner_texts()), ["1 pear", "3 apples"])
+
+        self.follow("Merge from this")
+        self.fill("Value", "3 apples, 1 pear")
+        self.fill("Expires", "2100-01-01T00:00:00Z")
+        self.submit("Replace all 2 siblings")
+        self.sees("expires in")
+        merged = node.item(**item)
+        self.assertEqual((merged["values"], merged["expires"]), ([b"3 apples, 1 pear"], [4102444800]))
+
+        self.reveal("Delete")
+        self.submit("Delete the item")
+        self.sees("Deleted or expired")
+        self.assertEqual(node.item(**item)["values"], [])
+
+    def test_hostile_keys_and_values_are_shown_and_survive_an_edit(self):
+        pk, values = "line\nend" + self.name, [HOSTILE_VALUE, b"a\r\nb", b"\xff\0"]
+        items = [(pk, key, values[at % 3]) for at, key in enumerate(sorted(HOSTILE_KEYS))]
+        node.put("dev", items)
+        self.visit("/browse", bucket="dev", pk=pk)
+        self.sees(r"invoice\u{202e}fdp.exe")
+        self.sees("<img src=x onerror=alert(1)>")
+        self.page.get_by_role("textbox", name="Prefix").press("Enter")
+        self.page.wait_for_url("**pk_hex*")
+        for at, (_, key, value) in enumerate(items[:4]):
+            self.visit("/browse", bucket="dev", pk=pk)
+            self.page.locator("tbody a").nth(at).click()
+            before = node.item("dev", pk, key)["ct"]
+            self.follow("Edit")
+            self.submit("Save")
+            after = node.item("dev", pk, key)
+            self.assertEqual(after["values"], [value])
+            self.assertNotEqual(after["ct"], before)
+
+
+class WithoutScript(WithScript):
+    has_script = False
+
+
+class Script(InBrowser):
+    def setUp(self):
+        self.sign_in(node)
+
+    def test_changes_appear_and_a_filter_applies_without_a_new_page(self):
+        node.put("dev", [("live", "apple", b"red")])
+        self.visit("/browse", bucket="dev", pk="live")
+        self.page.evaluate("window.isSamePage = true")
+        node.put("dev", [("live", "pear", b"yellow")])
+        self.sees("yellow")
+        self.page.keyboard.type("/pe")
+        expect(self.page.locator("tbody tr")).to_have_text([re.compile("pear")])
+        node.put("dev", [("live", "peach", b"orange"), ("live", "plum", b"blue")])
+        expect(self.page.locator("tbody tr")).to_have_text([re.compile("peach"), re.compile("pear")])
+        self.assertTrue(self.page.evaluate("window.isSamePage"))
+
+    def test_the_keyboard_suffices_and_a_refused_form_keeps_its_input(self):
+        self.visit("/buckets")
+        for key in ["Tab", "Enter", "Tab", "Enter"]:
+            self.page.keyboard.press(key)
+        name = self.page.get_by_role("textbox", name="Name", exact=True)
+        expect(name).to_be_focused()
+        self.page.keyboard.type("Not a name\n")
+        expect(self.page.get_by_role("alert")).to_be_visible()
+        expect(name).to_have_value("Not a name")
+        self.page.keyboard.press("Escape")
+        expect(name).to_be_hidden()
+        expect(self.page.locator("summary")).to_be_focused()
+
+    def test_the_copied_commands_read_the_item(self):
+        variables = dict(re.findall(r"export (\w+)=(\S+)", node.log.read_text()))
+        for key in ["plain", "it's $(x) ع\n\u202e"]:
+            node.put("dev", [(key, key, b"found")])
+            for path, query in [("/item", {"sk": key}), ("/browse", {"prefix": key[:2]})]:
+                self.visit(path, bucket="dev", pk=key, **query)
+                for shell, snippet in zip(["bash", "bash", "python3"], self.page.locator(".snippets pre").all_text_contents(), strict=True):
+                    output = subprocess.run([shell, "-c", snippet], env=os.environ | variables, capture_output=True, text=True)
+                    self.assertRegex(output.stdout, "found|Zm91bmQ=", f"{snippet}\n{output.stderr}")
+
+    def test_every_page_is_accessible_and_fits_a_phone(self):
+        bucket = node.bucket("shown")
+        node.put("shown", [("p", key, HOSTILE_VALUE) for key in HOSTILE_KEYS] + [("p", "s", b'{"a":[1,"b"]}'), ("p", "s", b"\0")])
+        node.k2v("POST", "shown", [], key=(node.key[0], "wrong"))
+        pages = [(path, {}) for path in ["", "/layout", "/buckets", "/keys", "/activity", "/login"]]
+        pages += [("/bucket", dict(id=bucket)), ("/key", dict(id=node.key[0])), ("/browse", dict(bucket="shown", pk="p"))]
+        for path, query in [*pages, ("/item", dict(bucket="shown", pk="p", sk="s", edit="new"))]:
+            self.visit(path, **query)
+            for scheme, width in [("light", 1440), ("dark", 360)]:
+                with self.subTest(path=path, scheme=scheme):
+                    self.page.emulate_media(color_scheme=scheme)
+                    self.page.set_viewport_size({"width": width, "height": 900})
+                    self.assertLessEqual(self.page.evaluate("document.documentElement.scrollWidth"), width)
+                    results = Axe().run(self.page)
+                    self.assertEqual(results.violations_count, 0, results.generate_report())
+
+
+class Cluster(InBrowser):
+    def test_a_layout_is_staged_applied_and_taken_back_and_a_dead_node_is_explained(self):
+        nodes = connected_nodes(self.addCleanup, 3)
+        self.sign_in(nodes[0])
+        self.sees("Some requests fail")
+        self.follow("Layout")
+        for member, zone in zip(nodes, ["paris", "lyon", "lille"]):
+            self.stage(member, "Assign", zone, "1 GB")
+        self.sees("each on 3 of 3 storage node")
+        self.submit("Apply version 1")
+        until(lambda: nodes[0].admin("GetClusterHealth")["status"] == "healthy", "the cluster is healthy")
+        self.follow("Overview")
+        self.sees("all its copies are available")
+
+        nodes[2].kill()
+        self.sees("with fewer copies")
+        expect(self.page.locator(".alarms")).to_contain_text(nodes[2].id[:16])
+
+        self.follow("Layout")
+        self.stage(nodes[1], "Edit", "lyon", "2 GB")
+        self.submit("Discard the changes")
+        self.reveal("Change copies")
+        self.fill("Copies of each item", "2")
+        self.submit("Stage")
+        self.sees("This protects the data less")
+        self.press("Apply version 2")
+        expect(self.page.get_by_role("alert")).to_contain_text("are down")
+        self.page.get_by_role("checkbox", name="although nodes are down").check()
+        self.submit("Apply version 2")
+        self.reveal("Take it back")
+        self.submit("Withdraw this version")
+        layout = nodes[0].admin("GetClusterLayout")
+        self.assertEqual((layout["version"], layout["parameters"]["replicationFactor"]), (3, 3))
+
+    def stage(self, member, button, zone, capacity):
+        self.reveal(button, self.page.get_by_role("row", name=member.id[:16]))
+        self.fill("Zone", zone)
+        self.fill("Capacity", capacity)
+        self.submit("Stage")

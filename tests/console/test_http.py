@@ -1,0 +1,190 @@
+"""The console over plain HTTP: who gets in, what a scope allows, and what a page may weigh."""
+
+import concurrent.futures
+import os
+import re
+import subprocess
+import unittest
+
+from harness import HOSTILE_KEYS, HOSTILE_VALUE, PROGRAM, Node, Session, page_path
+
+READ_ONLY = """GetClusterHealth GetClusterStatus GetClusterLayout GetClusterLayoutHistory PreviewClusterLayoutChanges ListFindings
+ListWorkers GetTraffic ListRecentRequests GetTop ListBuckets GetBucketInfo GetBucketTotals ListLargestPartitions ListKeys ReadItems""".split()
+
+
+def setUpModule():
+    global node, operator
+    node = Node(unittest.addModuleCleanup)
+    operator = Session(node)
+
+
+class SigningIn(unittest.TestCase):
+    def test_the_links_of_dev_and_of_the_command_work_once_and_fetching_them_does_not_use_them(self):
+        for link in [node.logged(r"# Console: (\S+)")[1], node.command("console", "-q")]:
+            self.assertEqual(operator.get(link.removeprefix(node.origin)).status, 200)
+            self.assertEqual(Session(node, link=link).get("/console").status, 200)
+            again = Session(node, link=link)
+            self.assertEqual((again.login.status, again.cookie), (403, ""))
+
+    def test_the_cookie_is_hidden_from_scripts_and_other_sites(self):
+        attributes = set(operator.login.headers["set-cookie"].split("; ")[1:])
+        self.assertEqual(attributes, {"HttpOnly", "SameSite=Strict", "Path=/console", "Max-Age=43200"})
+        behind_tls = {"origin": "https://proxy", "sec-fetch-site": "same-origin"}
+        self.assertIn("; Secure", Session(node).send("/console/login", {"token": node.token("*")}, behind_tls).headers["set-cookie"])
+
+    def test_a_stranger_gets_only_the_sign_in_page(self):
+        stranger = Session(node, token=node.token("*") + "x")
+        self.assertEqual(stranger.login.status, 403)
+        stranger.cookie = operator.cookie + "x"
+        for path in ["/console", "/console/keys", page_path("/item/download", bucket="dev", pk="a", sk="b")]:
+            answer = stranger.get(path)
+            self.assertEqual((answer.status, answer.headers["location"]), (303, "/console/login"))
+        self.assertEqual(stranger.send("/console/key/create", {}).status, 403)
+        self.assertEqual(stranger.send("/console/login", {"token": "x" * 5000}).status, 413)
+
+    def test_the_cookie_does_not_open_the_admin_api(self):
+        self.assertEqual(operator.get("/v2/ListKeys").status, 403)
+
+    def test_signing_out_and_deleting_the_token_end_a_session(self):
+        token = node.token("*")
+        leaving, revoked = Session(node, token), Session(node, token)
+        leaving.post("/console/logout")
+        self.assertEqual((leaving.get("/console").status, revoked.get("/console").status), (303, 200))
+        node.admin("DeleteAdminToken", {}, id=token.split(".")[0])
+        self.assertEqual(revoked.get("/console").status, 303)
+
+    def test_a_form_needs_the_token_of_its_session_and_the_origin_of_the_console(self):
+        create = lambda form, headers=None: operator.send("/console/bucket/create", {"name": "forged", **form}, headers).status
+        own = {"form_token": operator.form_token()}
+        self.assertEqual(create({}), 403)
+        self.assertEqual(create({"form_token": Session(node).form_token()}), 403)
+        for headers in [{"sec-fetch-site": "cross-site"}, {"sec-fetch-site": "same-site"}, {"origin": "http://127.0.0.1:1"}, {"origin": "null"}]:
+            self.assertEqual(create(own, headers), 403, headers)
+            self.assertEqual(operator.send("/console/login", {"token": node.token("*")}, headers).status, 403, headers)
+        self.assertEqual(operator.get("/console/bucket/create?name=forged").status, 404)
+        self.assertNotIn("forged", node.command("bucket", "list"))
+        self.assertEqual(create(own, {"origin": node.origin}), 303)
+
+    def test_every_response_has_the_content_policy(self):
+        for path in ["/console", "/console/login", "/console/nothing", "/console/console.js"]:
+            headers = operator.get(path).headers
+            self.assertRegex(headers["content-security-policy"], "^default-src 'none'.*frame-ancestors 'none'$")
+            self.assertNotIn("unsafe", headers["content-security-policy"])
+            self.assertEqual(headers["x-content-type-options"], "nosniff")
+
+
+class Scopes(unittest.TestCase):
+    def test_a_read_only_token_sees_no_forms_and_cannot_send_them(self):
+        bucket, item = node.bucket("guarded"), dict(bucket="guarded", pk="p", sk="s")
+        node.put("guarded", [("p", "s", b"kept")])
+        reader = Session(node, node.token(*READ_ONLY, "GetKeyInfo"))
+        pages = [page_path(path) for path in ["", "/layout", "/buckets", "/keys", "/activity"]]
+        pages += [page_path("/bucket", id=bucket), page_path("/key", id=node.key[0]), page_path("/browse", bucket="guarded", pk="p")]
+        for path in [*pages, page_path("/item", **item, edit="new")]:
+            page = reader.get(path)
+            self.assertEqual(page.status, 200, path)
+            self.assertEqual(re.findall(r'method="post" action="([^"]*)"', page.text), ["/console/logout"], path)
+            self.assertNotRegex(page.text, "New item|>Edit<|in the scope", path)
+        grant = dict(id=bucket, other=node.key[0])
+        for path in [
+            *(page_path(f"/layout/{form}", node=node.id, version=2) for form in ["assign", "remove", "copies", "apply", "revert", "withdraw"]),
+            *(page_path(f"/bucket/{form}", id=bucket) for form in ["create", "quotas", "delete"]),
+            *(page_path(f"/key/{form}", id=node.key[0]) for form in ["create", "update", "delete"]),
+            *(page_path(f"/grant/{form}", **grant) for form in ["allow", "deny"]),
+            *(page_path(f"/item/{form}", **item) for form in ["save", "delete"]),
+        ]:
+            answer = reader.post(path, gateway=1, read=1, other=node.key[0], allow_down_nodes=1, token=node.item(**item)["ct"])
+            self.assertEqual(answer.status, 403, path)
+        self.assertEqual(node.item(**item)["values"], [b"kept"])
+
+    def test_items_need_their_own_scope_and_a_link_has_the_scope_of_its_maker(self):
+        token = node.token("CreateConsoleLink", "ListBuckets")
+        command = [PROGRAM, "console", "-q", "--endpoint", node.origin, "--admin-token", token]
+        session = Session(node, link=subprocess.check_output(command, text=True).strip())
+        self.assertEqual(session.get("/console/buckets").status, 200)
+        for path in ["/keys", "/browse", "/item", "/item/download", "/item/new"]:
+            self.assertEqual(session.get(page_path(path, bucket="dev", pk="p", sk="s")).status, 403, path)
+        node.admin("UpdateAdminToken", {"scope": ["ReadItems"]}, id=token.split(".")[0])
+        self.assertEqual(session.get("/console/buckets").status, 403)
+        self.assertEqual(session.get("/console/browse?bucket=dev").status, 200)
+
+    def test_a_secret_is_shown_once(self):
+        page = operator.post("/console/key/create", name="once").headers["location"]
+        secret = node.admin("GetKeyInfo", search="once", showSecretKey="true")["secretAccessKey"]
+        self.assertNotIn(secret, operator.get(page, **{"x-console-script": "1"}).text)
+        self.assertIn(secret, operator.get(page).text)
+        self.assertNotIn(secret, operator.get(page).text)
+        self.assertNotIn(secret, node.log.read_text())
+
+
+class Contents(unittest.TestCase):
+    def test_a_download_is_the_value_and_never_a_page(self):
+        value = HOSTILE_VALUE + bytes(range(256)) * 1000
+        node.put("dev", [("files", 'x".html', value)])
+        page = operator.get(page_path("/item", bucket="dev", pk="files", sk='x".html'))
+        download = operator.get(page.link("Download"))
+        self.assertEqual(download.body, value)
+        self.assertEqual(download.headers["content-type"], "application/octet-stream")
+        self.assertEqual(download.headers["content-disposition"], 'attachment; filename="x--html.bin"')
+        last_row = f"{len(value) // 16 * 16:06x}  f6 f7"
+        self.assertNotIn(last_row, page.text)
+        self.assertIn(last_row, operator.get(page.link("Show all")).text)
+
+    def test_a_403_can_be_traced_to_its_reason(self):
+        node.admin("CreateBucket", {"globalAlias": "private"})
+        node.k2v("SEARCH", "dev", [], key=(node.key[0], "wrong"))
+        node.k2v("SEARCH", "dev", [], key=("GK" + "0" * 24, "unknown"))
+        node.k2v("POST", "private", [])
+        node.k2v("POST", "dev", [{"pk": "p", "sk": "s", "ttl": "personal data"}, "personal data"])
+        for text in [operator.get("/console/activity").text, node.command("activity")]:
+            for expected in ["wrong_signature", "unknown_key", "GK" + "0" * 24, "no_write_permission", "private", "InvalidRequest"]:
+                self.assertIn(expected, text)
+            self.assertNotIn("personal data", text)
+        self.assertRegex(operator.get("/console").text, r"Refused</h2><p[^>]*><strong>4<")
+
+    def test_the_largest_partitions_come_first(self):
+        bucket = node.bucket("sizes")
+        node.put("sizes", [(f"p{size}", "s", b"x" * size) for size in range(1, 40)])
+        for text in [operator.get(page_path("/bucket", id=bucket)).text, node.command("bucket", "largest", "sizes")]:
+            self.assertEqual(re.findall(r"[> ](p\d+)\b", text)[:3], ["p39", "p38", "p37"])
+
+    def test_the_pages_of_a_listing_have_every_key_once(self):
+        keys = [f"{number:04}" + "é" * (number % 3 * 250) for number in range(130)]
+        node.put("dev", [("paged", key, b"v") for key in keys])
+        for options, expected in [({}, range(130)), ({"reverse": 1, "start": "0120z", "end": "0009z"}, range(120, 9, -1)), ({"prefix": "011"}, range(110, 120))]:
+            path, listed = page_path("/browse", bucket="dev", pk="paged", **options), []
+            while path:
+                page = operator.get(path)
+                listed += map(int, re.findall(r"<bdi>(\d{4})", page.text))
+                path = page.link("Next")
+            self.assertEqual(listed, list(expected))
+
+    def test_a_search_that_finds_nothing_ends_and_can_be_continued(self):
+        node.put("dev", [("haystack", f"{number:05}", b"v") for number in range(17_000)] + [("haystack", "16999", b"needle")])
+        first = operator.get(page_path("/browse", bucket="dev", pk="haystack", conflicts=1))
+        self.assertIn("Nothing so far", first.text)
+        self.assertIn("2 siblings", operator.get(first.link("Next")).text)
+
+    def test_no_page_exceeds_100_kb(self):
+        """Also prints the time that the server took for each page."""
+        crowded = Node(self.addCleanup)
+        bucket, long = crowded.bucket("heavy"), "\x01" * 1000
+        with concurrent.futures.ThreadPoolExecutor(8) as pool:
+            names = (f"{number:063}" for number in range(int(os.environ.get("TROUPE_TEST_BUCKETS", 300))))
+            list(pool.map(lambda name: crowded.admin("CreateBucket", {"globalAlias": name}), names))
+        crowded.put("heavy", [("siblings", "s", b'"<\x01' * 300 + b"%d" % number) for number in range(200)])
+        crowded.put("heavy", [(long, f"{long}{number}", b"<" * 500) for number in range(60)] + [(f"{long}{number}", "s", b"v") for number in range(60)])
+        crowded.put("heavy", [("large", "json", b"[" + b"[1]," * 200_000 + b"1]")] + [("keys", key, HOSTILE_VALUE) for key in HOSTILE_KEYS])
+        crowded.put("heavy", [(long, long, b"\x01" * 5000 + b"%d" % number) for number in range(9)])
+        session = Session(crowded)
+        pages = [page_path(path) for path in ["", "/layout", "/buckets", "/browse", "/keys", "/activity"]]
+        pages += [page_path("/bucket", id=bucket), page_path("/key", id=crowded.key[0]), page_path("/browse", bucket="heavy")]
+        pages += [page_path("/browse", bucket="heavy", pk=pk) for pk in ["siblings", "large", "keys", long]]
+        pages += [page_path("/item", bucket="heavy", pk=pk, sk=sk) for pk, sk in [("siblings", "s"), ("large", "json"), (long, long)]]
+        print()
+        for path in pages:
+            with self.subTest(path[:60]):
+                page = session.get(path)
+                print(f"{len(page.body):7} bytes {page.headers['server-timing'].split('=')[1]:>7} ms  {path[:60]}")
+                self.assertEqual(page.status, 200)
+                self.assertLessEqual(len(page.body), 100_000)
