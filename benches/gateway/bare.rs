@@ -54,14 +54,18 @@ async fn answer(request: HttpRequest, mut body: Payload) -> HttpResponse {
     while let Some(chunk) = body.next().await {
         chunk.expect("the load generator sends whole bodies");
     }
+    let token = ("x-garage-causality-token", "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA");
+    let etag = ("etag", "\"0123456789abcdef\"");
     match request.method().as_str() {
         "GET" => HttpResponse::Ok()
-            .insert_header(("x-garage-causality-token", "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"))
+            .insert_header(token)
+            .insert_header(etag)
             .content_type("application/octet-stream")
             .body(Bytes::from_static(&[b'v'; 256])),
         "SEARCH" => {
             HttpResponse::Ok().content_type("application/json").body(Bytes::from_static(&[b'r'; 41_500]))
         }
+        "PUT" => HttpResponse::NoContent().insert_header(token).insert_header(etag).finish(),
         _ => HttpResponse::NoContent().finish(),
     }
 }

@@ -1,6 +1,6 @@
 //! `limit=1` at the head of a queue with many deleted items, beside the same request for an empty partition.
 
-use crate::load::{Load, head_of};
+use crate::load::{Load, Order, head_of};
 use crate::node::Node;
 use crate::requests::{BATCH, VALUE, batch_body, signer};
 use crate::{CONNECTIONS, Options, median};
@@ -17,7 +17,7 @@ pub(crate) fn print(options: &Options, node: &Node) {
     let batches =
         (0..=deleted).step_by(BATCH).map(|first| signer.request("POST", &path, "", "*/*", &batch(first)));
     let filling = Load { connections: 4, seconds: 3600.0, warm_up_seconds: 0.0, body_bytes_min: 0 };
-    filling.run(node.address, &Rc::new(batches.collect()), false);
+    filling.run(node.address, &Rc::new(batches.collect()), Order::Once);
     let range = format!(r#"[{{"partitionKey":"queue","end":"{}"}}]"#, name(deleted).1);
     let head = head_of(node.address, &signer.request("POST", &path, "delete=", "*/*", range.as_bytes()));
     assert!(head.starts_with("HTTP/1.1 200"), "the deletion was answered: {head}");
@@ -27,7 +27,7 @@ pub(crate) fn print(options: &Options, node: &Node) {
         let request = signer.request("SEARCH", &path, "", "application/json", query.as_bytes());
         let load =
             Load { connections: CONNECTIONS, seconds: options.seconds, warm_up_seconds: 0.5, body_bytes_min };
-        load.run(node.address, &Rc::new(vec![request]), true)
+        load.run(node.address, &Rc::new(vec![request]), Order::Repeated)
     };
     println!("\n| `limit=1` | one item, {deleted} deleted | an empty partition | share | p50 ms | p99 ms |");
     println!("|---|---|---|---|---|---|");

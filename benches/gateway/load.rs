@@ -16,6 +16,17 @@ pub(crate) struct Load {
     pub(crate) body_bytes_min: usize,
 }
 
+/// How the connections go through the requests.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Order {
+    /// Each request is sent once.
+    Once,
+    /// Round and round.
+    Repeated,
+    /// Each connection repeats one request of its own, with the ETag of the last response in its `if-match`.
+    Chained,
+}
+
 #[derive(Clone)]
 pub(crate) struct Measured {
     pub(crate) per_second: f64,
@@ -33,8 +44,8 @@ struct Shared {
 }
 
 impl Load {
-    /// Sends the requests round and round (or once each), and measures what is answered after the warm-up.
-    pub(crate) fn run(&self, address: SocketAddr, requests: &Rc<Vec<Vec<u8>>>, repeats: bool) -> Measured {
+    /// Sends the requests, and measures what is answered after the warm-up.
+    pub(crate) fn run(&self, address: SocketAddr, requests: &Rc<Vec<Vec<u8>>>, order: Order) -> Measured {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
         let begin = Instant::now() + Duration::from_secs_f64(self.warm_up_seconds);
         let end = begin + Duration::from_secs_f64(self.seconds);
@@ -48,9 +59,9 @@ impl Load {
         let local = tokio::task::LocalSet::new();
         local.block_on(&runtime, async {
             let tasks: Vec<_> = (0..self.connections)
-                .map(|_| {
+                .map(|number| {
                     let (shared, requests) = (Rc::clone(&shared), Rc::clone(requests));
-                    tokio::task::spawn_local(connection(address, requests, repeats, shared))
+                    tokio::task::spawn_local(connection(address, number, requests, order, shared))
                 })
                 .collect();
             for task in tasks {
@@ -73,21 +84,36 @@ impl Load {
     }
 }
 
-async fn connection(address: SocketAddr, requests: Rc<Vec<Vec<u8>>>, repeats: bool, shared: Rc<Shared>) {
+async fn connection(
+    address: SocketAddr,
+    number: usize,
+    requests: Rc<Vec<Vec<u8>>>,
+    order: Order,
+    shared: Rc<Shared>,
+) {
     let mut stream = TcpStream::connect(address).await.expect("the server accepts");
     stream.set_nodelay(true).expect("TCP_NODELAY");
     let mut buffer = vec![0; 64 << 10];
+    let mut chained = (order == Order::Chained).then(|| requests[number].clone());
     loop {
         let n = shared.next.get();
         shared.next.set(n + 1);
         let started = Instant::now();
-        if started >= shared.end || (!repeats && n >= requests.len()) {
+        if started >= shared.end || (order == Order::Once && n >= requests.len()) {
             return;
         }
-        stream.write_all(&requests[n % requests.len()]).await.expect("the server reads");
+        stream
+            .write_all(chained.as_ref().unwrap_or(&requests[n % requests.len()]))
+            .await
+            .expect("the server reads");
         let (head, body_bytes) = answer(&mut stream, &mut buffer).await;
         assert!(head.starts_with("HTTP/1.1 20"), "request {n} was answered: {head}");
         assert!(body_bytes >= shared.body_bytes_min, "request {n} was answered with {body_bytes} bytes");
+        if let Some(request) = &mut chained {
+            let (name, etag) = (b"if-match: ", header(&head, "etag: "));
+            let at = memchr::memmem::find(request, name).expect("a condition") + name.len();
+            request[at..at + etag.len()].copy_from_slice(etag.as_bytes());
+        }
         let ended = Instant::now();
         if ended >= shared.begin && ended < shared.end {
             let micros = u32::try_from((ended - started).as_micros()).unwrap_or(u32::MAX);
@@ -124,7 +150,7 @@ async fn answer(stream: &mut TcpStream, buffer: &mut [u8]) -> (String, usize) {
         assert!(read > 0, "the server hung up in the middle of a body");
         left -= read;
     }
-    (String::from_utf8_lossy(&buffer[..head_length.min(300)]).into_owned(), length)
+    (String::from_utf8_lossy(&buffer[..head_length.min(400)]).into_owned(), length)
 }
 
 /// Sends one request, and returns the head of its response.
@@ -139,7 +165,15 @@ pub(crate) fn head_of(address: SocketAddr, request: &[u8]) -> String {
 
 /// The causality token in the response to a request.
 pub(crate) fn token_of(address: SocketAddr, request: &[u8]) -> String {
-    let (head, name) = (head_of(address, request), "x-garage-causality-token: ");
-    let line = head.lines().find(|line| line.to_ascii_lowercase().starts_with(name)).expect("a token");
-    line[name.len()..].to_owned()
+    header(&head_of(address, request), "x-garage-causality-token: ").to_owned()
+}
+
+/// The ETag in the response to a request.
+pub(crate) fn etag_of(address: SocketAddr, request: &[u8]) -> String {
+    header(&head_of(address, request), "etag: ").to_owned()
+}
+
+/// The value after `name`, which is in lower case, as the node sends it.
+fn header<'h>(head: &'h str, name: &str) -> &'h str {
+    head.lines().find_map(|line| line.strip_prefix(name)).expect("the response has the header")
 }

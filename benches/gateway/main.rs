@@ -19,7 +19,7 @@ mod sign;
 
 use clap::Parser;
 use clap::builder::PossibleValuesParser;
-use load::{Load, Measured};
+use load::{Load, Measured, Order};
 use requests::Workload;
 use std::net::SocketAddr;
 use std::num::NonZeroUsize;
@@ -108,7 +108,7 @@ fn main() {
     }
     for node in std::iter::once(&node).chain(&other) {
         let load = Load { connections: 16, seconds: 3600.0, warm_up_seconds: 0.0, body_bytes_min: 0 };
-        load.run(node.address, &Rc::new(requests::filling(node, options.stored)), false);
+        load.run(node.address, &Rc::new(requests::filling(node, options.stored)), Order::Once);
     }
     if options.stored > 0 && is_single {
         println!("With {} items stored:", options.stored);
@@ -127,7 +127,11 @@ fn main() {
     );
     println!("|---|---|---|---|---|---|---|{}", against.1);
     for workload in Workload::ALL {
-        if options.includes(workload.name()) {
+        // Another build may refuse conditions.
+        let is_left_out = options.against.is_some()
+            && options.only.is_none()
+            && matches!(workload, Workload::Create | Workload::Replace);
+        if options.includes(workload.name()) && !is_left_out {
             row(workload, &options, &node, other.as_ref(), bare.address);
         }
     }
@@ -147,7 +151,7 @@ fn main() {
 /// Stores what a workload reads.
 fn store(workload: Workload, node: &node::Node) {
     let load = Load { connections: 1, seconds: 60.0, warm_up_seconds: 0.0, body_bytes_min: 0 };
-    load.run(node.address, &Rc::new(requests::stored(workload, node)), false);
+    load.run(node.address, &Rc::new(requests::stored(workload, node)), Order::Once);
 }
 
 fn row(
@@ -170,10 +174,10 @@ fn row(
         };
         for (node, runs) in nodes.clone().zip(&mut troupe_runs) {
             let requests = Rc::new(requests::render(workload, node, round, options.seconds));
-            runs.push(load.run(node.address, &requests, workload.repeats()));
+            runs.push(load.run(node.address, &requests, workload.order()));
             // The bare server stores nothing: it may be asked the same thing twice.
             let load = Load { seconds: options.seconds.min(BARE_SECONDS_MAX), ..load };
-            bare_runs.push(load.run(bare, &requests, true));
+            bare_runs.push(load.run(bare, &requests, Order::Repeated));
         }
     }
     let mut medians = troupe_runs.into_iter().map(median);

@@ -1,6 +1,6 @@
 //! What is asked, rendered and signed ahead of time.
 
-use crate::load::{head_of, token_of};
+use crate::load::{Order, etag_of, head_of, token_of};
 use crate::node::Node;
 use crate::sign::Signer;
 use base64::Engine;
@@ -21,6 +21,10 @@ pub(crate) enum Workload {
     Log,
     /// Inserts of keys without any order.
     Random,
+    /// Inserts with `If-None-Match: *`.
+    Create,
+    /// Each connection overwrites an item of its own, with `If-Match` and the ETag of its last write.
+    Replace,
     Mixed,
     Batch,
     /// Batches whose items lie in as many partitions.
@@ -33,11 +37,13 @@ pub(crate) enum Workload {
 }
 
 impl Workload {
-    pub(crate) const ALL: [Workload; 10] = [
+    pub(crate) const ALL: [Workload; 12] = [
         Workload::Read,
         Workload::Insert,
         Workload::Log,
         Workload::Random,
+        Workload::Create,
+        Workload::Replace,
         Workload::Mixed,
         Workload::Batch,
         Workload::Scatter,
@@ -52,6 +58,8 @@ impl Workload {
             Workload::Insert => "insert",
             Workload::Log => "log",
             Workload::Random => "random",
+            Workload::Create => "create",
+            Workload::Replace => "replace",
             Workload::Mixed => "mixed",
             Workload::Batch => "batch",
             Workload::Scatter => "scatter",
@@ -65,6 +73,7 @@ impl Workload {
         match self {
             Workload::Read => "reads",
             Workload::Insert | Workload::Log | Workload::Random => "inserts",
+            Workload::Create | Workload::Replace => "writes",
             Workload::Mixed => "requests",
             Workload::Batch | Workload::Scatter => "items",
             Workload::Range => "ranges",
@@ -84,15 +93,23 @@ impl Workload {
             Workload::Insert
             | Workload::Log
             | Workload::Random
+            | Workload::Create
+            | Workload::Replace
             | Workload::Mixed
             | Workload::Batch
             | Workload::Scatter => 0,
         }
     }
 
-    /// Whether the same requests may be sent again: writes without a token would pile up siblings.
-    pub(crate) fn repeats(self) -> bool {
-        matches!(self, Workload::Read | Workload::Range | Workload::PollItem | Workload::PollRange)
+    /// Writes without a token are sent once, because they would pile up siblings.
+    pub(crate) fn order(self) -> Order {
+        let is_read =
+            matches!(self, Workload::Read | Workload::Range | Workload::PollItem | Workload::PollRange);
+        match self {
+            Workload::Replace => Order::Chained,
+            _ if is_read => Order::Repeated,
+            _ => Order::Once,
+        }
     }
 }
 
@@ -105,6 +122,8 @@ pub(crate) fn stored(workload: Workload, node: &Node) -> Vec<Vec<u8>> {
         Workload::Insert
         | Workload::Log
         | Workload::Random
+        | Workload::Create
+        | Workload::Replace
         | Workload::Batch
         | Workload::Scatter
         | Workload::PollItem => {
@@ -176,6 +195,10 @@ pub(crate) fn render(workload: Workload, node: &Node, round: usize, seconds: f64
     match workload {
         Workload::Read => (0..20_000).map(read).collect(),
         Workload::Insert | Workload::Log | Workload::Random => (0..fresh).map(insert).collect(),
+        Workload::Create => (0..fresh).map(|n| with_header(&insert(n), "if-none-match: *")).collect(),
+        Workload::Replace => (0..crate::CONNECTIONS)
+            .map(|n| with_header(&insert(n), &format!("if-match: {}", etag_of(node.address, &insert(n)))))
+            .collect(),
         Workload::Mixed => (0..fresh).map(|n| if n % 5 == 0 { insert(n) } else { read(n) }).collect(),
         Workload::Batch | Workload::Scatter => (0..(FRESH_BATCHES_PER_SECOND * (seconds + 1.0)) as usize)
             .map(|n| {
@@ -201,6 +224,12 @@ pub(crate) fn render(workload: Workload, node: &Node, round: usize, seconds: f64
             })
             .collect(),
     }
+}
+
+/// Adds a header that the signature does not cover.
+fn with_header(request: &[u8], header: &str) -> Vec<u8> {
+    let line_end = memchr::memchr(b'\n', request).expect("a request line") + 1;
+    [&request[..line_end], header.as_bytes(), b"\r\n", &request[line_end..]].concat()
 }
 
 /// Writes an item twice, and returns a poll with the token from between the writes.
