@@ -16,6 +16,7 @@ use rand::{RngExt, SeedableRng};
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 /// The options of a run.
@@ -87,6 +88,23 @@ pub(crate) fn run_and_judge(options: &Options) {
     assert!(report.violations.is_empty(), "{} promises were broken", report.violations.len());
 }
 
+/// Starts a cluster and `work` on it, and injects faults until the work has ended.
+pub(crate) fn disturb<T>(options: &Options, work: impl FnOnce(&Arena) -> JoinHandle<T>) -> (Arena, T) {
+    let mut report = Report::default();
+    let chosen = choose(options, &mut report.not_done);
+    assert!(!chosen.is_empty(), "no fault can be injected: {:?}", report.not_done);
+    let mut run = Run::start(options, chosen, report);
+    let work = work(&run.arena);
+    run.rest(500..1500);
+    while !work.is_finished() {
+        run.strike();
+        run.rest(options.pace.calm_ms.clone());
+    }
+    run.report.not_done.iter().for_each(|why| println!("not done: {why}"));
+    println!("{} faults struck", run.report.struck.values().map(|struck| struck.times).sum::<u64>());
+    (run.arena, work.join().expect("the work does not panic"))
+}
+
 fn run(options: &Options) -> Report {
     let mut report = Report {
         faults: if options.faults.is_empty() { "mixed".to_owned() } else { options.faults.join("+") },
@@ -99,27 +117,10 @@ fn run(options: &Options) -> Report {
     if chosen.is_empty() {
         return report;
     }
-    let is_chosen = |name: &str| chosen.iter().any(|fault| fault.name == name);
-    let plan = Plan {
-        nodes: options.nodes,
-        seed: options.seed,
-        has_small_disks: is_chosen("full-disk"),
-        fakes_clocks: is_chosen("clock"),
-        extra: options.extra.clone(),
-    };
-    let (service, findings) = (Arc::new(Service::new()), Findings::default());
-    let arena = Arena::start(&plan, Arc::clone(&service), &findings);
-    let at_rest = Holdings::of(&arena);
-    let clients = Clients::start(&arena, &service, &findings, options.seed, options.pace.client_rest);
-    let mut run = Run {
-        arena,
-        rng: StdRng::seed_from_u64(options.seed),
-        chosen,
-        coming: VecDeque::new(),
-        course: options.pace.is_watched.then(Course::new),
-        spares_first: options.pace.spares_first,
-        report,
-    };
+    let mut run = Run::start(options, chosen, report);
+    let (service, findings) = (Arc::clone(&run.arena.service), run.arena.findings.clone());
+    let at_rest = Holdings::of(&run.arena);
+    let clients = Clients::start(&run.arena, &service, &findings, options.seed, options.pace.client_rest);
     let end = Instant::now() + Duration::from_secs(options.seconds);
     run.rest(500..1500);
     while Instant::now() < end || run.owes(options) {
@@ -171,6 +172,27 @@ fn choose(options: &Options, not_done: &mut Vec<String>) -> Vec<&'static Fault> 
 }
 
 impl Run {
+    /// Starts a cluster on which the `chosen` faults can be injected.
+    fn start(options: &Options, chosen: Vec<&'static Fault>, report: Report) -> Run {
+        let is_chosen = |name: &str| chosen.iter().any(|fault| fault.name == name);
+        let plan = Plan {
+            nodes: options.nodes,
+            seed: options.seed,
+            has_small_disks: is_chosen("full-disk"),
+            fakes_clocks: is_chosen("clock"),
+            extra: options.extra.clone(),
+        };
+        Run {
+            arena: Arena::start(&plan, Arc::new(Service::new()), &Findings::default()),
+            rng: StdRng::seed_from_u64(options.seed),
+            chosen,
+            coming: VecDeque::new(),
+            course: options.pace.is_watched.then(Course::new),
+            spares_first: options.pace.spares_first,
+            report,
+        }
+    }
+
     /// Whether a fault that was asked for by name has not struck yet.
     fn owes(&self, options: &Options) -> bool {
         !options.faults.is_empty()
@@ -266,7 +288,7 @@ fn may_go_together(one: &Fault, other: &Fault) -> bool {
 }
 
 /// Keeps the evidence of a broken promise after the cluster is gone.
-fn keep_logs(arena: &Arena) {
+pub(crate) fn keep_logs(arena: &Arena) {
     let folder =
         std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("torture-{}", std::process::id()));
     for at in 0..arena.members.len() {

@@ -4,8 +4,8 @@
 //! `TROUPE_TORTURE_SECONDS`, `TROUPE_TORTURE_FAULTS` (names with commas between them), `TROUPE_TORTURE_SEED`,
 //! `TROUPE_TORTURE_NODES` (3 to 5), `TROUPE_TORTURE_REPORT` (a file that gets a line of JSON per run),
 //! `TROUPE_TORTURE_REST_MS` (between two calls of a client), and `TROUPE_TORTURE_CONFIG` (a line for the nodes'
-//! configuration). `TROUPE_TORTURE_MODE` asks for something longer: `many` runs, a `soak`, what distance costs (`latency`), or the
-//! `table` of a report. See `docs/reliability.md`.
+//! configuration). `TROUPE_TORTURE_MODE` asks for something longer: `many` runs, a `soak`, what distance costs (`latency`), the
+//! `table` of a report, or a `race` of `TROUPE_TORTURE_ROUNDS` rounds for conditional writes. See `docs/reliability.md`.
 
 #![cfg(target_os = "linux")]
 #![expect(clippy::expect_used, reason = "a run that cannot go on has failed")]
@@ -33,6 +33,7 @@ mod holdings;
 mod latency;
 mod many;
 mod network;
+mod race;
 mod report;
 mod service;
 mod soak;
@@ -58,6 +59,9 @@ fn whatever_is_done_to_a_cluster_it_keeps_its_promises() {
         println!("{}", table::of(&set("REPORT").expect("TROUPE_TORTURE_REPORT names a report")));
         return;
     }
+    if mode == "racer" {
+        return race::racer::run();
+    }
     if let Some(why) = network::obstacle() {
         println!("skipped: torture: {why}");
         return;
@@ -66,8 +70,9 @@ fn whatever_is_done_to_a_cluster_it_keeps_its_promises() {
     match mode.as_str() {
         "" => driver::run_and_judge(&Options::given(60, Pace::fast())),
         "many" => many::run(),
+        "race" => race::run(),
         "soak" => soak::run(),
         "latency" => latency::run(),
-        other => panic!("there is no mode `{other}`: many, soak, latency, table"),
+        other => panic!("there is no mode `{other}`: many, race, soak, latency, table"),
     }
 }
