@@ -60,12 +60,12 @@ impl Operator {
         (answer.status == 200).then(|| answer.json())
     }
 
-    fn make_bucket(&self, caller: &Caller, node: IpAddr, name: String) {
+    fn make_bucket(&self, caller: &Caller, node: IpAddr, name: &str) {
         let Some(made) = self.post(node, "/v2/CreateBucket", &[], &json!({ "globalAlias": name })) else {
             return;
         };
         let id = made["id"].as_str().unwrap_or_default().to_owned();
-        if let Some(other) = self.acknowledged().buckets.insert(name.clone(), id.clone()) {
+        if let Some(other) = self.acknowledged().buckets.insert(name.to_owned(), id.clone()) {
             caller.findings.add(format!("the name {name} was given to {other} and to {id}"));
         }
     }
@@ -104,7 +104,7 @@ impl Book for Operator {
             0 if !self.acknowledged().is_denied => self.deny(node),
             0..2 => self.revoke_a_key(node, other),
             // Another operator wants the same at the same moment.
-            _ => self.make_bucket(caller, node, format!("name-{}", self.turns)),
+            _ => self.make_bucket(caller, node, &format!("name-{}", self.turns)),
         }
     }
 
