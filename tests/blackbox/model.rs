@@ -48,13 +48,15 @@ impl Player {
     }
 
     fn step(&mut self) {
-        match self.random.random_range(0..12) {
+        match self.random.random_range(0..14) {
             0..3 => self.write_one(),
             3..5 => self.write_batch(),
             5 => self.delete_one(),
             6 => self.delete_ranges(),
             7 => self.read_one(),
             8..11 => self.read_ranges(),
+            11 => self.write_on_a_condition(),
+            12 => self.take(),
             _ => self.read_index(),
         }
     }
@@ -103,6 +105,30 @@ impl Player {
         query["partitionKey"] = json!(pk);
         let answer = self.client.delete_batch(&json!([query])).expect(200).json();
         assert_eq!(answer[0]["deletedItems"], self.model.delete(pk, &listing), "{query}");
+    }
+
+    fn write_on_a_condition(&mut self) {
+        let (pk, sk, value) = (self.pick(&PARTITIONS), self.pick(&SORT_KEYS), self.value());
+        let exists = self.model.values(pk, sk).is_some_and(|values| values.iter().any(Option::is_some));
+        let (header, holds) =
+            if self.random.random() { ("if-match", exists) } else { ("if-none-match", !exists) };
+        let request = self.client.put_request(pk, sk, None, &value).with(header, "*");
+        self.client.call(request).expect(if holds { 204 } else { 412 });
+        if holds {
+            self.model.replace(pk, sk, Some(value));
+        }
+    }
+
+    fn take(&mut self) {
+        let pk = self.pick(&PARTITIONS);
+        let listing = Listing { limit: Some(self.random.random_range(1..3)), ..self.listing() };
+        let request = self.client.request("POST", Some(pk), &[("take", "")]);
+        let answer = self.client.call(request.with_body(listing.to_json().to_string())).expect(200).json();
+        let (keys, _) = self.model.list(pk, &listing, false, false);
+        let taken: Vec<&str> =
+            answer["items"].as_array().unwrap().iter().filter_map(|item| item["sk"].as_str()).collect();
+        assert_eq!(taken, keys, "{listing:?}");
+        keys.iter().for_each(|sk| self.model.replace(pk, sk, None));
     }
 
     fn read_one(&mut self) {

@@ -98,6 +98,13 @@ impl Model {
         item.events.insert(self.last_event, value);
     }
 
+    /// A write that has seen every event.
+    pub(super) fn replace(&mut self, pk: &str, sk: &str, value: Option<String>) {
+        self.last_event += 1;
+        let item = self.items.entry(pk.to_owned()).or_default().entry(sk.to_owned()).or_default();
+        item.events = [(self.last_event, value)].into();
+    }
+
     /// Records the token of a read.
     pub(super) fn seen(&mut self, pk: &str, sk: &str, token: String) {
         let item = self.items.entry(pk.to_owned()).or_default().entry(sk.to_owned()).or_default();
@@ -118,12 +125,7 @@ impl Model {
     /// Deletes every item in the range that is not deleted already, and returns their number.
     pub(super) fn delete(&mut self, pk: &str, listing: &Listing) -> usize {
         let (keys, _) = self.list(pk, listing, false, false);
-        for sk in &keys {
-            self.last_event += 1;
-            if let Some(item) = self.items.get_mut(pk).and_then(|partition| partition.get_mut(sk)) {
-                item.events = [(self.last_event, None)].into();
-            }
-        }
+        keys.iter().for_each(|sk| self.replace(pk, sk, None));
         keys.len()
     }
 
