@@ -50,6 +50,19 @@ fn all_values_of_an_item_go_to_the_same_client_without_its_tombstones() {
 }
 
 #[test]
+fn a_take_passes_over_expired_values_and_shows_the_expiry_of_others() {
+    let node = shared_node();
+    let (client, pk) = (node.client(), unique("take-expiring"));
+    let far = 32_503_680_000_u64;
+    let job = |sk, value, expires| json!({ "pk": pk, "sk": sk, "v": base64(value), "expires": expires });
+    client
+        .insert_batch(&json!([job("a", "ended", 1), job("b", "ended", 1), job("b", "live", far)]))
+        .expect(204);
+    let answer = take(&client, &pk, &json!({ "limit": 2 })).expect(200).json();
+    assert_eq!(answer, json!({ "items": [{ "sk": "b", "v": [base64("live")], "expires": [far] }] }));
+}
+
+#[test]
 fn large_values_come_in_short_pages_and_none_is_left_behind() {
     let node = shared_node();
     let (client, pk) = (node.client(), unique("take-large"));
