@@ -3,13 +3,16 @@
 use crate::range::bound_methods;
 use serde::{Deserialize, Serialize};
 
+use crate::condition::{Condition, condition_methods};
 use crate::error::InvalidResponse;
+use crate::expiry::{Expiry, expiry_methods};
 use crate::item::{Entry, WireEntry};
 use crate::range::{KeyRange, Page};
 use crate::token::CausalityToken;
 use crate::value::Value;
 
-/// One write of an [`insert_batch`](crate::Bucket::insert_batch).
+/// One write of an [`insert_batch`](crate::Bucket::insert_batch) or a
+/// [`write_batch`](crate::Bucket::write_batch).
 ///
 /// ```
 /// use k2v_client::{BatchInsert, CausalityToken};
@@ -22,6 +25,7 @@ use crate::value::Value;
 /// # assert_eq!(ops.len(), 3);
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[must_use]
 pub struct BatchInsert {
     /// The partition key.
     #[serde(rename = "pk")]
@@ -35,12 +39,19 @@ pub struct BatchInsert {
     /// The new value; a tombstone deletes.
     #[serde(rename = "v")]
     pub value: Value,
+    /// What the item must be. With a condition, the token is ignored.
+    #[serde(rename = "if", skip_serializing_if = "Option::is_none")]
+    pub condition: Option<Condition>,
+    /// When the value expires; `None` means never.
+    #[serde(flatten)]
+    pub expiry: Option<Expiry>,
 }
 
 impl BatchInsert {
     /// Writes a value concurrently with the existing ones.
     pub fn new(pk: impl Into<String>, sk: impl Into<String>, value: impl Into<Value>) -> Self {
-        Self { partition_key: pk.into(), sort_key: sk.into(), token: None, value: value.into() }
+        let (partition_key, sort_key) = (pk.into(), sk.into());
+        Self { partition_key, sort_key, token: None, value: value.into(), condition: None, expiry: None }
     }
 
     /// Deletes what `token` covers.
@@ -49,11 +60,13 @@ impl BatchInsert {
     }
 
     /// Replaces what `token` covers.
-    #[must_use]
     pub fn token(mut self, token: &CausalityToken) -> Self {
         self.token = Some(token.clone());
         self
     }
+
+    condition_methods!(condition);
+    expiry_methods!(expiry);
 }
 
 /// One query of a [`read_batch`](crate::Bucket::read_batch).
@@ -71,12 +84,22 @@ pub struct BatchRead {
     pub conflicts_only: bool,
     /// Include items that hold only tombstones.
     pub tombstones: bool,
+    /// Include the ETag of each item.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub etags: bool,
 }
 
 impl BatchRead {
     /// The items of a range.
     pub fn range(pk: impl Into<String>, range: KeyRange) -> Self {
-        Self { partition_key: pk.into(), range, single_item: false, conflicts_only: false, tombstones: false }
+        Self {
+            partition_key: pk.into(),
+            range,
+            single_item: false,
+            conflicts_only: false,
+            tombstones: false,
+            etags: false,
+        }
     }
 
     /// One item. If there is none, or it is deleted, the page is empty.
@@ -95,6 +118,13 @@ impl BatchRead {
     #[must_use]
     pub fn tombstones(mut self) -> Self {
         self.tombstones = true;
+        self
+    }
+
+    /// Includes the ETag of each item.
+    #[must_use]
+    pub fn etags(mut self) -> Self {
+        self.etags = true;
         self
     }
 }
@@ -157,7 +187,7 @@ pub(crate) fn parse_pages(body: &[u8], sent: usize) -> Result<Vec<Page<Entry>>, 
         .into_iter()
         .map(|page| {
             Ok(Page {
-                items: page.items.into_iter().map(Entry::from).collect(),
+                items: page.items.into_iter().map(Entry::try_from).collect::<Result<_, _>>()?,
                 next_start: next_start(page.more, page.next_start)?,
             })
         })
@@ -180,7 +210,7 @@ pub(crate) fn next_start(more: bool, next_start: Option<String>) -> Result<Optio
     }
 }
 
-fn check_count(sent: usize, received: usize) -> Result<(), InvalidResponse> {
+pub(crate) fn check_count(sent: usize, received: usize) -> Result<(), InvalidResponse> {
     if sent == received { Ok(()) } else { Err(InvalidResponse::ResultCount { sent, received }) }
 }
 
@@ -198,6 +228,10 @@ mod tests {
         check_json(
             &BatchInsert::delete("p", "s", &"tok".into()),
             r#"{"pk":"p","sk":"s","ct":"tok","v":null}"#,
+        );
+        check_json(
+            &BatchInsert::new("p", "s", "").if_absent().expires_in(std::time::Duration::from_millis(1_500)),
+            r#"{"pk":"p","sk":"s","ct":null,"v":"","if":"absent","ttl":2}"#,
         );
         check_json(
             &BatchRead::range("p", KeyRange::all().prefix("x").end("y").limit(3).reverse()).tombstones(),
@@ -219,7 +253,12 @@ mod tests {
             "singleItem":false,"conflictsOnly":false,"tombstones":true,
             "items":[{"sk":"a\"\u00e9","ct":"tok","v":["aGVsbG8=",null]}],"more":true,"nextStart":"b"}]"#;
         let pages = parse_pages(body, 1).unwrap();
-        let item = Item { token: "tok".into(), values: vec!["hello".into(), Value::Tombstone] };
+        let item = Item {
+            token: "tok".into(),
+            values: vec!["hello".into(), Value::Tombstone],
+            etag: None,
+            expires: Vec::new(),
+        };
         let entry = Entry { sort_key: "a\"é".into(), item };
         assert_eq!(pages, [Page { items: vec![entry], next_start: Some("b".into()) }]);
     }

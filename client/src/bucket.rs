@@ -7,18 +7,19 @@ use crate::call::Call;
 use crate::client::CallResponse;
 use crate::client::K2vClient;
 use crate::error::Error;
-use crate::index::{self, Partition};
+use crate::index::{self, PartitionCounts};
 use crate::item::{Entry, Item};
 use crate::poll::{self, Changes, PollRange};
 use crate::range::{KeyRange, Page};
 use crate::token::{CausalityToken, SeenMarker};
 use crate::value::IntoData;
 
-/// One bucket of a server. Clones are cheap.
+/// One bucket of a server, with the calls of the protocol. Most applications use its [partitions](Self::partition).
+/// Clones are cheap.
 ///
 /// Besides the errors that each call names, every call can fail with an access error ([`Error::AccessDenied`],
 /// [`Error::NoSuchBucket`], …) or a transport error ([`Error::Connect`], [`Error::Timeout`], [`Error::Unavailable`],
-/// …).
+/// …). A write that may have been applied despite its failure returns [`Error::OutcomeUnknown`].
 #[derive(Clone, Debug)]
 pub struct Bucket {
     pub(crate) client: K2vClient,
@@ -116,7 +117,7 @@ impl Bucket {
         token: Option<&CausalityToken>,
     ) -> Result<(), Error> {
         let call = Call::insert_item(&self.name, pk.as_ref(), sk.as_ref(), value, token)?;
-        self.client.send(&call).await?.nothing()
+        self.client.write(&call, CallResponse::nothing).await
     }
 
     /// Deletes what the token covers. A value that the token does not cover stays, beside a tombstone.
@@ -138,7 +139,7 @@ impl Bucket {
         token: &CausalityToken,
     ) -> Result<(), Error> {
         let call = Call::delete_item(&self.name, pk.as_ref(), sk.as_ref(), token)?;
-        self.client.send(&call).await?.nothing()
+        self.client.write(&call, CallResponse::nothing).await
     }
 
     /// Lists the partitions that hold at least one value, with their counts. Without a limit, the server returns all of
@@ -154,7 +155,7 @@ impl Bucket {
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn read_index(&self, range: &KeyRange) -> Result<Page<Partition>, Error> {
+    pub async fn read_index(&self, range: &KeyRange) -> Result<Page<PartitionCounts>, Error> {
         let call = Call::read_index(&self.name, range)?;
         self.client.send(&call).await?.json(index::parse)
     }
@@ -162,7 +163,7 @@ impl Bucket {
     /// Writes several values, of any partitions. All of them are checked before any is written.
     ///
     /// It is retried like [`insert_item`](Self::insert_item). A batch counts as a write with a token if each of its
-    /// operations has one.
+    /// operations has one. A batch with a condition or an expiry is a [`write_batch`](Self::write_batch).
     ///
     /// # Errors
     /// As [`insert_item`](Self::insert_item).
@@ -177,8 +178,11 @@ impl Bucket {
     /// # }
     /// ```
     pub async fn insert_batch(&self, ops: &[BatchInsert]) -> Result<(), Error> {
+        if ops.iter().any(|op| op.condition.is_some() || op.expiry.is_some()) {
+            return self.write_batch(ops).await.map(drop);
+        }
         let call = Call::insert_batch(&self.name, ops)?;
-        self.client.send(&call).await?.nothing()
+        self.client.write(&call, CallResponse::nothing).await
     }
 
     /// Reads several ranges or items, of any partitions, and returns one page for each query. Without a limit, the
@@ -218,7 +222,7 @@ impl Bucket {
     /// ```
     pub async fn delete_batch(&self, queries: &[BatchDelete]) -> Result<Vec<u64>, Error> {
         let call = Call::delete_batch(&self.name, queries)?;
-        self.client.send(&call).await?.json(|body| parse_deleted(body, queries.len()))
+        self.client.write(&call, |answer| answer.json(|body| parse_deleted(body, queries.len()))).await
     }
 
     /// Waits for changes in a range of one partition. Without a marker, it returns the whole range at once, tombstones

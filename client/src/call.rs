@@ -6,14 +6,18 @@ use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Method};
 
 use crate::batch::{BatchDelete, BatchInsert, BatchRead};
+use crate::condition::Condition;
 use crate::error::InvalidArgument;
+use crate::events::Watched;
+use crate::expiry::Expiry;
 use crate::limits;
 use crate::percent;
 use crate::poll::{PollRange, WireQuery, whole_seconds};
 use crate::range::KeyRange;
 use crate::retry::Safety;
+use crate::take::WireTake;
 use crate::token::{CausalityToken, SeenMarker};
-use crate::value::IntoData;
+use crate::value::{IntoData, Value};
 
 pub(crate) const CAUSALITY_TOKEN: HeaderName = HeaderName::from_static("x-garage-causality-token");
 
@@ -43,6 +47,7 @@ pub struct Call {
     pub(crate) accept: Option<HeaderValue>,
     pub(crate) content_type: Option<HeaderValue>,
     pub(crate) token: Option<HeaderValue>,
+    pub(crate) condition: Option<(HeaderName, HeaderValue)>,
     pub(crate) body: Bytes,
     pub(crate) safety: Safety,
     /// How long the server may hold the response back, for a poll.
@@ -94,13 +99,7 @@ impl Call {
         value: impl IntoData,
         token: Option<&CausalityToken>,
     ) -> Result<Self, InvalidArgument> {
-        let safety = if token.is_some() { Safety::CoveredWrite } else { Safety::BlindWrite };
-        let mut call = Self::new(Method::PUT, partition_path(bucket, pk)?, safety);
-        call.query = query([("sort_key", sort_key(sk)?)]);
-        call.token = token.map(token_header).transpose()?;
-        call.content_type = Some(OCTET_STREAM);
-        call.body = value.into_data();
-        Ok(call)
+        Self::write(bucket, &BatchInsert { token: token.cloned(), ..BatchInsert::new(pk, sk, value) })
     }
 
     /// Deletes what the token covers.
@@ -110,9 +109,24 @@ impl Call {
         sk: &str,
         token: &CausalityToken,
     ) -> Result<Self, InvalidArgument> {
-        let mut call = Self::new(Method::DELETE, partition_path(bucket, pk)?, Safety::CoveredWrite);
-        call.query = query([("sort_key", sort_key(sk)?)]);
-        call.token = Some(token_header(token)?);
+        Self::write(bucket, &BatchInsert::delete(pk, sk, token))
+    }
+
+    /// Writes or deletes one item, with the token, condition and expiry of `op`.
+    pub fn write(bucket: &str, op: &BatchInsert) -> Result<Self, InvalidArgument> {
+        let method = if op.value.is_tombstone() { Method::DELETE } else { Method::PUT };
+        let mut call = Self::new(method, partition_path(bucket, &op.partition_key)?, write_safety([op]));
+        let expiry = op.expiry.map(Expiry::parameter).map(|(name, seconds)| (name, seconds.to_string()));
+        let mut pairs = vec![("sort_key", sort_key(&op.sort_key)?)];
+        pairs.extend(expiry.as_ref().map(|(name, seconds)| (*name, seconds.as_str())));
+        pairs.sort_unstable();
+        call.query = query(pairs);
+        call.token = op.token.as_ref().map(token_header).transpose()?;
+        call.condition = op.condition.as_ref().map(Condition::header).transpose()?;
+        if let Value::Data(data) = &op.value {
+            call.content_type = Some(OCTET_STREAM);
+            call.body = data.clone();
+        }
         Ok(call)
     }
 
@@ -140,10 +154,9 @@ impl Call {
             partition_key(&op.partition_key)?;
             sort_key(&op.sort_key)?;
             op.token.as_ref().map(token_text).transpose()?;
+            op.condition.as_ref().map(Condition::header).transpose()?;
         }
-        let covered = ops.iter().all(|op| op.token.is_some());
-        let safety = if covered { Safety::CoveredWrite } else { Safety::BlindWrite };
-        let call = Self::new(Method::POST, bucket_path(bucket)?, safety);
+        let call = Self::new(Method::POST, bucket_path(bucket)?, write_safety(ops));
         call.with_json(&ops)
     }
 
@@ -191,12 +204,34 @@ impl Call {
         call
     }
 
-    /// Allows retries even if they could leave a duplicate, because the caller removes duplicates.
-    pub(crate) fn tolerating_duplicates(mut self) -> Self {
-        if self.safety == Safety::BlindWrite {
-            self.safety = Safety::CoveredWrite;
-        }
-        self
+    /// Reads and deletes items of one partition.
+    pub(crate) fn take(bucket: &str, pk: &str, take: &WireTake<'_>) -> Result<Self, InvalidArgument> {
+        let mut call = Self::new(Method::POST, partition_path(bucket, pk)?, Safety::ConditionalWrite);
+        call.query = query([("take", "")]);
+        call.with_json(take)
+    }
+
+    /// Opens a stream of events, or resumes one after the event `last_id`.
+    pub(crate) fn watch(
+        bucket: &str,
+        watched: &Watched,
+        last_id: Option<&str>,
+    ) -> Result<Self, InvalidArgument> {
+        let (name, value) = match watched {
+            Watched::Partitions(keys) => {
+                ("partitions", serde_json::to_string(keys).map_err(InvalidArgument::Json)?)
+            }
+            Watched::Prefix(prefix) => ("prefix", prefix.clone()),
+        };
+        let mut call = Self::new(Method::GET, bucket_path(bucket)?, Safety::Read);
+        let resumed = last_id.map(|id| ("last_event_id", id));
+        call.query = query(resumed.into_iter().chain([(name, value.as_str()), ("watch", "")]));
+        Ok(call)
+    }
+
+    /// Makes an InsertBatch answer with the token and ETag of each write.
+    pub(crate) fn asking_for_tokens(self) -> Self {
+        Self { query: query([("tokens", "")]), ..self }
     }
 
     fn new(method: Method, path: String, safety: Safety) -> Self {
@@ -207,6 +242,7 @@ impl Call {
             accept: None,
             content_type: None,
             token: None,
+            condition: None,
             body: Bytes::new(),
             safety,
             held: None,
@@ -219,6 +255,16 @@ impl Call {
         self.content_type = Some(JSON);
         Ok(self)
     }
+}
+
+/// The safety of a request, which is that of its least safe write.
+fn write_safety<'a>(ops: impl IntoIterator<Item = &'a BatchInsert>) -> Safety {
+    let safety = |op: &BatchInsert| match (&op.condition, &op.token) {
+        (Some(_), _) => Safety::ConditionalWrite,
+        (None, None) => Safety::BlindWrite,
+        (None, Some(_)) => Safety::CoveredWrite,
+    };
+    ops.into_iter().map(safety).max().unwrap_or(Safety::CoveredWrite)
 }
 
 fn bucket_path(bucket: &str) -> Result<String, InvalidArgument> {
@@ -338,7 +384,10 @@ mod tests {
         assert_eq!(safety(Call::delete_item("b", "p", "s", &token)), Safety::CoveredWrite);
         let (covered, blind) = (BatchInsert::delete("p", "s", &token), BatchInsert::new("p", "s", "v"));
         assert_eq!(safety(Call::insert_batch("b", std::slice::from_ref(&covered))), Safety::CoveredWrite);
-        assert_eq!(safety(Call::insert_batch("b", &[covered, blind])), Safety::BlindWrite);
+        assert_eq!(safety(Call::insert_batch("b", &[covered.clone(), blind])), Safety::BlindWrite);
+        let conditional = covered.clone().if_exists();
+        assert_eq!(safety(Call::write("b", &conditional)), Safety::ConditionalWrite);
+        assert_eq!(safety(Call::insert_batch("b", &[conditional, covered])), Safety::ConditionalWrite);
     }
 
     #[test]

@@ -6,6 +6,7 @@
 //! | `AWS_REGION` | the region in the server's configuration; `garage` if it is not set |
 //! | `AWS_ACCESS_KEY_ID` | the id of the access key |
 //! | `AWS_SECRET_ACCESS_KEY` | its secret |
+//! | `AWS_SESSION_TOKEN` | the session token, if the credentials are temporary |
 //! | `K2V_BUCKET` | the bucket, for [`Bucket::from_env`] |
 
 use std::env::{self, VarError};
@@ -22,6 +23,7 @@ type Read<'a> = &'a dyn Fn(&str) -> Result<String, VarError>;
 impl K2vClient {
     /// A client for the server and the access key that the environment names: `K2V_ENDPOINT` (one URL, or several nodes of one
     /// cluster with commas between them), `AWS_REGION` (`garage` if it is not set), `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`. `troupe dev` prints them.
+    /// Temporary credentials also have `AWS_SESSION_TOKEN`.
     ///
     /// ```no_run
     /// # async fn example() -> Result<(), k2v_client::Error> {
@@ -52,7 +54,11 @@ impl ClientBuilder {
         let region = optional(read, "AWS_REGION")?;
         let key = required(read, "AWS_ACCESS_KEY_ID", "the id of the access key")?;
         let secret = required(read, "AWS_SECRET_ACCESS_KEY", "the secret of the access key")?;
-        Ok(Self::new(region.as_deref().unwrap_or("garage"), &endpoint, &key, &secret))
+        let builder = Self::new(region.as_deref().unwrap_or("garage"), &endpoint, &key, &secret);
+        Ok(match optional(read, "AWS_SESSION_TOKEN")? {
+            Some(token) => builder.session_token(&token),
+            None => builder,
+        })
     }
 }
 
@@ -113,6 +119,14 @@ mod tests {
         assert!(scope(&client).starts_with("GK1/") && scope(&client).contains("/elsewhere/k2v/"));
         let without_region: Vec<_> = COMPLETE.into_iter().filter(|(name, _)| *name != "AWS_REGION").collect();
         assert!(scope(&built(&without_region).unwrap()).contains("/garage/k2v/"));
+    }
+
+    #[test]
+    fn a_session_token_is_sent_and_signed() {
+        let client = built(&[&COMPLETE[..], &[("AWS_SESSION_TOKEN", "policy\n")]].concat()).unwrap();
+        let request = client.signed_request(&crate::Call::read_item("b", "p", "s").unwrap()).unwrap();
+        assert_eq!(request.headers()["x-amz-security-token"], "policy");
+        assert!(request.headers()["authorization"].to_str().unwrap().contains(";x-amz-security-token"));
     }
 
     #[test]

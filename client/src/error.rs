@@ -9,13 +9,13 @@ use std::time::Duration;
 use crate::retry::Failure;
 
 pub use argument::InvalidArgument;
-pub use remote::RemoteError;
+pub use remote::{FailedCondition, RemoteError};
 pub use response::InvalidResponse;
 
 /// A call that failed.
 ///
-/// [`may_have_been_applied`](Self::may_have_been_applied) tells whether a write may have been applied despite the
-/// error.
+/// A write that fails with [`OutcomeUnknown`](Self::OutcomeUnknown) may have been applied. After any other error it
+/// was not. [`class`](Self::class) groups the errors by what a caller can do.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -26,7 +26,8 @@ pub enum Error {
     /// [`Error::AccessDenied`].
     #[error("there is no such bucket ({0})")]
     NoSuchBucket(Box<RemoteError>),
-    /// The access key is unknown, the secret is wrong, or the key lacks the permission.
+    /// The access key is unknown, the secret is wrong, the key lacks the permission, or temporary credentials have
+    /// expired.
     #[error("access denied ({0})")]
     AccessDenied(Box<RemoteError>),
     /// The client's clock and the server's are too far apart.
@@ -35,6 +36,10 @@ pub enum Error {
     /// The request was signed for another region or service than the server's.
     #[error("the server does not accept this signature's region or service ({0})")]
     WrongRegion(Box<RemoteError>),
+    /// The condition of a write does not hold. The error has the item's present [`etag`](RemoteError::etag), or the
+    /// [`failed`](RemoteError::failed) items of a batch.
+    #[error("the condition does not hold, and nothing was written ({0})")]
+    PreconditionFailed(Box<RemoteError>),
     /// The item holds too many concurrent values: read it, and write with its token.
     #[error("the item holds too many concurrent values: read it and write with its token ({0})")]
     Conflict(Box<RemoteError>),
@@ -51,7 +56,7 @@ pub enum Error {
     /// The server refused the request as invalid.
     #[error("the server refused the request ({0})")]
     InvalidRequest(Box<RemoteError>),
-    /// The server is temporarily unavailable. A write may or may not have been applied.
+    /// The server is temporarily unavailable.
     #[error("the server is not available now ({0})")]
     Unavailable(Box<RemoteError>),
     /// The server has no space left, or the bucket has reached its quota. The write was not applied.
@@ -61,7 +66,7 @@ pub enum Error {
     #[error("the server failed ({0})")]
     Server(Box<RemoteError>),
 
-    /// The call timed out. A write may have been applied.
+    /// The call timed out.
     #[error("no answer within {after:?}")]
     Timeout {
         /// The time allowed.
@@ -85,10 +90,10 @@ pub enum Error {
         #[source]
         source: Source,
     },
-    /// The connection broke before the response was complete. A write may have been applied.
+    /// The connection broke before the response was complete.
     #[error("the connection broke before the answer was complete")]
     Disconnected(#[source] Source),
-    /// The response exceeds the client's size limit. The server did execute the call.
+    /// The response exceeds the client's size limit.
     #[error("the answer is longer than {bytes_max} bytes: ask for less, or raise `response_bytes_max`")]
     ResponseTooLarge {
         /// The limit, set by [`ClientBuilder::response_bytes_max`](crate::ClientBuilder::response_bytes_max).
@@ -100,12 +105,42 @@ pub enum Error {
     /// The arguments are invalid. Nothing was sent.
     #[error(transparent)]
     InvalidArgument(#[from] InvalidArgument),
-    /// Other writers kept adding values faster than an update could resolve them.
-    #[error("the item still had concurrent values after {rounds} rounds of resolving")]
+    /// The write may or may not have been applied, and may still be applied later. The cause is inside.
+    #[error("the outcome of the write is unknown")]
+    OutcomeUnknown(#[source] Box<Error>),
+    /// Other writers were faster in every round of an update, or kept adding values while siblings were resolved.
+    #[error("other writers changed the item in each of {rounds} rounds")]
     StillConflicting {
-        /// How often the update read, resolved and wrote.
+        /// How often the item was read and written.
         rounds: u32,
     },
+    /// The item has several live values, where one is needed.
+    #[error("the item holds {count} concurrent values: resolve them first")]
+    Siblings {
+        /// The number of live values.
+        count: usize,
+    },
+    /// A value is not the JSON of the wanted type, or has no JSON form.
+    #[error("the value cannot be converted from or to JSON")]
+    Json(#[source] serde_json::Error),
+    /// The server lacks Troupe's extensions of K2V: it sent no ETag, or no stream of events. Nothing was written.
+    #[error("the server supports neither conditions, nor expiry, nor events")]
+    Unsupported,
+}
+
+/// The errors, grouped by what a caller can do. Only after the last may a write have been applied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ErrorClass {
+    /// The call is wrong for this server or this data, and would fail again.
+    InvalidRequest,
+    /// The credentials do not allow the call.
+    Denied,
+    /// A condition did not hold: read again and decide.
+    PreconditionFailed,
+    /// The call could not be served now, and can be repeated.
+    Unavailable,
+    /// The write may or may not have been applied: read to find out.
+    OutcomeUnknown,
 }
 
 /// The underlying cause of a connection failure.
@@ -128,7 +163,9 @@ impl Error {
             | Self::InvalidRequest(remote)
             | Self::Unavailable(remote)
             | Self::InsufficientStorage(remote)
+            | Self::PreconditionFailed(remote)
             | Self::Server(remote) => Some(remote),
+            Self::OutcomeUnknown(cause) => cause.remote(),
             Self::Timeout { .. }
             | Self::Connect { .. }
             | Self::Tls { .. }
@@ -136,61 +173,61 @@ impl Error {
             | Self::ResponseTooLarge { .. }
             | Self::InvalidResponse(_)
             | Self::InvalidArgument(_)
-            | Self::StillConflicting { .. } => None,
+            | Self::StillConflicting { .. }
+            | Self::Siblings { .. }
+            | Self::Json(_)
+            | Self::Unsupported => None,
         }
     }
 
-    /// Whether a write may have been applied despite this error.
+    /// The class of the error.
     #[must_use]
-    pub fn may_have_been_applied(&self) -> bool {
+    pub fn class(&self) -> ErrorClass {
         match self {
-            Self::Unavailable(_)
-            | Self::Server(_)
-            | Self::Timeout { .. }
-            | Self::Disconnected(_)
-            | Self::ResponseTooLarge { .. }
-            | Self::InvalidResponse(_)
-            | Self::StillConflicting { .. } => true,
             Self::NoSuchKey(_)
             | Self::NoSuchBucket(_)
-            | Self::AccessDenied(_)
-            | Self::ClockSkew(_)
-            | Self::WrongRegion(_)
             | Self::Conflict(_)
             | Self::InvalidToken(_)
             | Self::MarkerExpired(_)
             | Self::TooLarge(_)
             | Self::InvalidRequest(_)
+            | Self::ResponseTooLarge { .. }
+            | Self::InvalidArgument(_)
+            | Self::Siblings { .. }
+            | Self::Json(_)
+            | Self::Unsupported => ErrorClass::InvalidRequest,
+            Self::AccessDenied(_) | Self::ClockSkew(_) | Self::WrongRegion(_) => ErrorClass::Denied,
+            Self::PreconditionFailed(_) | Self::StillConflicting { .. } => ErrorClass::PreconditionFailed,
+            Self::Unavailable(_)
             | Self::InsufficientStorage(_)
+            | Self::Server(_)
+            | Self::Timeout { .. }
             | Self::Connect { .. }
             | Self::Tls { .. }
-            | Self::InvalidArgument(_) => false,
+            | Self::Disconnected(_)
+            | Self::InvalidResponse(_) => ErrorClass::Unavailable,
+            Self::OutcomeUnknown(_) => ErrorClass::OutcomeUnknown,
         }
     }
 
-    /// Classifies the error for the retry policy.
+    /// Whether the server may have executed an attempt that ended with this error.
+    pub(crate) fn leaves_outcome_open(&self) -> bool {
+        match self {
+            Self::Unavailable(remote) | Self::Server(remote) => !remote.is_unapplied,
+            Self::Timeout { .. } | Self::Disconnected(_) | Self::ResponseTooLarge { .. } => true,
+            _ => false,
+        }
+    }
+
+    /// Classifies the error of an attempt for the retry policy.
     pub(crate) fn failure(&self) -> Failure {
         match self {
             Self::Connect { .. } => Failure::NotSent,
+            Self::Unavailable(remote) if remote.is_unapplied => Failure::NotSent,
             Self::Tls { .. } => Failure::Untrusted,
             Self::Unavailable(_) | Self::Disconnected(_) => Failure::OutcomeUnknown,
             Self::Timeout { .. } => Failure::TimedOut,
-            Self::NoSuchKey(_)
-            | Self::NoSuchBucket(_)
-            | Self::AccessDenied(_)
-            | Self::ClockSkew(_)
-            | Self::WrongRegion(_)
-            | Self::Conflict(_)
-            | Self::InvalidToken(_)
-            | Self::MarkerExpired(_)
-            | Self::TooLarge(_)
-            | Self::InvalidRequest(_)
-            | Self::InsufficientStorage(_)
-            | Self::Server(_)
-            | Self::ResponseTooLarge { .. }
-            | Self::InvalidResponse(_)
-            | Self::InvalidArgument(_)
-            | Self::StillConflicting { .. } => Failure::Final,
+            _ => Failure::Final,
         }
     }
 
@@ -201,28 +238,13 @@ impl Error {
 
     /// Whether the error is transient: caused by the server and not by the request, so that waiting can help.
     pub(crate) fn is_transient(&self) -> bool {
-        match self {
+        matches!(
+            self,
             Self::Connect { .. }
-            | Self::Unavailable(_)
-            | Self::Disconnected(_)
-            | Self::Timeout { .. }
-            | Self::Server(_) => true,
-            Self::NoSuchKey(_)
-            | Self::NoSuchBucket(_)
-            | Self::AccessDenied(_)
-            | Self::ClockSkew(_)
-            | Self::WrongRegion(_)
-            | Self::Conflict(_)
-            | Self::InvalidToken(_)
-            | Self::MarkerExpired(_)
-            | Self::TooLarge(_)
-            | Self::InvalidRequest(_)
-            | Self::InsufficientStorage(_)
-            | Self::Tls { .. }
-            | Self::ResponseTooLarge { .. }
-            | Self::InvalidResponse(_)
-            | Self::InvalidArgument(_)
-            | Self::StillConflicting { .. } => false,
-        }
+                | Self::Unavailable(_)
+                | Self::Disconnected(_)
+                | Self::Timeout { .. }
+                | Self::Server(_)
+        )
     }
 }

@@ -8,7 +8,7 @@ use crate::range::Page;
 
 /// A partition, as [`read_index`](crate::Bucket::read_index) lists it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Partition {
+pub struct PartitionCounts {
     /// The partition key.
     #[serde(rename = "pk")]
     pub partition_key: String,
@@ -25,13 +25,13 @@ pub struct Partition {
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct WireIndex {
-    partition_keys: Vec<Partition>,
+    partition_keys: Vec<PartitionCounts>,
     more: bool,
     #[serde(default)]
     next_start: Option<String>,
 }
 
-pub(crate) fn parse(body: &[u8]) -> Result<Page<Partition>, InvalidResponse> {
+pub(crate) fn parse(body: &[u8]) -> Result<Page<PartitionCounts>, InvalidResponse> {
     let index: WireIndex = serde_json::from_slice(body)?;
     Ok(Page { items: index.partition_keys, next_start: next_start(index.more, index.next_start)? })
 }
@@ -44,7 +44,8 @@ mod tests {
     fn partitions_are_read_with_their_counts() {
         let body = br#"{"prefix":null,"start":null,"end":null,"limit":null,"reverse":false,
             "partitionKeys":[{"pk":"k","entries":3,"conflicts":1,"values":4,"bytes":9}],"more":false,"nextStart":null}"#;
-        let expected = Partition { partition_key: "k".into(), entries: 3, conflicts: 1, values: 4, bytes: 9 };
+        let expected =
+            PartitionCounts { partition_key: "k".into(), entries: 3, conflicts: 1, values: 4, bytes: 9 };
         assert_eq!(parse(body).unwrap(), Page { items: vec![expected], next_start: None });
     }
 }

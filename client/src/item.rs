@@ -1,12 +1,16 @@
 //! An item as it was read: its values, and the token that covers them.
 
+use std::time::SystemTime;
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::error::InvalidResponse;
-use crate::token::CausalityToken;
+use crate::error::{Error, InvalidResponse};
+use crate::expiry;
+use crate::token::{CausalityToken, ETag};
 use crate::value::Value;
 
 /// An item. It usually has one value, and several after concurrent writes.
@@ -14,18 +18,51 @@ use crate::value::Value;
 pub struct Item {
     /// Covers exactly these values: a write that carries it replaces them.
     pub token: CausalityToken,
-    /// The concurrent values; at least one.
+    /// The concurrent values. Empty only if [`Partition::get`](crate::Partition::get) found no item.
     pub values: Vec<Value>,
+    /// `None` if the server has no conditions, or in a listing that did not ask for ETags.
+    pub etag: Option<ETag>,
+    /// When each of the values expires; empty if none does.
+    pub expires: Vec<Option<SystemTime>>,
 }
 
 impl Item {
-    /// The bytes, if the item holds exactly one value and it is not a tombstone.
-    #[must_use]
-    pub fn single(&self) -> Option<&Bytes> {
-        match self.values.as_slice() {
-            [value] => value.data(),
-            _ => None,
+    /// The only live value, or `None` if there is none. Tombstones are skipped, so a value wins over a concurrent
+    /// deletion.
+    ///
+    /// # Errors
+    /// [`Error::Siblings`] if there are several different ones.
+    pub fn value(&self) -> Result<Option<&Bytes>, Error> {
+        let live = || self.values.iter().filter_map(Value::data);
+        let first = live().next();
+        if live().skip(1).all(|other| Some(other) == first) {
+            Ok(first)
+        } else {
+            Err(Error::Siblings { count: live().count() })
         }
+    }
+
+    /// The [value](Self::value), parsed as JSON.
+    ///
+    /// # Errors
+    /// As [`value`](Self::value), and [`Error::Json`] if it is not a `T`.
+    pub fn json<T: DeserializeOwned>(&self) -> Result<Option<T>, Error> {
+        self.value()?.map(|data| serde_json::from_slice(data).map_err(Error::Json)).transpose()
+    }
+
+    /// The ETag, for a write that requires the item to be unchanged.
+    ///
+    /// # Errors
+    /// [`Error::Unsupported`] if the server sent none.
+    pub fn etag(&self) -> Result<&ETag, Error> {
+        self.etag.as_ref().ok_or(Error::Unsupported)
+    }
+
+    /// When the last live value expires. `None` if one of them never does, or if there is none.
+    #[must_use]
+    pub fn expires_at(&self) -> Option<SystemTime> {
+        let live = self.values.iter().zip(&self.expires).filter(|(value, _)| !value.is_tombstone());
+        live.map(|(_, time)| *time).reduce(|one, other| Some(one?.max(other?)))?
     }
 
     /// Whether the item holds several concurrent values.
@@ -34,7 +71,7 @@ impl Item {
         self.values.len() > 1
     }
 
-    /// Whether the item holds only tombstones.
+    /// Whether the item has no live value.
     #[must_use]
     pub fn is_tombstone(&self) -> bool {
         self.values.iter().all(Value::is_tombstone)
@@ -83,11 +120,21 @@ pub(crate) struct WireEntry {
     sk: String,
     ct: CausalityToken,
     v: Vec<Value>,
+    #[serde(default)]
+    etag: Option<ETag>,
+    #[serde(default)]
+    expires: Vec<Option<u64>>,
 }
 
-impl From<WireEntry> for Entry {
-    fn from(wire: WireEntry) -> Self {
-        Self { sort_key: wire.sk, item: Item { token: wire.ct, values: wire.v } }
+impl TryFrom<WireEntry> for Entry {
+    type Error = InvalidResponse;
+
+    fn try_from(wire: WireEntry) -> Result<Self, InvalidResponse> {
+        let expires = expiry::times(&wire.expires, wire.v.len())?;
+        Ok(Self {
+            sort_key: wire.sk,
+            item: Item { token: wire.ct, values: wire.v, etag: wire.etag, expires },
+        })
     }
 }
 
@@ -101,6 +148,25 @@ mod tests {
     fn values_are_base64_or_null() {
         let values = parse_values(br#"["aGVsbG8=", null, ""]"#).unwrap();
         assert_eq!(values, [Value::from("hello"), Value::Tombstone, Value::from("")]);
+    }
+
+    fn item(values: &str, expires: &str) -> Item {
+        let json = format!(r#"{{"sk":"s","ct":"t","v":[{values}],"expires":[{expires}]}}"#);
+        Entry::try_from(serde_json::from_str::<WireEntry>(&json).unwrap()).unwrap().item
+    }
+
+    #[test]
+    fn the_value_is_the_only_live_one() {
+        assert_eq!(item("null", "").json::<u8>().unwrap(), None);
+        assert_eq!(item(r#"null,"Nw==","Nw==""#, "").json::<u8>().unwrap(), Some(7));
+        assert!(matches!(item(r#""Nw==",null,"OA==""#, "").value(), Err(Error::Siblings { count: 2 })));
+        assert!(matches!(item(r#""Nw==""#, "").json::<String>(), Err(Error::Json(_))));
+    }
+
+    #[test]
+    fn an_item_expires_with_its_last_live_value() {
+        let seconds = |expires| item(r#""Nw==",null,"OA==""#, expires).expires_at().map(expiry::unix_seconds);
+        assert_eq!([seconds("9,null,5"), seconds("9,null,null"), seconds("")], [Some(9), None, None]);
     }
 
     #[test]

@@ -48,20 +48,30 @@
 //! # }
 //! ```
 //!
-//! [`Bucket::update`] does both steps, and repeats them after a concurrent write:
+//! # Writes that decide, values that end
+//!
+//! A [`Partition`] has the calls that most applications need. They use Troupe's conditional writes, so that of several
+//! racing clients exactly one succeeds, and its expiry.
 //!
 //! ```no_run
-//! # async fn example(users: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
-//! use k2v_client::Union;
-//! users.update("ann", "email", |_values| "ann@example.org").await?;
-//! users.resolve("ann", "groups", &Union::lines()).await?;
+//! # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
+//! use std::time::Duration;
+//! use k2v_client::{KeyRange, Union};
+//! let ann = bucket.partition("ann");
+//! let created = ann.create("email", "ann@example.org").await?;
+//! ann.replace("email", "ann@example.com", &created.etag).await?;
+//! let logins: u64 = ann.update_json("logins", |logins| logins.unwrap_or(0) + 1).await?;
+//! ann.put("session", "secret").expires_in(Duration::from_secs(3600)).await?;
+//! ann.resolve("groups", &Union::lines()).await?;
+//! let mail = ann.take(&KeyRange::all().prefix("inbox/").limit(10)).await?;
 //! # Ok(())
 //! # }
 //! ```
 //!
 //! # Many items
 //! [`Bucket::items`] and [`Bucket::partitions`] are streams that fetch page by page; [`Bucket::watch`] is a
-//! stream of what changes. [`Bucket::insert_batch`], [`Bucket::read_batch`] and [`Bucket::delete_batch`] do
+//! stream of what changes, and [`Bucket::watch_partitions`] follows many partitions on one connection.
+//! [`Bucket::insert_batch`], [`Bucket::read_batch`] and [`Bucket::delete_batch`] do
 //! many things in one request.
 //!
 //! ```no_run
@@ -69,7 +79,7 @@
 //! use futures_util::TryStreamExt;
 //! let mut recent = bucket.items("log").prefix("2026-").reverse().limit(10);
 //! while let Some(entry) = recent.try_next().await? {
-//!     println!("{}: {:?}", entry.sort_key, entry.item.single());
+//!     println!("{}: {:?}", entry.sort_key, entry.item.value()?);
 //! }
 //! # Ok(())
 //! # }
@@ -78,11 +88,12 @@
 //! # When things go wrong
 //!
 //! [`Error`] distinguishes a missing item ([`Error::NoSuchKey`]) from a missing bucket ([`Error::NoSuchBucket`]), and a
-//! refusal from an unavailable server. [`Error::may_have_been_applied`] tells whether a write may have been applied
-//! despite the error. Reads are retried, after pauses with jitter, when the server returns 503 or the connection fails.
-//! So are writes with a token: at worst a retry stores the same value twice, readers see it once, and the next write
-//! replaces both. Writes without a token are retried only if they cannot have reached the server. [`RetryPolicy`] and
-//! [`RepeatWrites`] change this.
+//! refusal from an unavailable server; [`Error::class`] groups the errors. A failed write was not applied, unless the
+//! error is [`Error::OutcomeUnknown`].
+//!
+//! Reads are retried, after pauses with jitter, when the server returns 503 or the connection fails. So are writes with
+//! a token: at worst a retry stores the same value twice, readers see it once, and the next write replaces both. Other
+//! writes are retried only if they certainly had no effect. [`RetryPolicy`] and [`RepeatWrites`] change this.
 //!
 //! A client can have several nodes of one cluster ([`ClientBuilder::also_at`]). It uses the first healthy one, and
 //! calls that may be retried fail over to the next one at once.
@@ -98,17 +109,23 @@ mod bucket;
 mod call;
 mod client;
 pub mod compat;
+mod condition;
 mod cursor;
+mod delegation;
 mod endpoint;
 mod endpoint_pool;
 mod environment;
 mod error;
+mod event_parser;
+mod events;
+mod expiry;
 mod health;
 mod http_client;
 mod index;
 mod item;
 pub mod limits;
 mod pages;
+mod partition;
 mod percent;
 mod poll;
 mod range;
@@ -116,27 +133,37 @@ mod resolve;
 mod retry;
 mod setting;
 mod sign;
+mod take;
 mod token;
 mod update;
 mod value;
 mod watch;
+mod write;
 
 pub use batch::{BatchDelete, BatchInsert, BatchRead};
 pub use bucket::Bucket;
 pub use call::Call;
 pub use client::{ClientBuilder, K2vClient};
-pub use error::{Error, InvalidArgument, InvalidResponse, RemoteError, Source};
+pub use condition::Condition;
+pub use delegation::{Delegation, TemporaryCredentials};
+pub use error::{Error, ErrorClass, FailedCondition, InvalidArgument, InvalidResponse, RemoteError, Source};
+pub use events::Event;
+pub use expiry::Expiry;
 pub use http_client::HttpClient;
-pub use index::Partition;
+pub use index::PartitionCounts;
 pub use item::{Entry, Item};
 pub use pages::{Items, Partitions};
+pub use partition::Partition;
 pub use poll::{Changes, PollRange};
 pub use range::{KeyRange, Page};
 pub use resolve::{LastBy, Resolver, Union};
 pub use retry::{RepeatWrites, RetryPolicy};
-pub use token::{CausalityToken, SeenMarker};
-pub use value::{IntoData, Value};
+pub use take::Taken;
+pub use token::{CausalityToken, ETag, SeenMarker};
+pub use update::Update;
+pub use value::{IntoData, Value, to_json};
 pub use watch::Watch;
+pub use write::{Write, Written};
 
 /// Compiles the examples in the repository's README.
 #[cfg(doctest)]

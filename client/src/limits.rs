@@ -19,6 +19,9 @@ pub const POLL_TIMEOUT_DEFAULT: Duration = Duration::from_secs(300);
 /// minute.
 pub const WATCH_POLL_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// How long a stream of events may be silent before the client connects again. Servers send comments more often.
+pub const EVENTS_SILENCE_MAX: Duration = Duration::from_secs(45);
+
 /// Attempts per call, including the first. The pauses between them add up to at most 1.5 s, which spans the restart of
 /// a node.
 pub const ATTEMPTS_MAX: u32 = 5;
@@ -55,14 +58,26 @@ pub const ENDPOINT_PAUSE_MAX: Duration = Duration::from_secs(30);
 /// [`Error::ResponseTooLarge`](crate::Error::ResponseTooLarge), and page streams then request smaller pages.
 pub const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// How much of an error response is read. A K2V error is a few hundred bytes.
+/// How much of an error response is read. A K2V error is a few hundred bytes, except the refusal of a
+/// conditional batch, which lists items and is read like a result.
 pub const ERROR_BODY_BYTES_MAX: usize = 64 * 1024;
 
 /// How many items a page stream asks for at a time.
 pub const PAGE_SIZE: u64 = 1_000;
 
-/// How often an update reads, resolves and writes before it gives up against other writers.
-pub const UPDATE_ROUNDS_MAX: u32 = 16;
+/// How often an update reads and writes before it gives up against other writers, after about half a minute of pauses.
+/// The caller sees [`Error::StillConflicting`](crate::Error::StillConflicting).
+pub const UPDATE_ROUNDS_MAX: u32 = 64;
+
+/// The pause before the second round of an update is random, from zero up to this: about the time of a write. The
+/// bound doubles with each round.
+pub const UPDATE_PAUSE_BASE: Duration = Duration::from_millis(10);
+
+/// No pause between two rounds of an update is longer than this.
+pub const UPDATE_PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// The longest life of a presigned URL that servers accept.
+pub const PRESIGNED_VALIDITY_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// How long an idle connection is kept for the next call.
 pub const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(60);

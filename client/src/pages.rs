@@ -12,7 +12,7 @@ use crate::batch::BatchRead;
 use crate::bucket::Bucket;
 use crate::cursor::Cursor;
 use crate::error::{Error, InvalidResponse};
-use crate::index::Partition;
+use crate::index::PartitionCounts;
 use crate::item::Entry;
 use crate::limits;
 use crate::range::{KeyRange, Page};
@@ -144,6 +144,12 @@ impl Items {
         self
     }
 
+    /// Includes the ETag of each item.
+    pub fn etags(mut self) -> Self {
+        self.query.etags = true;
+        self
+    }
+
     fn begin(&self) -> Pages<Entry> {
         let (bucket, query) = (self.bucket.clone(), self.query.clone());
         let fetch: FetchPage<Entry> = Box::new(move |range| {
@@ -180,15 +186,15 @@ pub struct Partitions {
     bucket: Bucket,
     range: KeyRange,
     page_size: u64,
-    pages: Option<Pages<Partition>>,
+    pages: Option<Pages<PartitionCounts>>,
 }
 
 impl Partitions {
     range_methods!(range);
 
-    fn begin(&self) -> Pages<Partition> {
+    fn begin(&self) -> Pages<PartitionCounts> {
         let bucket = self.bucket.clone();
-        let fetch: FetchPage<Partition> = Box::new(move |range| {
+        let fetch: FetchPage<PartitionCounts> = Box::new(move |range| {
             let bucket = bucket.clone();
             Box::pin(async move { bucket.read_index(&range).await })
         });
@@ -197,7 +203,7 @@ impl Partitions {
 }
 
 impl Stream for Partitions {
-    type Item = Result<Partition, Error>;
+    type Item = Result<PartitionCounts, Error>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let pages = self.pages.take();

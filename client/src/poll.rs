@@ -21,6 +21,9 @@ pub struct PollRange {
     /// The end of the range, excluded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub end: Option<String>,
+    /// Include the ETag of each item.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub etags: bool,
 }
 
 impl PollRange {
@@ -68,11 +71,11 @@ struct WireChanges {
 /// Parses the response to a poll. A poll without a marker returns the whole range.
 pub(crate) fn parse(body: &[u8], is_whole: bool) -> Result<Changes, InvalidResponse> {
     let changes: WireChanges = serde_json::from_slice(body)?;
-    let items = changes.items.into_iter().map(Entry::from).collect();
+    let items = changes.items.into_iter().map(Entry::try_from).collect::<Result<_, _>>()?;
     Ok(Changes { items, marker: changes.seen_marker, is_whole })
 }
 
-/// A poll's timeout in the whole seconds that the protocol counts, rounded up, at least one.
+/// A duration in the whole seconds that the protocol counts, rounded up, at least one.
 pub(crate) fn whole_seconds(timeout: Duration) -> u64 {
     let seconds = timeout.as_secs().saturating_add(u64::from(timeout.subsec_nanos() > 0));
     seconds.max(1)

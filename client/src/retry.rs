@@ -6,6 +6,10 @@
 //! A write *without* a token usually comes from a client that never reads. Nothing would remove its duplicates, which
 //! count against the server's limit of concurrent values, so by default it is not retried.
 //!
+//! A write with a condition, or a take, is never retried once the server may have received it. A retry would be refused
+//! because of its own first attempt, or would take further items. Every call is retried if it certainly had no effect:
+//! it was not sent, or the server's 503 has the header `x-troupe-applied: no`.
+//!
 //! A retry is visible in one case: if another client read the first copy and overwrote it in between, the late copy
 //! reappears beside the newer value. Nothing is lost, but there is a conflict to resolve. [`RepeatWrites::Never`]
 //! avoids that too.
@@ -14,16 +18,15 @@ use std::time::Duration;
 
 use crate::limits;
 
-/// Which writes are retried when their outcome is unknown.
+/// Which writes are retried when their outcome is unknown. Conditional writes and takes never are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum RepeatWrites {
-    /// None. [`Error::may_have_been_applied`](crate::Error::may_have_been_applied) tells whether the write may have
-    /// been applied.
+    /// None. The caller sees [`Error::OutcomeUnknown`](crate::Error::OutcomeUnknown).
     Never,
     /// Writes with a causality token, and batches in which every operation has one.
     #[default]
     WithToken,
-    /// Every write. A write without a token may then leave a hidden duplicate of itself; a repeated
+    /// Every plain write. A write without a token may then leave a hidden duplicate of itself; a repeated
     /// [`delete_batch`](crate::Bucket::delete_batch) counts only what the last attempt found.
     Always,
 }
@@ -77,9 +80,7 @@ impl RetryPolicy {
 
     /// The pause after the given number of failures in a row.
     pub(crate) fn pause(&self, failures: u32, jitter: f64) -> Duration {
-        let doublings = failures.saturating_sub(1).min(20);
-        let longest = self.backoff_base.saturating_mul(1 << doublings).min(self.backoff_max);
-        longest.mul_f64(jitter.clamp(0.0, 1.0))
+        jittered_pause(self.backoff_base, self.backoff_max, failures, jitter)
     }
 
     fn tolerates_repeat(&self, safety: Safety) -> bool {
@@ -88,9 +89,19 @@ impl RetryPolicy {
             | (Safety::CoveredWrite, RepeatWrites::WithToken | RepeatWrites::Always)
             | (Safety::BlindWrite, RepeatWrites::Always) => true,
             (Safety::CoveredWrite, RepeatWrites::Never)
-            | (Safety::BlindWrite, RepeatWrites::Never | RepeatWrites::WithToken) => false,
+            | (Safety::BlindWrite, RepeatWrites::Never | RepeatWrites::WithToken)
+            | (
+                Safety::ConditionalWrite,
+                RepeatWrites::Never | RepeatWrites::WithToken | RepeatWrites::Always,
+            ) => false,
         }
     }
+}
+
+/// The fraction `jitter` of a bound that starts at `base` and doubles with each failure, up to `max`.
+pub(crate) fn jittered_pause(base: Duration, max: Duration, failures: u32, jitter: f64) -> Duration {
+    let doublings = failures.saturating_sub(1).min(20);
+    base.saturating_mul(1 << doublings).min(max).mul_f64(jitter.clamp(0.0, 1.0))
 }
 
 impl Default for RetryPolicy {
@@ -104,8 +115,8 @@ impl Default for RetryPolicy {
     }
 }
 
-/// What a retry of a call can do to the data.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// What a retry of a call can do to the data, from the least harm to the most.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Safety {
     /// It changes nothing.
     Read,
@@ -113,6 +124,8 @@ pub(crate) enum Safety {
     CoveredWrite,
     /// A retry may leave a concurrent value behind.
     BlindWrite,
+    /// Its effect depends on the item's state, which an earlier attempt may have changed.
+    ConditionalWrite,
 }
 
 /// How often a call was tried, and whether the next attempt goes to another server.
@@ -127,7 +140,7 @@ pub(crate) struct Attempts {
 /// What is known about an attempt that failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Failure {
-    /// The server cannot have received the request.
+    /// The server cannot have received the request, or has answered that it applied nothing.
     NotSent,
     /// The request was not sent because TLS failed, and a retry at this server would fail too.
     Untrusted,
@@ -162,7 +175,8 @@ mod tests {
 
     use super::*;
 
-    const ALL_SAFETIES: [Safety; 3] = [Safety::Read, Safety::CoveredWrite, Safety::BlindWrite];
+    const ALL_SAFETIES: [Safety; 4] =
+        [Safety::Read, Safety::CoveredWrite, Safety::BlindWrite, Safety::ConditionalWrite];
 
     fn at_the_same_server(made: u32) -> Attempts {
         Attempts { made, elsewhere: false }
@@ -205,18 +219,18 @@ mod tests {
             let verdicts = ALL_SAFETIES.map(|safety| policy.verdict(attempts, safety, failure, 0.5));
             verdicts.map(|verdict| verdict == Verdict::RepeatAfter(Duration::ZERO))
         };
-        assert_eq!(repeated(Failure::NotSent), [true, true, true]);
-        assert_eq!(repeated(Failure::Untrusted), [true, true, true]);
-        assert_eq!(repeated(Failure::OutcomeUnknown), [true, true, false]);
-        assert_eq!(repeated(Failure::TimedOut), [true, true, false]);
-        assert_eq!(repeated(Failure::Final), [false, false, false]);
+        assert_eq!(repeated(Failure::NotSent), [true; 4]);
+        assert_eq!(repeated(Failure::Untrusted), [true; 4]);
+        assert_eq!(repeated(Failure::OutcomeUnknown), [true, true, false, false]);
+        assert_eq!(repeated(Failure::TimedOut), [true, true, false, false]);
+        assert_eq!(repeated(Failure::Final), [false; 4]);
     }
 
     #[test]
     fn a_write_of_unknown_outcome_is_repeated_as_the_policy_says() {
         check(RepeatWrites::Never, Failure::OutcomeUnknown, &[Safety::Read]);
         check(RepeatWrites::WithToken, Failure::OutcomeUnknown, &[Safety::Read, Safety::CoveredWrite]);
-        check(RepeatWrites::Always, Failure::OutcomeUnknown, &ALL_SAFETIES);
+        check(RepeatWrites::Always, Failure::OutcomeUnknown, &ALL_SAFETIES[..3]);
     }
 
     #[test]

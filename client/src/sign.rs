@@ -1,23 +1,28 @@
-//! AWS Signature Version 4, header form, for service `k2v`.
+//! AWS Signature Version 4, in a header or in a presigned URL, for service `k2v`.
 //!
-//! The signature covers `host`, every `x-amz-*` and `x-garage-*` header, and the digest of the payload. The canonical
-//! URI is the path as sent, percent-encoded once more and never normalised.
+//! The signature covers `host`, every `x-amz-*` and `x-garage-*` header, and the digest of the payload. It covers a
+//! condition too, so a write whose condition a proxy has dropped is refused. The canonical URI is the path as sent,
+//! percent-encoded once more and never normalised.
 
 use std::fmt;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use hmac::{Hmac, KeyInit, Mac};
-use http::header::{AUTHORIZATION, HOST};
+use http::header::{AUTHORIZATION, HOST, IF_MATCH, IF_NONE_MATCH};
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use sha2::{Digest, Sha256};
 
 use crate::error::InvalidArgument;
+use crate::expiry::unix_seconds;
+use crate::limits;
 use crate::percent;
+use crate::poll::whole_seconds;
 
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 const SERVICE: &str = "k2v";
 const X_AMZ_DATE: HeaderName = HeaderName::from_static("x-amz-date");
 const X_AMZ_CONTENT_SHA256: HeaderName = HeaderName::from_static("x-amz-content-sha256");
+const X_AMZ_SECURITY_TOKEN: HeaderName = HeaderName::from_static("x-amz-security-token");
 
 /// The parts of a request that a signature covers. `path` is encoded; `query` is encoded, sorted, and has a
 /// `=` in every pair.
@@ -33,11 +38,17 @@ pub(crate) struct Signer {
     region: String,
     key_id: String,
     secret: String,
+    pub(crate) session_token: Option<String>,
 }
 
 impl Signer {
     pub(crate) fn new(region: &str, key_id: &str, secret: &str) -> Self {
-        Self { region: region.to_owned(), key_id: key_id.to_owned(), secret: secret.to_owned() }
+        Self {
+            region: region.to_owned(),
+            key_id: key_id.to_owned(),
+            secret: secret.to_owned(),
+            session_token: None,
+        }
     }
 
     /// Rejects credentials that no server could accept, which a server would report only as a wrong signature.
@@ -66,11 +77,69 @@ impl Signer {
         now: SystemTime,
     ) -> Result<(), InvalidArgument> {
         let date_time = Timestamp::new(now).to_string();
-        let date = &date_time[..8];
         let payload_hash = hex::encode(Sha256::digest(request.body));
         headers.insert(X_AMZ_DATE, header_value(&date_time)?);
         headers.insert(X_AMZ_CONTENT_SHA256, header_value(&payload_hash)?);
+        if let Some(token) = &self.session_token {
+            headers.insert(X_AMZ_SECURITY_TOKEN, header_value(token)?);
+        }
+        let (signature, signed_names) = self.signature(request, headers, &payload_hash, &date_time);
+        let authorization = format!(
+            "{ALGORITHM} Credential={}/{}, SignedHeaders={signed_names}, Signature={signature}",
+            self.key_id,
+            self.scope(&date_time),
+        );
+        headers.insert(AUTHORIZATION, header_value(&authorization)?);
+        Ok(())
+    }
 
+    /// The query of a presigned URL, which allows any body. The names in `request.query` must be in lower case, so
+    /// that they sort after those of the signature.
+    pub(crate) fn presign(
+        &self,
+        request: &ToSign<'_>,
+        host: &HeaderValue,
+        now: SystemTime,
+        valid_for: Duration,
+    ) -> Result<String, InvalidArgument> {
+        if valid_for > limits::PRESIGNED_VALIDITY_MAX {
+            return Err(InvalidArgument::PresignedValidity);
+        }
+        let date_time = Timestamp::new(now).to_string();
+        let mut query = format!("X-Amz-Algorithm={ALGORITHM}&X-Amz-Credential=");
+        percent::encode_into(&mut query, &format!("{}/{}", self.key_id, self.scope(&date_time)));
+        query.push_str(&format!("&X-Amz-Date={date_time}&X-Amz-Expires={}", whole_seconds(valid_for)));
+        if let Some(token) = &self.session_token {
+            query.push_str("&X-Amz-Security-Token=");
+            percent::encode_into(&mut query, token);
+        }
+        query.push_str(&format!("&X-Amz-SignedHeaders=host&{}", request.query));
+        let headers = HeaderMap::from_iter([(HOST, host.clone())]);
+        let request = ToSign { query: &query, ..*request };
+        let (signature, _) = self.signature(&request, &headers, "UNSIGNED-PAYLOAD", &date_time);
+        Ok(format!("{query}&X-Amz-Signature={signature}"))
+    }
+
+    pub(crate) fn key_id(&self) -> &str {
+        &self.key_id
+    }
+
+    /// The secret of temporary credentials: the HMAC of `message` under this key's secret.
+    pub(crate) fn derive_secret(&self, message: &str) -> Result<String, InvalidArgument> {
+        if self.session_token.is_some() {
+            return Err(InvalidArgument::AlreadyDelegated);
+        }
+        Ok(hex::encode(hmac(self.secret.as_bytes(), message.as_bytes())))
+    }
+
+    /// The signature in hex, and the list of the headers that it covers.
+    fn signature(
+        &self,
+        request: &ToSign<'_>,
+        headers: &HeaderMap,
+        payload_hash: &str,
+        date_time: &str,
+    ) -> (String, String) {
         let (canonical_headers, signed_names) = canonical_headers(headers);
         let canonical_request = format!(
             "{}\n{}\n{}\n{canonical_headers}\n{signed_names}\n{payload_hash}",
@@ -78,17 +147,13 @@ impl Signer {
             percent::encode_path_again(request.path),
             request.query,
         );
-        let scope = format!("{date}/{}/{SERVICE}/aws4_request", self.region);
         let request_hash = hex::encode(Sha256::digest(canonical_request.as_bytes()));
-        let string_to_sign = format!("{ALGORITHM}\n{date_time}\n{scope}\n{request_hash}");
-        let signature = hex::encode(hmac(&self.signing_key(date), string_to_sign.as_bytes()));
+        let string_to_sign = format!("{ALGORITHM}\n{date_time}\n{}\n{request_hash}", self.scope(date_time));
+        (hex::encode(hmac(&self.signing_key(&date_time[..8]), string_to_sign.as_bytes())), signed_names)
+    }
 
-        let authorization = format!(
-            "{ALGORITHM} Credential={}/{scope}, SignedHeaders={signed_names}, Signature={signature}",
-            self.key_id,
-        );
-        headers.insert(AUTHORIZATION, header_value(&authorization)?);
-        Ok(())
+    fn scope(&self, date_time: &str) -> String {
+        format!("{}/{}/{SERVICE}/aws4_request", &date_time[..8], self.region)
     }
 
     fn signing_key(&self, date: &str) -> [u8; 32] {
@@ -131,7 +196,9 @@ fn canonical_headers(headers: &HeaderMap) -> (String, String) {
 }
 
 fn must_be_signed(name: &HeaderName) -> bool {
-    *name == HOST || name.as_str().starts_with("x-amz-") || name.as_str().starts_with("x-garage-")
+    [HOST, IF_MATCH, IF_NONE_MATCH].contains(name)
+        || name.as_str().starts_with("x-amz-")
+        || name.as_str().starts_with("x-garage-")
 }
 
 /// Appends a header value, trimmed and with runs of spaces collapsed.
@@ -170,7 +237,7 @@ struct Timestamp {
 
 impl Timestamp {
     fn new(now: SystemTime) -> Self {
-        Self { seconds: now.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs()) }
+        Self { seconds: unix_seconds(now) }
     }
 }
 
@@ -202,7 +269,7 @@ fn civil_from_days(days_since_1970: u64) -> (u64, u64, u64) {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
+    use std::time::UNIX_EPOCH;
 
     use proptest::prelude::*;
 

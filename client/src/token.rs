@@ -1,4 +1,4 @@
-//! The two opaque strings that a server issues: causality tokens for items, and seen markers for ranges.
+//! The opaque strings that a server issues: causality tokens and ETags for items, and seen markers for ranges.
 
 use std::fmt;
 
@@ -57,6 +57,12 @@ opaque_string! {
     ///
     /// It is opaque: store it and send it back unchanged.
     CausalityToken
+}
+
+opaque_string! {
+    /// Identifies the live values of an item, for a [condition](crate::Condition). It includes its quotes. All items
+    /// without a live value have the same ETag.
+    ETag
 }
 
 opaque_string! {

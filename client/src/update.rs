@@ -1,266 +1,170 @@
-//! Read-modify-write of an item, repeated while other writers add values.
+//! Read-modify-write of an item: `update`, which is exact, and `resolve`, which merges siblings.
 
-use crate::bucket::Bucket;
-use crate::call::Call;
+use std::fmt;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::batch::BatchInsert;
 use crate::error::Error;
+use crate::expiry::{Expiry, expiry_methods};
 use crate::item::Item;
 use crate::limits;
+use crate::partition::Partition;
 use crate::resolve::Resolver;
-use crate::token::CausalityToken;
-use crate::value::Value;
+use crate::retry::jittered_pause;
+use crate::value::{Value, to_json};
 
-/// The state of an update. It makes the decisions, and [`Bucket::drive`] does the reads and writes.
-#[derive(Debug, Default)]
-struct Update {
-    /// How many writes were made.
-    rounds: u32,
+/// Computes the value to write, and the result of the update if that write succeeds.
+type Change<'a, T> = Box<dyn FnMut(&Item) -> Result<(Value, T), Error> + Send + 'a>;
+
+/// An update of one item, made by [`Partition::update`] or [`Partition::update_json`]. Set its options, then await it.
+///
+/// Like every write, it gives the value only the expiry that it names.
+#[must_use = "an update does nothing until it is awaited"]
+pub struct Update<'a, T> {
+    partition: &'a Partition,
+    sk: String,
+    change: Change<'a, T>,
+    expiry: Option<Expiry>,
 }
 
-/// What to do with the item that was just read.
-#[derive(Debug, PartialEq, Eq)]
-enum UpdateStep {
-    /// Write this value with this token, then read again.
-    Write { value: Value, token: Option<CausalityToken> },
-    /// The item holds this value and no other.
-    Done(Value),
-    /// Other writers interfered in too many rounds.
-    GiveUp { rounds: u32 },
-}
+impl<T> Update<'_, T> {
+    expiry_methods!(expiry);
 
-impl Update {
-    /// Decides the next step after a read. `merge` gets the values and whether this is the first read. It returns the
-    /// new value, or `None` to keep them.
-    fn on_read(
-        &mut self,
-        item: Option<Item>,
-        merge: &mut dyn FnMut(bool, &[Value]) -> Option<Value>,
-    ) -> UpdateStep {
-        let (values, token) = item.map_or((Vec::new(), None), |item| (item.values, Some(item.token)));
-        let merged = merge(self.rounds == 0, &values);
-        // A missing item is equivalent to a deleted one.
-        let held = match values.as_slice() {
-            [] => Some(Value::Tombstone),
-            [single] => Some(single.clone()),
-            [_, _, ..] => None,
-        };
-        match (held, merged) {
-            (Some(held), None) => UpdateStep::Done(held),
-            (Some(held), Some(merged)) if held == merged => UpdateStep::Done(held),
-            (None, None) => UpdateStep::GiveUp { rounds: self.rounds },
-            (_, Some(_)) if self.rounds == limits::UPDATE_ROUNDS_MAX => {
-                UpdateStep::GiveUp { rounds: self.rounds }
-            }
-            (_, Some(value)) => {
-                self.rounds += 1;
-                UpdateStep::Write { value, token }
+    async fn run(mut self) -> Result<T, Error> {
+        for round in 0..limits::UPDATE_ROUNDS_MAX {
+            pause_before(round).await;
+            let item = self.partition.get(&self.sk).await?;
+            let etag = item.etag()?;
+            let (value, result) = (self.change)(&item)?;
+            let mut write = self.partition.write(self.sk.clone(), value).if_match(etag);
+            write.op.expiry = self.expiry;
+            match write.await {
+                Ok(_) => return Ok(result),
+                // Only this error proves that another writer was faster. After an unknown outcome, another round could
+                // apply the change to its own result.
+                Err(Error::PreconditionFailed(_)) => {}
+                Err(error) => return Err(error),
             }
         }
+        Err(Error::StillConflicting { rounds: limits::UPDATE_ROUNDS_MAX })
     }
 }
 
-impl Bucket {
-    /// Changes an item: reads it, calls `change` with its values (none if it does not exist, several after concurrent
-    /// writes), and replaces them with the result. Returns the item's final value.
-    ///
-    /// K2V has no locks, so another writer may add a value in between. The item is therefore read again after the
-    /// write. If it then has several values, `change` is called with those, including its own earlier result. So
-    /// `change` should be an idempotent *merge*, such as a union, a maximum or a last-writer-wins register. For a
-    /// change that must be applied only once, such as appending a line, use [`update_with`](Self::update_with). Neither
-    /// works for a counter, because two writers that both increment 5 leave a single 6. Let each writer count in its
-    /// own item instead.
-    ///
-    /// Nothing is written if the item already holds the result. A [`Value::Tombstone`] (or `None::<Vec<u8>>`)
-    /// deletes.
+impl<'a, T: Send + 'a> IntoFuture for Update<'a, T> {
+    type Output = Result<T, Error>;
+    type IntoFuture = BoxFuture<'a, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.run())
+    }
+}
+
+impl<T> fmt::Debug for Update<'_, T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Update")
+            .field("pk", &self.partition.key)
+            .field("sk", &self.sk)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Partition {
+    /// Changes an item exactly once: reads it, calls `change` with its [value](Item::value), and writes the result if
+    /// the item is still unchanged. Otherwise it starts again after a random pause. So `change` may be called several
+    /// times, but only its last result is stored and returned. A [`Value::Tombstone`] or `None` deletes.
     ///
     /// # Errors
-    /// [`Error::StillConflicting`] if other writers keep adding values for 16 rounds.
+    /// After [`Error::OutcomeUnknown`], the change was applied once or not at all. After any other error it was not
+    /// applied: [`Error::Siblings`] if plain writes have left several values, which [`resolve`](Self::resolve) merges;
+    /// [`Error::StillConflicting`] if other writers were faster [64 times](limits::UPDATE_ROUNDS_MAX).
     ///
     /// ```no_run
-    /// # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
-    /// // The highest score ever seen, one byte long.
-    /// let score = 7_u8;
-    /// bucket
-    ///     .update("scores", "ann", |values| {
-    ///         let seen = values.iter().filter_map(|value| value.data()?.first().copied());
-    ///         [seen.max().unwrap_or(0).max(score)]
-    ///     })
-    ///     .await?;
+    /// # async fn example(carts: k2v_client::Partition) -> Result<(), k2v_client::Error> {
+    /// carts.update("ann", |cart| [cart.map_or(&[][..], |cart| cart), b"one more apple\n"].concat()).await?;
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn update<V: Into<Value>>(
-        &self,
-        pk: impl AsRef<str>,
-        sk: impl AsRef<str>,
-        mut change: impl FnMut(&[Value]) -> V + Send,
-    ) -> Result<Value, Error> {
-        let mut merge =
-            |is_first: bool, values: &[Value]| (is_first || values.len() > 1).then(|| change(values).into());
-        self.drive(pk.as_ref(), sk.as_ref(), &mut merge).await
+    pub fn update<'a, V: Into<Value>>(
+        &'a self,
+        sk: impl Into<String>,
+        mut change: impl FnMut(Option<&Bytes>) -> V + Send + 'a,
+    ) -> Update<'a, Value> {
+        let change = Box::new(move |item: &Item| {
+            let value: Value = change(item.value()?).into();
+            Ok((value.clone(), value))
+        });
+        Update { partition: self, sk: sk.into(), change, expiry: None }
     }
 
-    /// Changes an item once. `resolver` merges its siblings, and `change` gets the result (a tombstone if there is no
-    /// item). Siblings that other writers add meanwhile are merged by the resolver alone.
+    /// Like [`update`](Self::update), for a value in JSON.
     ///
     /// # Errors
-    /// As [`update`](Self::update).
+    /// As [`update`](Self::update), and [`Error::Json`] if the stored value is not a `T`.
     ///
     /// ```no_run
-    /// # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
-    /// use k2v_client::{Union, Value};
-    /// bucket
-    ///     .update_with("carts", "ann", &Union::lines(), |cart: Value| {
-    ///         let mut lines = cart.data().map(|data| data.to_vec()).unwrap_or_default();
-    ///         lines.extend_from_slice(b"one more apple\n");
-    ///         lines
-    ///     })
-    ///     .await?;
+    /// # async fn example(counters: k2v_client::Partition) -> Result<(), k2v_client::Error> {
+    /// let visits: u64 = counters.update_json("visits", |visits| visits.unwrap_or(0) + 1).await?;
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn update_with<V: Into<Value>>(
-        &self,
-        pk: impl AsRef<str>,
-        sk: impl AsRef<str>,
-        resolver: &(impl Resolver + Sync),
-        change: impl FnOnce(Value) -> V + Send,
-    ) -> Result<Value, Error> {
-        let mut change = Some(change);
-        let mut merge = |_is_first: bool, values: &[Value]| match change.take() {
-            Some(change) => Some(change(merged(resolver, values)).into()),
-            None => (values.len() > 1).then(|| resolver.resolve(values)),
-        };
-        self.drive(pk.as_ref(), sk.as_ref(), &mut merge).await
+    pub fn update_json<'a, T: Serialize + DeserializeOwned>(
+        &'a self,
+        sk: impl Into<String>,
+        mut change: impl FnMut(Option<T>) -> T + Send + 'a,
+    ) -> Update<'a, T> {
+        let change = Box::new(move |item: &Item| {
+            let changed = change(item.json()?);
+            Ok((Value::Data(to_json(&changed)?), changed))
+        });
+        Update { partition: self, sk: sk.into(), change, expiry: None }
     }
 
-    /// Merges an item's concurrent values, if it has several. Returns the item's final value.
+    /// Merges an item's concurrent values, if it has several, and returns its final value. The merged value expires
+    /// with the last of the values that it replaces. This works with every K2V server.
     ///
     /// # Errors
-    /// As [`update`](Self::update).
+    /// [`Error::StillConflicting`] if other writers keep adding values for [64 rounds](limits::UPDATE_ROUNDS_MAX).
     ///
     /// ```no_run
-    /// # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
+    /// # async fn example(notes: k2v_client::Partition) -> Result<(), k2v_client::Error> {
     /// use k2v_client::LastBy;
-    /// bucket.resolve("notes", "today", &LastBy(|data: &[u8]| data.len())).await?;
+    /// notes.resolve("today", &LastBy(|data: &[u8]| data.len())).await?;
     /// # Ok(())
     /// # }
     /// ```
     pub async fn resolve(
         &self,
-        pk: impl AsRef<str>,
         sk: impl AsRef<str>,
         resolver: &(impl Resolver + Sync),
     ) -> Result<Value, Error> {
-        let mut merge =
-            |_is_first: bool, values: &[Value]| (values.len() > 1).then(|| resolver.resolve(values));
-        self.drive(pk.as_ref(), sk.as_ref(), &mut merge).await
-    }
-
-    async fn drive(
-        &self,
-        pk: &str,
-        sk: &str,
-        merge: &mut (dyn FnMut(bool, &[Value]) -> Option<Value> + Send),
-    ) -> Result<Value, Error> {
-        let mut update = Update::default();
-        loop {
-            let item = match self.read_item(pk, sk).await {
-                Ok(item) => Some(item),
-                Err(Error::NoSuchKey(_)) => None,
-                Err(error) => return Err(error),
+        let sk = sk.as_ref();
+        for round in 0..limits::UPDATE_ROUNDS_MAX {
+            let mut item = match self.bucket.read_item(&self.key, sk).await {
+                Err(Error::NoSuchKey(_)) => return Ok(Value::Tombstone),
+                read => read?,
             };
-            match update.on_read(item, merge) {
-                UpdateStep::Write { value, token } => self.replace(pk, sk, value, token.as_ref()).await?,
-                UpdateStep::Done(value) => return Ok(value),
-                UpdateStep::GiveUp { rounds } => return Err(Error::StillConflicting { rounds }),
+            if !item.is_conflict() {
+                return Ok(item.values.pop().unwrap_or(Value::Tombstone));
             }
+            pause_before(round).await;
+            let mut merged =
+                BatchInsert::new(&self.key, sk, resolver.resolve(&item.values)).token(&item.token);
+            merged.expiry = item.expires_at().filter(|_| !merged.value.is_tombstone()).map(Expiry::At);
+            self.bucket.insert_batch(&[merged]).await?;
         }
-    }
-
-    /// Writes or deletes. The next read finds and merges any duplicates from retries.
-    async fn replace(
-        &self,
-        pk: &str,
-        sk: &str,
-        value: Value,
-        token: Option<&CausalityToken>,
-    ) -> Result<(), Error> {
-        let call = match (value, token) {
-            (Value::Data(data), token) => Call::insert_item(&self.name, pk, sk, data, token)?,
-            (Value::Tombstone, Some(token)) => Call::delete_item(&self.name, pk, sk, token)?,
-            // Without a token there is no item: nothing to delete.
-            (Value::Tombstone, None) => return Ok(()),
-        };
-        self.client.send(&call.tolerating_duplicates()).await?.nothing()
+        Err(Error::StillConflicting { rounds: limits::UPDATE_ROUNDS_MAX })
     }
 }
 
-/// Merges any number of values into one.
-fn merged(resolver: &impl Resolver, values: &[Value]) -> Value {
-    match values {
-        [] => Value::Tombstone,
-        [single] => single.clone(),
-        [_, _, ..] => resolver.resolve(values),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn item(values: &[&str]) -> Option<Item> {
-        Some(Item { token: "tok".into(), values: values.iter().map(|&text| text.into()).collect() })
-    }
-
-    /// Merges by taking the greatest, as an `update` with that change would.
-    fn greatest(is_first: bool, values: &[Value]) -> Option<Value> {
-        let greatest = values.iter().cloned().chain([Value::from("m")]).max();
-        (is_first || values.len() > 1).then_some(greatest).flatten()
-    }
-
-    fn check(update: &mut Update, read: Option<Item>, expected: &UpdateStep) {
-        assert_eq!(&update.on_read(read, &mut greatest), expected);
-    }
-
-    fn write(value: &str, token: Option<&str>) -> UpdateStep {
-        UpdateStep::Write { value: value.into(), token: token.map(CausalityToken::from) }
-    }
-
-    #[test]
-    fn an_item_is_created_then_seen() {
-        let mut update = Update::default();
-        check(&mut update, None, &write("m", None));
-        check(&mut update, item(&["m"]), &UpdateStep::Done("m".into()));
-    }
-
-    #[test]
-    fn siblings_that_appear_are_merged_until_none_are_left() {
-        let mut update = Update::default();
-        check(&mut update, item(&["a"]), &write("m", Some("tok")));
-        check(&mut update, item(&["m", "z"]), &write("z", Some("tok")));
-        check(&mut update, item(&["z"]), &UpdateStep::Done("z".into()));
-    }
-
-    #[test]
-    fn a_successor_of_our_value_is_left_alone() {
-        let mut update = Update::default();
-        check(&mut update, item(&["a"]), &write("m", Some("tok")));
-        check(&mut update, item(&["b"]), &UpdateStep::Done("b".into()));
-    }
-
-    #[test]
-    fn nothing_is_written_if_nothing_would_change() {
-        check(&mut Update::default(), item(&["z"]), &UpdateStep::Done("z".into()));
-        let mut delete = |_: bool, _: &[Value]| Some(Value::Tombstone);
-        assert_eq!(Update::default().on_read(None, &mut delete), UpdateStep::Done(Value::Tombstone));
-    }
-
-    #[test]
-    fn it_ends_even_if_siblings_appear_for_ever() {
-        let mut update = Update::default();
-        for _ in 0..limits::UPDATE_ROUNDS_MAX {
-            check(&mut update, item(&["a", "b"]), &write("m", Some("tok")));
-        }
-        check(&mut update, item(&["a", "b"]), &UpdateStep::GiveUp { rounds: limits::UPDATE_ROUNDS_MAX });
+/// Pauses before every round but the first, so that writers who collided do not collide again.
+async fn pause_before(round: u32) {
+    if round > 0 {
+        let pause =
+            jittered_pause(limits::UPDATE_PAUSE_BASE, limits::UPDATE_PAUSE_MAX, round, rand::random());
+        tokio::time::sleep(pause).await;
     }
 }

@@ -112,6 +112,12 @@ impl Watch {
         self
     }
 
+    /// Includes the ETag of each item.
+    pub fn etags(mut self) -> Self {
+        self.range.etags = true;
+        self
+    }
+
     /// Resumes after this marker, instead of starting with the whole content.
     pub fn since(mut self, marker: SeenMarker) -> Self {
         self.progress.seen = Some(marker);
@@ -262,7 +268,7 @@ mod tests {
     fn a_marker_that_is_too_old_begins_the_watch_again_once() {
         let expired = || {
             let (status, code) = (http::StatusCode::BAD_REQUEST, "SeenMarkerExpired".to_owned());
-            Error::from(RemoteError { status, code, message: String::new(), path: String::new() })
+            Error::from(RemoteError { status, code, ..RemoteError::default() })
         };
         let mut progress = WatchCore::new(Some("old".into()));
         assert!(matches!(step(&mut progress, Err(expired())), WatchStep::PollAgain));

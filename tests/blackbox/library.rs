@@ -1,6 +1,7 @@
 //! The client library against a real node. Its own tests use a server in memory.
 
 use crate::harness::{Node, shared_node, unique};
+use bytes::Bytes;
 use futures_util::TryStreamExt;
 use k2v_client::{
     BatchDelete, BatchInsert, Bucket, Error, Items, K2vClient, KeyRange, Resolver, Union, Value, compat,
@@ -62,7 +63,7 @@ async fn keys_of_any_content_come_back() {
     {
         // Alone, and at the start and the end of a path, where normalisation would change it.
         for key in [key.to_owned(), format!("{own}{key}"), format!("{key}{own}")] {
-            bucket.update(&key, &key, |_values| &*key).await.unwrap();
+            bucket.partition(&key).put(&key, &key).await.unwrap();
             assert_eq!(bucket.read_item(&key, &key).await.unwrap().values, [Value::from(&key)], "{key:?}");
             let listed: Vec<_> = bucket.items(&key).prefix(&key).try_collect().await.unwrap();
             assert_eq!(listed[0].sort_key, key);
@@ -109,9 +110,10 @@ async fn concurrent_updates_lose_nothing() {
     let node = shared_node();
     let (bucket, pk) = (bucket(&node), unique("updates"));
     let updates = (0..8).map(|n| {
-        let (bucket, pk) = (bucket.clone(), pk.clone());
-        let add_line = move |lines: Value| Union::lines().resolve(&[lines, format!("{n}\n").into()]);
-        tokio::spawn(async move { bucket.update_with(&pk, "s", &Union::lines(), add_line).await })
+        let partition = bucket.partition(&pk);
+        let add_line =
+            move |lines: Option<&Bytes>| Union::lines().resolve(&[lines.into(), format!("{n}\n").into()]);
+        tokio::spawn(async move { partition.update("s", add_line).await })
     });
     for update in updates.collect::<Vec<_>>() {
         update.await.unwrap().unwrap();

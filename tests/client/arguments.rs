@@ -18,7 +18,7 @@ fn a_mistyped_option_never_becomes_a_value() {
     let program = Program::shared("mistyped");
     program.ok_args(&["put", "carts", "ann", KEPT]);
     for option in
-        ["--blnd", "--force", "--yes", "--version", "--dry-run", "-y", "-v", "-blind", "\u{2014}blind"]
+        ["--blnd", "--forse", "--yes", "--version", "--dry-run", "-y", "-v", "-blind", "\u{2014}blind"]
     {
         let input = b"4 apples";
         for arguments in [

@@ -50,7 +50,8 @@ async fn the_first_healthy_endpoint_is_asked_and_one_that_failed_again_later() {
     }
     let both = library(&addrs, RetryPolicy::default());
     let who = || async {
-        String::from_utf8(both.read_item("pk", "who").await.unwrap().single().unwrap().to_vec()).unwrap()
+        String::from_utf8(both.read_item("pk", "who").await.unwrap().value().unwrap().unwrap().to_vec())
+            .unwrap()
     };
     assert_eq!(who().await, "first");
     let home = first.kill();
@@ -80,7 +81,7 @@ async fn through_one_endpoint_a_restart_shows_nothing_but_honest_errors() {
                 let sk = format!("{number:06}");
                 match bucket.insert_item("pk", &sk, "x", None).await {
                     Ok(()) => kept.push(sk),
-                    Err(Error::Unavailable(_) | Error::Connect { .. } | Error::Disconnected(_)) => {
+                    Err(Error::Unavailable(_) | Error::Connect { .. } | Error::OutcomeUnknown(_)) => {
                         failed += 1;
                     }
                     Err(other) => panic!("{other}"),
@@ -135,7 +136,9 @@ async fn a_frozen_node_costs_each_writer_one_call_at_most_and_readers_none() {
                     number += 1;
                     match bucket.insert_item("pk", &format!("{writer} {number}"), "x", None).await {
                         Ok(()) => _ = written.fetch_add(1, Ordering::Relaxed),
-                        Err(Error::Timeout { .. }) => failed += 1,
+                        Err(Error::OutcomeUnknown(cause)) if matches!(*cause, Error::Timeout { .. }) => {
+                            failed += 1;
+                        }
                         Err(other) => panic!("{other}"),
                     }
                 }

@@ -1,6 +1,7 @@
 //! Building a client.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use http::HeaderValue;
@@ -119,6 +120,13 @@ impl ClientBuilder {
         self
     }
 
+    /// The session token of [temporary credentials](crate::Bucket::delegate), which is sent with every request.
+    #[must_use]
+    pub fn session_token(mut self, token: &str) -> Self {
+        self.signer.session_token = Some(cleaned(token).to_owned());
+        self
+    }
+
     /// The timeout of one attempt, including the response (default 30 s). Polls get their poll timeout plus ten seconds
     /// for the round trip.
     #[must_use]
@@ -211,6 +219,7 @@ impl ClientBuilder {
                 request_timeout: self.request_timeout,
                 response_bytes_max: self.response_bytes_max,
                 retry: self.retry,
+                has_seen_etag: AtomicBool::new(false),
             }),
         })
     }

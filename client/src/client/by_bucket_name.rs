@@ -6,7 +6,7 @@ use crate::batch::{BatchDelete, BatchInsert, BatchRead};
 use crate::bucket::Bucket;
 use crate::client::K2vClient;
 use crate::error::Error;
-use crate::index::Partition;
+use crate::index::PartitionCounts;
 use crate::item::{Entry, Item};
 use crate::poll::{Changes, PollRange};
 use crate::range::{KeyRange, Page};
@@ -86,7 +86,7 @@ impl K2vClient {
         &self,
         bucket: impl AsRef<str>,
         range: &KeyRange,
-    ) -> Result<Page<Partition>, Error> {
+    ) -> Result<Page<PartitionCounts>, Error> {
         self.bucket(bucket.as_ref()).read_index(range).await
     }
 

@@ -9,6 +9,7 @@ pub use builder::ClientBuilder;
 pub(crate) use send::CallResponse;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
@@ -27,7 +28,7 @@ use crate::sign::{Signer, ToSign};
 /// A client of one K2V server, with one access key. Clones are cheap and share their connections.
 ///
 /// Each call names its bucket. A program that works with one bucket can take a [handle](Self::bucket), which also
-/// offers operations of several calls: page streams, updates and watches.
+/// offers operations of several calls: partitions, page streams and watches.
 #[derive(Clone, Debug)]
 pub struct K2vClient {
     inner: Arc<Inner>,
@@ -42,6 +43,8 @@ struct Inner {
     request_timeout: Duration,
     response_bytes_max: usize,
     retry: RetryPolicy,
+    /// Whether an answer has shown that the server has conditions and expiry.
+    has_seen_etag: AtomicBool,
 }
 
 impl K2vClient {
@@ -53,6 +56,26 @@ impl K2vClient {
 
     pub(crate) fn retry_policy(&self) -> &RetryPolicy {
         &self.inner.retry
+    }
+
+    pub(crate) fn response_bytes_max(&self) -> usize {
+        self.inner.response_bytes_max
+    }
+
+    pub(crate) fn signer(&self) -> &Signer {
+        &self.inner.signer
+    }
+
+    pub(crate) fn has_seen_etag(&self) -> bool {
+        self.inner.has_seen_etag.load(Ordering::Relaxed)
+    }
+
+    /// A URL for the method, path and query of a call, at the currently preferred endpoint.
+    pub(crate) fn presign(&self, call: &Call, valid_for: Duration) -> Result<String, Error> {
+        let endpoint = self.inner.endpoints.preferred();
+        let to_sign = ToSign { method: &call.method, path: &call.path, query: &call.query, body: &[] };
+        let query = self.inner.signer.presign(&to_sign, &endpoint.host, SystemTime::now(), valid_for)?;
+        Ok(endpoint.uri(&call.path, &query)?.to_string())
     }
 
     /// Signs a call with the current time, for the currently preferred endpoint. Servers accept a signature for at
@@ -92,6 +115,7 @@ impl K2vClient {
                 headers.insert(name, value.clone());
             }
         }
+        headers.extend(call.condition.clone());
         let to_sign = ToSign { method: &call.method, path: &call.path, query: &call.query, body: &call.body };
         inner.signer.sign(&to_sign, &mut headers, now)?;
 

@@ -30,10 +30,21 @@ impl K2vClient {
     /// # Errors
     /// Only for a write, if no endpoint responds. The write was not sent.
     pub(crate) async fn endpoint_for(&self, call: &Call) -> Result<ChosenEndpoint<'_>, Error> {
+        if call.safety != Safety::Read {
+            return self.answering_endpoint(call).await;
+        }
+        if self.inner.endpoints.are_several() {
+            self.probe_one_that_is_down(call);
+        }
+        Ok(self.inner.endpoints.choose())
+    }
+
+    /// The endpoint for an attempt that cannot fail over once it is sent.
+    pub(crate) async fn answering_endpoint(&self, call: &Call) -> Result<ChosenEndpoint<'_>, Error> {
         let endpoints = &self.inner.endpoints;
         if endpoints.are_several() {
             self.probe_one_that_is_down(call);
-            if call.safety != Safety::Read && !endpoints.is_answering() {
+            if !endpoints.is_answering() {
                 let after = self.inner.request_timeout;
                 let found = timeout(after, self.find_answering(call)).await;
                 found.unwrap_or(Err(Error::Timeout { after }))?;

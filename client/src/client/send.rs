@@ -1,11 +1,12 @@
 //! Sends a call: signs it, sends it, reads the response and retries according to the policy.
 
 use std::error::Error as StdError;
+use std::sync::atomic::Ordering;
 use std::time::SystemTime;
 
 use bytes::{Bytes, BytesMut};
-use http::header::CONTENT_TYPE;
-use http::{HeaderMap, StatusCode};
+use http::header::{CONTENT_TYPE, ETAG};
+use http::{HeaderMap, HeaderName, Response, StatusCode};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
 use hyper_util::client::legacy;
@@ -15,12 +16,17 @@ use crate::call::{CAUSALITY_TOKEN, Call};
 use crate::client::K2vClient;
 use crate::endpoint::Endpoint;
 use crate::endpoint_pool::ChosenEndpoint;
-use crate::error::{Error, InvalidResponse, RemoteError};
+use crate::error::{Error, FailedCondition, InvalidResponse, RemoteError};
+use crate::expiry;
 use crate::item::{Item, parse_values};
 use crate::limits;
 use crate::retry::{Attempts, Safety, Verdict};
-use crate::token::CausalityToken;
+use crate::token::{CausalityToken, ETag};
 use crate::value::Value;
+use crate::write::Written;
+
+const EXPIRES: HeaderName = HeaderName::from_static("x-troupe-expires");
+const APPLIED: HeaderName = HeaderName::from_static("x-troupe-applied");
 
 /// A successful response.
 pub(crate) struct CallResponse {
@@ -30,10 +36,21 @@ pub(crate) struct CallResponse {
 }
 
 impl K2vClient {
+    /// Sends a write and parses its answer. An answer that cannot be parsed leaves the outcome unknown.
+    pub(crate) async fn write<T>(
+        &self,
+        call: &Call,
+        parse: impl FnOnce(CallResponse) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        parse(self.send(call).await?).map_err(|error| Error::OutcomeUnknown(Box::new(error)))
+    }
+
     /// Sends a call, with retries according to the policy.
     pub(crate) async fn send(&self, call: &Call) -> Result<CallResponse, Error> {
         let policy = &self.inner.retry;
         let mut attempts = Attempts { made: 0, elsewhere: false };
+        // A later attempt that fails does not undo an earlier one.
+        let mut may_be_applied = false;
         loop {
             let may_fail_over = attempts.made + 1 < policy.attempts_max;
             attempts.made += 1;
@@ -42,6 +59,7 @@ impl K2vClient {
                     Ok(answer) => return Ok(answer),
                     Err(error) => {
                         attempts.elsewhere = self.inner.endpoints.has_other(&chosen);
+                        may_be_applied |= call.safety != Safety::Read && error.leaves_outcome_open();
                         let failure = error.failure();
                         (error, failure)
                     }
@@ -54,8 +72,24 @@ impl K2vClient {
             };
             match policy.verdict(attempts, call.safety, failure, rand::random()) {
                 Verdict::RepeatAfter(pause) => tokio::time::sleep(pause).await,
+                Verdict::GiveUp if may_be_applied => return Err(Error::OutcomeUnknown(Box::new(error))),
                 Verdict::GiveUp => return Err(error),
             }
+        }
+    }
+
+    /// Makes one attempt to open a stream of events, at an endpoint that responds.
+    pub(crate) async fn open_events(&self, call: &Call) -> Result<Incoming, Error> {
+        let chosen = self.answering_endpoint(call).await?;
+        let after = self.inner.request_timeout;
+        let opened = tokio::time::timeout(after, self.open(chosen, call)).await;
+        let opened = opened.unwrap_or(Err(Error::Timeout { after }));
+        self.record_health(chosen, opened.as_ref().err());
+        let (head, body) = opened?.into_parts();
+        // A server without events ignores the parameter, and lists the partitions.
+        match content_type(&head.headers) {
+            Some("text/event-stream") => Ok(body),
+            Some(_) | None => Err(Error::Unsupported),
         }
     }
 
@@ -82,13 +116,17 @@ impl K2vClient {
         } else {
             exchange.await
         };
-        match &answer {
-            // Nothing was sent, so this says nothing about the endpoint.
-            Err(Error::InvalidArgument(_)) => {}
-            Err(error) if error.is_endpoint_failure() => endpoints.failed(&chosen, error),
-            Ok(_) | Err(_) => endpoints.answered(&chosen),
-        }
+        self.record_health(chosen, answer.as_ref().err());
         answer
+    }
+
+    fn record_health(&self, chosen: ChosenEndpoint<'_>, error: Option<&Error>) {
+        match error {
+            // Nothing was sent, so this says nothing about the endpoint.
+            Some(Error::InvalidArgument(_)) => {}
+            Some(error) if error.is_endpoint_failure() => self.inner.endpoints.failed(&chosen, error),
+            Some(_) | None => self.inner.endpoints.answered(&chosen),
+        }
     }
 
     /// Sends a call once, without a timeout. Each attempt is signed again, so that a late retry has a fresh date.
@@ -97,18 +135,32 @@ impl K2vClient {
         chosen: ChosenEndpoint<'_>,
         call: &Call,
     ) -> Result<CallResponse, Error> {
+        let (head, body) = self.open(chosen, call).await?.into_parts();
+        let record_activity = || self.inner.endpoints.record_activity(&chosen);
+        let body = read_body(body, self.inner.response_bytes_max, record_activity).await?;
+        Ok(CallResponse { status: head.status, headers: head.headers, body })
+    }
+
+    /// Sends a call once, and returns a successful response before its body is read.
+    async fn open(&self, chosen: ChosenEndpoint<'_>, call: &Call) -> Result<Response<Incoming>, Error> {
         let request = self.signed_for(chosen.endpoint, call, SystemTime::now())?;
         let response = self.inner.http.send(request).await;
-        let (head, body) = response.map_err(|error| transport_error(chosen.endpoint, error))?.into_parts();
+        let response = response.map_err(|error| transport_error(chosen.endpoint, error))?;
         let record_activity = || self.inner.endpoints.record_activity(&chosen);
         record_activity();
-        if head.status.is_success() || head.status == StatusCode::NOT_MODIFIED {
-            let body = read_body(body, self.inner.response_bytes_max, record_activity).await?;
-            return Ok(CallResponse { status: head.status, headers: head.headers, body });
+        // A proxy's own pages may have an ETag, but no token.
+        if response.headers().contains_key(ETAG) && response.headers().contains_key(CAUSALITY_TOKEN) {
+            self.inner.has_seen_etag.store(true, Ordering::Relaxed);
         }
+        let bytes_max = match response.status() {
+            status if status.is_success() || status == StatusCode::NOT_MODIFIED => return Ok(response),
+            StatusCode::PRECONDITION_FAILED => self.inner.response_bytes_max,
+            _ => limits::ERROR_BODY_BYTES_MAX,
+        };
+        let (head, body) = response.into_parts();
         // A proxy's error page may be of any length, or break off. The status is enough.
-        let body = read_body(body, limits::ERROR_BODY_BYTES_MAX, record_activity).await.unwrap_or_default();
-        Err(remote_error(head.status, &body).into())
+        let body = read_body(body, bytes_max, record_activity).await.unwrap_or_default();
+        Err(remote_error(head.status, &head.headers, &body).into())
     }
 }
 
@@ -132,6 +184,14 @@ impl CallResponse {
         }
     }
 
+    /// Expects the token and the ETag of a write.
+    pub(crate) fn written(self) -> Result<Written, Error> {
+        let (token, etag) = (token_of(&self.headers), etag_of(&self.headers));
+        self.nothing()?;
+        let etag = etag.ok_or(Error::InvalidResponse(InvalidResponse::NoETag))?;
+        Ok(Written { token: token.ok_or(Error::InvalidResponse(InvalidResponse::NoToken))?, etag })
+    }
+
     /// Parses a JSON response with `parse`.
     pub(crate) fn json<T>(self, parse: impl FnOnce(&[u8]) -> Result<T, InvalidResponse>) -> Result<T, Error> {
         match self.status {
@@ -153,7 +213,7 @@ impl CallResponse {
     fn parse_item(self) -> Result<Item, InvalidResponse> {
         let values = match self.status {
             StatusCode::NO_CONTENT => vec![Value::Tombstone],
-            StatusCode::OK => match self.content_type() {
+            StatusCode::OK => match content_type(&self.headers) {
                 Some("application/octet-stream") => vec![Value::Data(self.body)],
                 Some("application/json") => parse_values(&self.body)?,
                 Some(_) | None => return Err(InvalidResponse::ContentType),
@@ -163,16 +223,25 @@ impl CallResponse {
         if values.is_empty() {
             return Err(InvalidResponse::NoValues);
         }
-        let token = self.headers.get(CAUSALITY_TOKEN).and_then(|token| token.to_str().ok());
-        let token = token.map(CausalityToken::from).ok_or(InvalidResponse::NoToken)?;
-        Ok(Item { token, values })
+        let token = token_of(&self.headers).ok_or(InvalidResponse::NoToken)?;
+        let seconds = self.headers.get(EXPIRES).map(|header| expiry::parse_header(header.as_bytes()));
+        let expires = expiry::times(&seconds.transpose()?.unwrap_or_default(), values.len())?;
+        Ok(Item { token, values, etag: etag_of(&self.headers), expires })
     }
+}
 
-    /// The content type without parameters, which a proxy may have added.
-    fn content_type(&self) -> Option<&str> {
-        let text = self.headers.get(CONTENT_TYPE)?.to_str().ok()?;
-        text.split(';').next().map(str::trim)
-    }
+/// The content type without parameters, which a proxy may have added.
+fn content_type(headers: &HeaderMap) -> Option<&str> {
+    headers.get(CONTENT_TYPE)?.to_str().ok()?.split(';').next().map(str::trim)
+}
+
+fn token_of(headers: &HeaderMap) -> Option<CausalityToken> {
+    Some(headers.get(CAUSALITY_TOKEN)?.to_str().ok()?.into())
+}
+
+/// A proxy that compresses a response marks its ETag as weak, although the item is the same.
+fn etag_of(headers: &HeaderMap) -> Option<ETag> {
+    Some(headers.get(ETAG)?.to_str().ok()?.trim_start_matches("W/").into())
 }
 
 /// Reads a response body to its end, calling `record_activity` for each chunk.
@@ -204,12 +273,23 @@ struct WireError {
     code: String,
     message: String,
     path: String,
+    failed: Vec<FailedCondition>,
 }
 
 /// Parses an error response. A proxy's response is not JSON and yields only a status.
-fn remote_error(status: StatusCode, body: &[u8]) -> RemoteError {
-    let WireError { code, message, path } = serde_json::from_slice(body).unwrap_or_default();
-    RemoteError { status, code, message, path }
+fn remote_error(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> RemoteError {
+    let WireError { code, message, path, failed } = serde_json::from_slice(body).unwrap_or_default();
+    let is_unapplied = headers.get(APPLIED).is_some_and(|applied| applied == "no");
+    RemoteError {
+        status,
+        code,
+        message,
+        path,
+        token: token_of(headers),
+        etag: etag_of(headers),
+        failed,
+        is_unapplied,
+    }
 }
 
 /// Whether TLS refused the peer. An I/O error exposes its inner error only through `get_ref`.

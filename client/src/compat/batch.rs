@@ -27,6 +27,8 @@ impl From<&BatchInsertOp<'_>> for BatchInsert {
             sort_key: op.sort_key.to_owned(),
             token: op.causality.clone(),
             value: op.value.clone().into(),
+            condition: None,
+            expiry: None,
         }
     }
 }
@@ -54,6 +56,7 @@ impl From<&BatchReadOp<'_>> for BatchRead {
             single_item: op.single_item,
             conflicts_only: op.conflicts_only,
             tombstones: op.tombstones,
+            etags: false,
         }
     }
 }

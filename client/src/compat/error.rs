@@ -37,6 +37,7 @@ impl From<crate::Error> for Error {
             return Self::Remote(remote.status, code, message, owned(&remote.path));
         }
         match error {
+            crate::Error::OutcomeUnknown(cause) => Self::from(*cause),
             crate::Error::Timeout { .. } => Self::Timeout,
             crate::Error::InvalidResponse(source) => Self::InvalidResponse(source),
             other => Self::Other(other),

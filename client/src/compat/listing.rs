@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::value::CausalValue;
-use crate::index::Partition;
+use crate::index::PartitionCounts;
 use crate::item::Entry;
 use crate::poll::{Changes, PollRange};
 use crate::range::{KeyRange, Page};
@@ -54,6 +54,7 @@ impl From<PollRangeFilter<'_>> for PollRange {
             prefix: filter.prefix.map(str::to_owned),
             start: filter.start.map(str::to_owned),
             end: filter.end.map(str::to_owned),
+            etags: false,
         }
     }
 }
@@ -73,10 +74,10 @@ impl From<Page<Entry>> for PaginatedRange<CausalValue> {
     }
 }
 
-impl From<Page<Partition>> for PaginatedRange<PartitionInfo> {
-    fn from(page: Page<Partition>) -> Self {
-        let with_key = |partition: Partition| {
-            let Partition { partition_key, entries, conflicts, values, bytes } = partition;
+impl From<Page<PartitionCounts>> for PaginatedRange<PartitionInfo> {
+    fn from(page: Page<PartitionCounts>) -> Self {
+        let with_key = |partition: PartitionCounts| {
+            let PartitionCounts { partition_key, entries, conflicts, values, bytes } = partition;
             (partition_key, PartitionInfo { entries, conflicts, values, bytes })
         };
         Self { items: page.items.into_iter().map(with_key).collect(), next_start: page.next_start }

@@ -67,6 +67,15 @@ pub enum InvalidArgument {
     /// A causality token holds characters that no server puts into one.
     #[error("the causality token holds characters that cannot be sent")]
     Token(#[source] http::header::InvalidHeaderValue),
+    /// An ETag is empty, or holds characters that no server puts into one.
+    #[error("the ETag is empty or malformed: the read that it should come from may have failed")]
+    ETag,
+    /// A presigned URL would be valid for longer than servers accept.
+    #[error("a presigned URL is valid for seven days at most")]
+    PresignedValidity,
+    /// The client's credentials are temporary, and were asked to delegate.
+    #[error("temporary credentials cannot be delegated further: use the access key that they come from")]
+    AlreadyDelegated,
     /// No root certificate could be loaded from the system.
     #[error("the system has no usable root certificate: pass one with `root_certificates_pem`")]
     NoSystemRoots(#[source] Option<rustls_native_certs::Error>),

@@ -3,11 +3,13 @@
 use std::fmt;
 
 use http::StatusCode;
+use serde::Deserialize;
 
 use super::Error;
+use crate::token::{CausalityToken, ETag};
 
 /// An error as the server reported it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RemoteError {
     /// The HTTP status.
     pub status: StatusCode,
@@ -17,6 +19,30 @@ pub struct RemoteError {
     pub message: String,
     /// The path of the request; empty if the response had none.
     pub path: String,
+    /// The item's present token, after a failed condition or for a missing item.
+    pub token: Option<CausalityToken>,
+    /// The item's present ETag, likewise.
+    pub etag: Option<ETag>,
+    /// The items of a batch whose conditions failed.
+    pub failed: Vec<FailedCondition>,
+    /// Whether the server has stated that it stored nothing (`x-troupe-applied: no`).
+    pub is_unapplied: bool,
+}
+
+/// An item of a batch whose condition failed.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+pub struct FailedCondition {
+    /// The partition key.
+    #[serde(rename = "pk")]
+    pub partition_key: String,
+    /// The sort key.
+    #[serde(rename = "sk")]
+    pub sort_key: String,
+    /// The item's present token.
+    #[serde(rename = "ct")]
+    pub token: CausalityToken,
+    /// The item's present ETag.
+    pub etag: ETag,
 }
 
 impl fmt::Display for RemoteError {
@@ -48,6 +74,7 @@ impl From<RemoteError> for Error {
             (400, "SeenMarkerExpired") => Self::MarkerExpired,
             (413, _) | (400, "KeyTooLong") => Self::TooLarge,
             (409, "TooManyConcurrentValues") => Self::Conflict,
+            (412, _) => Self::PreconditionFailed,
             (502..=504, _) => Self::Unavailable,
             (507, _) => Self::InsufficientStorage,
             (400..=499, _) => Self::InvalidRequest,
@@ -65,8 +92,7 @@ mod tests {
         let remote = RemoteError {
             status: StatusCode::from_u16(status).unwrap(),
             code: code.into(),
-            message: "why".into(),
-            path: "/b".into(),
+            ..RemoteError::default()
         };
         let (found, expected) = (Error::from(remote.clone()), expected(Box::new(remote)));
         assert_eq!(
@@ -91,6 +117,7 @@ mod tests {
         check(400, "InvalidRequest", Error::InvalidRequest);
         check(406, "NotAcceptable", Error::InvalidRequest);
         check(409, "TooManyConcurrentValues", Error::Conflict);
+        check(412, "PreconditionFailed", Error::PreconditionFailed);
         check(413, "EntityTooLarge", Error::TooLarge);
         check(500, "InternalError", Error::Server);
         check(502, "", Error::Unavailable);

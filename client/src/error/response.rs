@@ -12,6 +12,12 @@ pub enum InvalidResponse {
     /// The causality token is missing or not text.
     #[error("the answer carries no causality token")]
     NoToken,
+    /// The answer to a write has no ETag, so the server has ignored the write's condition and expiry.
+    #[error("the answer carries no ETag: the server has stored a plain write, without condition or expiry")]
+    NoETag,
+    /// The times of expiry are malformed, or are not one for each value.
+    #[error("the times of expiry do not fit the values")]
+    Expiry,
     /// The content type is neither JSON nor a value.
     #[error("the content type is neither `application/json` nor `application/octet-stream`")]
     ContentType,

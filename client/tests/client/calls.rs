@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use k2v_client::{
-    BatchDelete, BatchInsert, BatchRead, Error, K2vClient, KeyRange, Partition, PollRange, RetryPolicy, Value,
+    BatchDelete, BatchInsert, BatchRead, Error, ErrorClass, K2vClient, KeyRange, PartitionCounts, PollRange,
+    RetryPolicy, Value,
 };
 
 use crate::server::{BUCKET, Fault, KEY, REGION, SECRET, Server};
@@ -23,7 +24,7 @@ async fn an_item_is_written_read_and_deleted() {
 
     bucket.insert_item("p", "s", vec![0, 255], Some(&one.token)).await.unwrap();
     let two = bucket.read_item("p", "s").await.unwrap();
-    assert_eq!(two.single().map(|data| data.to_vec()), Some(vec![0, 255]));
+    assert_eq!(two.value().unwrap().map(|data| data.to_vec()), Some(vec![0, 255]));
 
     bucket.insert_item("p", "s", b"", Some(&one.token)).await.unwrap();
     let both = bucket.read_item("p", "s").await.unwrap();
@@ -87,7 +88,7 @@ async fn the_index_counts_each_partition() {
     let op = |pk: &str, value: &str| BatchInsert::new(pk, "s", value);
     bucket.insert_batch(&[op("a", "12"), op("b", "1"), op("b", "234"), op("c", "")]).await.unwrap();
     let page = bucket.read_index(&KeyRange::all().start("b").limit(1)).await.unwrap();
-    let counts = Partition { partition_key: "b".into(), entries: 1, conflicts: 1, values: 2, bytes: 4 };
+    let counts = PartitionCounts { partition_key: "b".into(), entries: 1, conflicts: 1, values: 2, bytes: 4 };
     assert_eq!((page.items, page.next_start), (vec![counts], Some("c".into())));
 }
 
@@ -194,7 +195,7 @@ async fn each_refusal_keeps_the_message_of_the_server() {
     server.inject(&[Fault::Refuse(409, "TooManyConcurrentValues")]);
     let error = bucket.insert_item("p", "s", "v", None).await.unwrap_err();
     assert!(matches!(error, Error::Conflict(_)));
-    assert!(!error.may_have_been_applied());
+    assert_eq!(error.class(), ErrorClass::InvalidRequest);
     let remote = error.remote().unwrap();
     assert_eq!((remote.code.as_str(), remote.message.as_str()), ("TooManyConcurrentValues", "as injected"));
     assert!(error.to_string().contains("as injected"), "{error}");

@@ -165,7 +165,7 @@ async fn a_write_that_was_not_sent_goes_elsewhere_and_one_of_unknown_outcome_as_
                 assert_eq!(arrived(&servers).iter().sum::<usize>(), expected, "{repeat_writes:?} {fault:?}");
                 match inserted {
                     Ok(()) => assert_eq!(expected, 2),
-                    Err(error) => assert!(error.may_have_been_applied(), "{error:?}"),
+                    Err(error) => assert!(matches!(error, Error::OutcomeUnknown(_)), "{error:?}"),
                 }
             }
         }

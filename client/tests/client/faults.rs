@@ -81,13 +81,21 @@ async fn writes_of_unknown_outcome_are_repeated_as_the_policy_says() {
         let bucket = bucket(&server, policy);
         for fault in [Fault::Refuse(503, "ServiceUnavailable"), Fault::HangUp] {
             let error = check_attempts(&server, fault, bucket.insert_item("p", "s", "v", None), blind).await;
-            assert!(error.may_have_been_applied());
+            assert!(matches!(error, Error::OutcomeUnknown(_)), "{error:?}");
             check_attempts(&server, fault, bucket.delete_batch(&range), blind).await;
             let insert = bucket.insert_item("p", "s", "v", Some(&token));
             check_attempts(&server, fault, insert, covered).await;
             check_attempts(&server, fault, bucket.delete_item("p", "s", &token), covered).await;
         }
     }
+}
+
+#[tokio::test]
+async fn a_refused_repeat_does_not_hide_that_the_first_attempt_may_have_been_applied() {
+    let server = Server::start().await;
+    server.inject(&[Fault::HangUpAfterwards, Fault::Refuse(403, "AccessDenied")]);
+    let error = server.bucket().insert_item("p", "s", "v", Some(&"t0".into())).await.unwrap_err();
+    assert!(matches!(error, Error::OutcomeUnknown(_)), "{error:?}");
 }
 
 #[tokio::test]
@@ -124,7 +132,6 @@ async fn a_closed_port_is_a_connect_error_and_nothing_was_applied() {
     let client = K2vClient::builder(REGION, &endpoint, KEY, SECRET).retry(policy).build().unwrap();
     let error = client.insert_item(BUCKET, "p", "s", "v", None).await.unwrap_err();
     assert!(matches!(&error, Error::Connect { endpoint: named, .. } if *named == endpoint), "{error:?}");
-    assert!(!error.may_have_been_applied());
 }
 
 #[tokio::test]

@@ -22,12 +22,14 @@ Exit codes:
   1  any other failure         5  access: key, permission, region, clock
   2  wrong usage               6  the server is not available
   3  no such item or bucket    7  no answer in time
-                                 130  interrupted
+                               8  a condition does not hold
+                             130  interrupted
 
 Where the server is:
   Options win over a profile that is named (--profile or K2V_PROFILE); that wins
   over the environment (K2V_ENDPOINT, AWS_REGION, AWS_ACCESS_KEY_ID,
-  AWS_SECRET_ACCESS_KEY, K2V_BUCKET); that wins over the default profile.
+  AWS_SECRET_ACCESS_KEY, AWS_SESSION_TOKEN, K2V_BUCKET); that wins over the
+  default profile.
   `k2v-cli profile` keeps profiles, in ~/.config/k2v/config.toml.
   `k2v-cli doctor` says what is used, and whether it works.";
 
@@ -47,6 +49,7 @@ pub(crate) enum Command {
     Get(interactive::get::Get),
     Put(interactive::put::Put),
     Rm(interactive::rm::Rm),
+    Take(interactive::take::Take),
     Ls(interactive::ls::Ls),
     Du(interactive::du::Du),
     Watch(interactive::watch::Watch),
@@ -227,7 +230,7 @@ mod tests {
 
     #[test]
     fn an_unknown_option_never_becomes_data() {
-        for option in ["--blnd", "--force", "--yes", "--version", "--dry-run", "-y", "-blind", "--flie=x"] {
+        for option in ["--blnd", "--forse", "--yes", "--version", "--dry-run", "-y", "-blind", "--flie=x"] {
             check_refused(&format!("k2v-cli put carts ann {option}"), ErrorKind::UnknownArgument);
             check_refused(&format!("k2v-cli put carts {option} ann"), ErrorKind::UnknownArgument);
             check_refused(&format!("k2v-cli put --blind carts ann {option}"), ErrorKind::UnknownArgument);
@@ -267,5 +270,11 @@ mod tests {
         check_refused("k2v-cli resolve pk", ErrorKind::MissingRequiredArgument);
         check_refused("k2v-cli resolve --all", ErrorKind::MissingRequiredArgument);
         check("k2v-cli resolve --all pk --keep 1");
+        check_refused("k2v-cli put pk sk v --if-absent --blind", ErrorKind::ArgumentConflict);
+        check_refused("k2v-cli put pk sk v --if-match e --if-unchanged", ErrorKind::ArgumentConflict);
+        check_refused("k2v-cli put pk sk v --force -c token", ErrorKind::ArgumentConflict);
+        check_refused("k2v-cli take pk sk --limit 2", ErrorKind::ArgumentConflict);
+        check_refused("k2v-cli rm pk --all --if-match e", ErrorKind::ArgumentConflict);
+        check("k2v-cli put pk sk v --if-unchanged --force --ttl 5m");
     }
 }

@@ -66,7 +66,7 @@ pub(crate) struct Keys {
 impl Keys {
     pub(crate) fn poll_range(&self) -> PollRange {
         let Span { prefix, start, end } = self.span.clone();
-        PollRange { prefix, start, end }
+        PollRange { prefix, start, end, etags: false }
     }
 }
 

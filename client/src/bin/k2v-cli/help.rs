@@ -7,7 +7,7 @@ use clap::{Arg, ArgAction, Command};
 
 /// The commands, grouped by purpose.
 const GROUPS: [(&str, &[&str]); 5] = [
-    ("Items", &["get", "put", "rm", "ls", "du", "watch"]),
+    ("Items", &["get", "put", "rm", "take", "ls", "du", "watch"]),
     ("Concurrent values", &["conflicts", "resolve"]),
     ("Whole buckets", &["export", "import", "copy"]),
     ("This program and its server", &["doctor", "profile", "bench", "completions", "man", "help"]),
@@ -28,8 +28,11 @@ const GROUPS: [(&str, &[&str]); 5] = [
 ];
 
 /// Two examples for each command. A test runs them one after the other.
-const EXAMPLES: [(&str, [&str; 2]); 29] = [
-    ("put", ["k2v-cli put carts ann '3 apples'", "k2v-cli put photos ann --file ann.jpg"]),
+const EXAMPLES: [(&str, [&str; 2]); 30] = [
+    (
+        "put",
+        ["k2v-cli put carts ann '3 apples'", "k2v-cli put photos ann --file ann.jpg --if-absent --ttl 7d"],
+    ),
     ("get", ["k2v-cli get carts ann", "k2v-cli get photos ann > copy.jpg"]),
     ("ls", ["k2v-cli ls", "k2v-cli ls carts --prefix a"]),
     ("du", ["k2v-cli du --sort bytes", "k2v-cli du --prefix photo --bytes"]),
@@ -78,6 +81,7 @@ const EXAMPLES: [(&str, [&str; 2]); 29] = [
     ("read-range", ["k2v-cli read-range carts -a", "k2v-cli read-range carts -s a -e f -l 10 -j"]),
     ("delete", ["k2v-cli delete carts eve -c \"$token\"", "k2v-cli delete photos eve"]),
     ("delete-range", ["k2v-cli delete-range carts -p a", "k2v-cli delete-range photos --all"]),
+    ("take", ["k2v-cli take carts zoe", "k2v-cli take carts --limit 10 > taken.jsonl"]),
     ("rm", ["k2v-cli rm carts bob", "k2v-cli rm photos --prefix a --dry-run"]),
 ];
 

@@ -74,6 +74,7 @@ async fn run(command: Command, session: &mut Session) -> Result<(), Failure> {
         Command::Get(get) => get.run(session).await,
         Command::Put(put) => put.run(session).await,
         Command::Rm(rm) => rm.run(session).await,
+        Command::Take(take) => take.run(session).await,
         Command::Ls(ls) => ls.run(session).await,
         Command::Du(du) => du.run(session).await,
         Command::Watch(watch) => watch.run(session).await,

@@ -211,7 +211,7 @@ impl Dataset {
             let query = |item: &u64| BatchRead::item(keys.pk(*item), Keyspace::sk(*item));
             let pages = self.bucket.read_batch(&items.iter().map(query).collect::<Vec<_>>()).await?;
             for (item, page) in items.iter().zip(pages) {
-                let value = page.items.first().and_then(|entry| entry.item.single());
+                let value = page.items.first().and_then(|entry| entry.item.value().ok()?);
                 if value.is_none_or(|value| *value != keys.value(*item)) {
                     outcome.note_error("an acknowledged value is not there".into());
                 }

@@ -30,7 +30,7 @@ pub(crate) async fn drive(
     let mut ready = Vec::with_capacity(connections);
     for item in (0_u64..).take(connections).take_while(|_| !stop.is_set()) {
         let (pk, sk) = (keys.pk(item), Keyspace::sk(item));
-        bucket.update(&pk, &sk, |_| keys.value(item)).await?;
+        bucket.insert_item(&pk, &sk, keys.value(item), None).await?;
         let held = bucket.read_item(&pk, &sk).await?;
         ready.push(Poller { bucket: bucket.clone(), pk, sk, held, stop: stop.clone() });
     }

@@ -58,6 +58,8 @@ pub(crate) struct Connection {
     pub(crate) region: Setting<String>,
     pub(crate) key_id: Setting<String>,
     pub(crate) secret: Setting<Secret>,
+    /// Set if the credentials are temporary.
+    pub(crate) session_token: Option<Secret>,
     pub(crate) bucket: Option<Setting<String>>,
     pub(crate) ca_file: Option<PathBuf>,
     pub(crate) request_timeout: Option<Duration>,
@@ -71,6 +73,7 @@ pub(crate) struct Names {
     pub(crate) region: &'static str,
     pub(crate) key_id: &'static str,
     pub(crate) secret: &'static str,
+    pub(crate) session_token: &'static str,
     pub(crate) bucket: &'static str,
 }
 
@@ -81,6 +84,7 @@ pub(crate) const NAMES: Names = Names {
     region: "AWS_REGION",
     key_id: "AWS_ACCESS_KEY_ID",
     secret: "AWS_SECRET_ACCESS_KEY",
+    session_token: "AWS_SESSION_TOKEN",
     bucket: "K2V_BUCKET",
 };
 
@@ -105,6 +109,9 @@ pub(crate) fn resolve(
             "{what} is not known: give {option}, set {variable}, or write it into a profile of ~/.config/k2v/config.toml"
         ))
     };
+    // A session token belongs to the secret beside it, and would spoil any other.
+    let is_secret_from_environment =
+        options.secret.is_none() && named_secret.is_none() && env(names.secret).is_some();
     Ok(Connection {
         endpoint: first([&options.endpoint, &named.endpoint, &env(names.endpoint), &default.endpoint])
             .ok_or_else(|| missing("the server's address", "--endpoint http://HOST:PORT", names.endpoint))?,
@@ -119,6 +126,7 @@ pub(crate) fn resolve(
             &default_secret,
         ])
         .ok_or_else(|| missing("the secret of the access key", "--secret SECRET", names.secret))?,
+        session_token: env(names.session_token).filter(|_| is_secret_from_environment).map(Secret::from),
         bucket: first([&options.bucket, &named.bucket, &env(names.bucket), &default.bucket]),
         ca_file: options.ca_file.clone().or(named.ca_file).or(default.ca_file),
         request_timeout: timeout.map(Duration::from_secs),
@@ -214,6 +222,9 @@ impl Connection {
         )
         .user_agent(concat!("k2v-cli/", env!("CARGO_PKG_VERSION")))
         .retry(retry);
+        if let Some(token) = &self.session_token {
+            builder = builder.session_token(token.reveal());
+        }
         if let Some(path) = &self.ca_file {
             let pem = fs::read(path).map_err(Failure::io(format!("read {}", path.display())))?;
             builder = builder.root_certificates_pem(pem);

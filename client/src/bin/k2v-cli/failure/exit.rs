@@ -15,6 +15,7 @@ pub(crate) enum Exit {
     Authentication = 5,
     Unavailable = 6,
     Timeout = 7,
+    PreconditionFailed = 8,
     /// SIGINT, as shells report it.
     Interrupted = 130,
 }
@@ -29,7 +30,9 @@ impl From<&Error> for Exit {
     fn from(error: &Error) -> Self {
         match error {
             Error::NoSuchKey(_) | Error::NoSuchBucket(_) => Self::NotFound,
-            Error::Conflict(_) | Error::StillConflicting { .. } => Self::Conflict,
+            Error::Conflict(_) | Error::StillConflicting { .. } | Error::Siblings { .. } => Self::Conflict,
+            Error::PreconditionFailed(_) => Self::PreconditionFailed,
+            Error::OutcomeUnknown(cause) => Self::from(&**cause),
             Error::AccessDenied(_) | Error::ClockSkew(_) | Error::WrongRegion(_) => Self::Authentication,
             Error::Unavailable(_)
             | Error::InsufficientStorage(_)
@@ -55,6 +58,7 @@ impl Exit {
             Self::Authentication => "Authentication",
             Self::Unavailable => "Unavailable",
             Self::Timeout => "Timeout",
+            Self::PreconditionFailed => "PreconditionFailed",
             Self::Interrupted => "Interrupted",
         }
     }

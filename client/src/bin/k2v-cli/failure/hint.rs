@@ -27,6 +27,9 @@ pub(crate) fn hint_of(error: &Error, kind: CallKind) -> Option<&'static str> {
             "The key and its secret are right. In nginx, set `proxy_set_header Host $http_host;`. Troupe's \
              docs/operating.md has recipes for other proxies."
         }
+        (Error::AccessDenied(remote), _) if remote.code == "ExpiredToken" => {
+            "The temporary credentials have expired: get new ones, or unset AWS_SESSION_TOKEN and use an access key."
+        }
         (Error::AccessDenied(_), CallKind::Read) => {
             "Check the key id, the secret, the bucket's name, and that the key may read this bucket \
              (on the server: `bucket allow BUCKET --read --key KEY`). `k2v-cli doctor` narrows it down."
@@ -45,6 +48,18 @@ pub(crate) fn hint_of(error: &Error, kind: CallKind) -> Option<&'static str> {
             "`k2v-cli conflicts ls PK` shows such items, `k2v-cli resolve PK SK` merges the values of one."
         }
         (Error::StillConflicting { .. }, _) => "Other writers are faster: try again, or stop them first.",
+        (Error::PreconditionFailed(_), _) => {
+            "Another writer was first. `k2v-cli get PK SK -o json` shows the item and its ETag."
+        }
+        (Error::Unsupported, _) => {
+            "Conditions and expiry need a Troupe server. Plain reads and writes work with any."
+        }
+        (Error::OutcomeUnknown(cause), _) if matches!(**cause, Error::Timeout { .. }) => {
+            "The write may have been applied: read before you try again. --request-timeout allows more time."
+        }
+        (Error::OutcomeUnknown(_), _) => {
+            "The write may have been applied: read before you try again. If it persists, check the server's log."
+        }
         (Error::InvalidToken(_), _) => {
             "Read the item again and give the token that comes with it, whole and unchanged."
         }
@@ -53,23 +68,21 @@ pub(crate) fn hint_of(error: &Error, kind: CallKind) -> Option<&'static str> {
         (Error::TooLarge(_), CallKind::Write) => {
             "Split the value, or ask the operator to raise the server's limit."
         }
-        (Error::Unavailable(_), CallKind::Read) => "Try again; if it persists, check the server's log.",
-        (Error::Unavailable(_), CallKind::Write) => {
-            "The write may have been applied: read before you try again. If it persists, check the server's log."
+        (Error::Unavailable(_) | Error::Disconnected(_), CallKind::Read) => {
+            "Try again; if it persists, check the server's log."
+        }
+        (Error::Unavailable(_) | Error::Disconnected(_), CallKind::Write) => {
+            "Nothing was written. Try again; if it persists, check the server's log."
         }
         (Error::InsufficientStorage(_), _) => {
             "Nothing was written. Free space on the server's disk or raise the bucket's quota, then try again."
         }
         (Error::Timeout { .. }, CallKind::Read) => "Try again, or allow more time with --request-timeout.",
         (Error::Timeout { .. }, CallKind::Write) => {
-            "The write may have been applied: read before you try again. --request-timeout allows more time."
+            "Nothing was written. Try again, or allow more time with --request-timeout."
         }
         (Error::Connect { .. }, _) => CHECK_ENDPOINT,
         (Error::Tls { .. }, _) => "Give the authority that signed the server's certificate with --ca-file.",
-        (Error::Disconnected(_), CallKind::Read) => "Try again; if it persists, check the server's log.",
-        (Error::Disconnected(_), CallKind::Write) => {
-            "The write may have been applied: read before you try again."
-        }
         (Error::ResponseTooLarge { .. }, CallKind::Read) => {
             "Ask for less at once: a narrower range, or fewer items."
         }
@@ -97,7 +110,7 @@ mod tests {
     fn the_hint_for_a_read_never_mentions_writes() {
         let remote = || {
             let status = http::StatusCode::SERVICE_UNAVAILABLE;
-            Box::new(RemoteError { status, code: "C".into(), message: "m".into(), path: "/".into() })
+            Box::new(RemoteError { status, code: "C".into(), message: "m".into(), ..RemoteError::default() })
         };
         for error in [
             Error::Unavailable(remote()),

@@ -6,7 +6,7 @@ use super::*;
 
 fn remote() -> Box<RemoteError> {
     let status = http::StatusCode::BAD_REQUEST;
-    Box::new(RemoteError { status, code: "C".into(), message: "m".into(), path: "/".into() })
+    Box::new(RemoteError { status, code: "C".into(), message: "m".into(), ..RemoteError::default() })
 }
 
 fn check(error: Error, exit: u8) {
@@ -28,6 +28,8 @@ fn every_kind_of_error_has_the_code_that_scripts_rely_on() {
     check(Error::Connect { endpoint: "e".into(), source: "refused".into() }, 6);
     check(Error::Disconnected("reset".into()), 6);
     check(Error::Timeout { after: Duration::ZERO }, 7);
+    check(Error::OutcomeUnknown(Box::new(Error::Timeout { after: Duration::ZERO })), 7);
+    check(Error::PreconditionFailed(remote()), 8);
     check(Error::InvalidArgument(k2v_client::InvalidArgument::EmptySortKey), 2);
     check(Error::Server(remote()), 1);
     check(Error::TooLarge(remote()), 1);

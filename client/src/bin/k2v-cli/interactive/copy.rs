@@ -21,9 +21,9 @@ use crate::session::Session;
 /// Copy a bucket to another one, of the same or another server
 ///
 /// The source is given as usual (options, profile, environment). The target is given by --to-… options, a profile, or
-/// the variables K2V_TO_ENDPOINT, K2V_TO_REGION, K2V_TO_ACCESS_KEY_ID, K2V_TO_SECRET_ACCESS_KEY and K2V_TO_BUCKET;
-/// omitted settings are those of the source. Concurrent values and tombstones are kept. At the end both buckets are
-/// compared, item by item. Items that exist only in the target are kept.
+/// the variables K2V_TO_ENDPOINT, K2V_TO_REGION, K2V_TO_ACCESS_KEY_ID, K2V_TO_SECRET_ACCESS_KEY, K2V_TO_SESSION_TOKEN
+/// and K2V_TO_BUCKET; omitted settings are those of the source. Concurrent values, tombstones and times of expiry are
+/// kept. At the end both buckets are compared, item by item. Items that exist only in the target are kept.
 #[derive(Debug, Args)]
 pub(crate) struct Copy {
     /// The target's profile [env: K2V_TO_PROFILE]
@@ -58,6 +58,7 @@ const NAMES: Names = Names {
     region: "K2V_TO_REGION",
     key_id: "K2V_TO_ACCESS_KEY_ID",
     secret: "K2V_TO_SECRET_ACCESS_KEY",
+    session_token: "K2V_TO_SESSION_TOKEN",
     bucket: "K2V_TO_BUCKET",
 };
 
@@ -109,6 +110,8 @@ impl Copy {
             value.clone().or_else(|| connection::environment(name)).or_else(|| Some(source.value.clone()))
         };
         let has_profile = self.to_profile.is_some() || connection::environment(NAMES.profile).is_some();
+        let shares_secret =
+            !has_profile && self.to_secret.is_none() && connection::environment(NAMES.secret).is_none();
         let own = |value: &Option<String>| value.clone();
         // With a target profile, only the bucket name falls back to the source, further below.
         let options = if has_profile {
@@ -122,14 +125,12 @@ impl Copy {
                 ..ConnectionOptions::default()
             }
         } else {
-            let secret =
-                self.to_secret.clone().or_else(|| connection::environment(NAMES.secret).map(Secret::from));
             ConnectionOptions {
                 profile: None,
                 endpoint: or_source(&self.to_endpoint, NAMES.endpoint, &source.endpoint),
                 region: or_source(&self.to_region, NAMES.region, &source.region),
                 key_id: or_source(&self.to_key_id, NAMES.key_id, &source.key_id),
-                secret: secret.or_else(|| Some(source.secret.value.clone())),
+                secret: self.to_secret.clone().or_else(|| shares_secret.then(|| source.secret.value.clone())),
                 bucket: own(&self.to_bucket),
                 ca_file: source.ca_file.clone(),
                 request_timeout: None,
@@ -139,6 +140,9 @@ impl Copy {
         let mut target = connection::resolve(&options, NAMES, &connection::environment, &mut |remark| {
             terminal.remark(&remark);
         })?;
+        if shares_secret {
+            target.session_token.clone_from(&source.session_token);
+        }
         target.bucket = target.bucket.or_else(|| source.bucket.clone());
         target.request_timeout = target.request_timeout.or(source.request_timeout);
         Ok(target)

@@ -238,7 +238,7 @@ async fn check_round_trip(bucket: &Bucket) -> Result<Finding, (&'static str, Fai
 
 async fn read_and_delete(bucket: &Bucket, sk: &str, value: &str) -> Result<(), Failure> {
     let item = bucket.read_item(PARTITION, sk).await?;
-    let is_same = item.single().is_some_and(|data| data == value.as_bytes());
+    let is_same = item.values == [value.into()];
     bucket.delete_item(PARTITION, sk, &item.token).await.map_err(Failure::write)?;
     if !is_same {
         return Err(Failure::other("what was read is not what was written: do not trust this server"));

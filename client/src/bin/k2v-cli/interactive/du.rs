@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use clap::{Args, ValueEnum};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use k2v_client::{KeyRange, Partition};
+use k2v_client::{KeyRange, PartitionCounts};
 use serde::Serialize;
 
 use crate::failure::Failure;
@@ -41,7 +41,7 @@ enum SortBy {
 }
 
 impl SortBy {
-    fn of(self, partition: &Partition) -> u64 {
+    fn of(self, partition: &PartitionCounts) -> u64 {
         match self {
             SortBy::Bytes => partition.bytes,
             SortBy::Items => partition.entries,
@@ -80,7 +80,7 @@ impl Du {
         }
         let mut partitions = bucket.partitions().range(self.range()).boxed_local();
         if let Some(sort) = self.sort {
-            let mut all: Vec<Partition> = partitions.try_collect().await?;
+            let mut all: Vec<PartitionCounts> = partitions.try_collect().await?;
             all.sort_by_key(|partition| Reverse(sort.of(partition)));
             partitions = stream::iter(all).map(Ok).boxed_local();
         }
@@ -144,14 +144,14 @@ impl Du {
     }
 }
 
-fn total_of(partition: &Partition) -> Total {
+fn total_of(partition: &PartitionCounts) -> Total {
     let mut total = Total::default();
     total.add(partition);
     total
 }
 
 impl Total {
-    fn add(&mut self, partition: &Partition) {
+    fn add(&mut self, partition: &PartitionCounts) {
         self.partitions += 1;
         self.entries = self.entries.saturating_add(partition.entries);
         self.conflicts = self.conflicts.saturating_add(partition.conflicts);

@@ -1,7 +1,7 @@
 //! `rm --all-partitions`: every item of a bucket.
 
 use futures_util::TryStreamExt;
-use k2v_client::{BatchDelete, Bucket, Partition};
+use k2v_client::{BatchDelete, Bucket, PartitionCounts};
 
 use super::deleted::report;
 use crate::failure::Failure;
@@ -39,7 +39,7 @@ pub(super) async fn run(session: &mut Session, is_dry_run: bool, is_granted: boo
 }
 
 async fn count_all(bucket: &Bucket) -> Result<(u64, u64), Failure> {
-    let add = async |(partitions, items): (u64, u64), partition: Partition| {
+    let add = async |(partitions, items): (u64, u64), partition: PartitionCounts| {
         Ok((partitions + 1, items.saturating_add(partition.entries)))
     };
     Ok(bucket.partitions().try_fold((0, 0), add).await?)
@@ -70,7 +70,7 @@ async fn delete_all(session: &Session, bucket: &Bucket) -> (u64, Result<(), Fail
 
 async fn list(session: &mut Session, bucket: &Bucket) -> Result<(), Failure> {
     let out = &mut session.out;
-    let mut listing = Listing::new::<Partition>(out.format_or(Format::Table));
+    let mut listing = Listing::new::<PartitionCounts>(out.format_or(Format::Table));
     let mut partitions = bucket.partitions();
     let (mut found, mut items) = (0, 0_u64);
     while let Some(partition) = partitions.try_next().await? {

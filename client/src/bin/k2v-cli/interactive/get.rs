@@ -3,18 +3,18 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
-use k2v_client::{Item, Value};
+use k2v_client::{Entry, Item, Value};
 
 use super::siblings::conflict;
 use crate::failure::Failure;
-use crate::output::{Format, Line, describe, readable, sorted};
+use crate::output::{Format, Line, describe, readable};
 use crate::session::Session;
 
 /// Print the value of an item, byte for byte
 ///
 /// At a terminal, control characters are escaped and binary values are shown in base64; `-o raw` prints the bytes
 /// unchanged. If the item holds concurrent values, they are listed with how to resolve them, and the exit code is 4;
-/// `-o json` prints them all.
+/// `-o json` prints them all. `-o table` and `-o json` also show the ETag and when the value expires.
 #[derive(Debug, Args)]
 pub(crate) struct Get {
     /// The partition key
@@ -37,17 +37,23 @@ impl Get {
 }
 
 fn line(get: Get, item: Item) -> Line {
-    Line { pk: get.pk, sk: get.sk, ct: Some(item.token.into()), v: sorted(item.values) }
+    Line::new(&get.pk, Entry { sort_key: get.sk, item })
 }
 
 fn print_value(session: &mut Session, pk: &str, sk: &str, item: &Item) -> Result<(), Failure> {
     match item.values.as_slice() {
-        [Value::Data(data)] if session.out.is_terminal() && session.out.format().is_none() => {
-            show_value(session, data)
-        }
-        [Value::Data(data)] => session.out.bytes(data),
-        [Value::Tombstone] => Err(Failure::NotFound("the item is deleted".into())),
+        [Value::Data(data)] => print_data(session, data),
+        [Value::Tombstone] => Err(Failure::NotFound("the item is deleted, or has expired".into())),
         _ => Err(conflict(pk, sk, item)),
+    }
+}
+
+/// Prints a value byte for byte, unless a person reads it.
+pub(super) fn print_data(session: &mut Session, data: &[u8]) -> Result<(), Failure> {
+    if session.out.is_terminal() && session.out.format().is_none() {
+        show_value(session, data)
+    } else {
+        session.out.bytes(data)
     }
 }
 

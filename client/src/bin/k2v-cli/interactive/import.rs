@@ -235,6 +235,9 @@ fn parse(text: &[u8], number: u64) -> Result<Line, Failure> {
     if line.v.is_empty() {
         return Err(bad_line(format!("line {number} has no value, not even null")));
     }
+    if !line.expires.is_empty() && line.expires.len() != line.v.len() {
+        return Err(bad_line(format!("line {number} needs one entry in `expires` for each value")));
+    }
     Ok(line)
 }
 

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use futures_util::TryStreamExt;
-use k2v_client::{Bucket, Items, KeyRange, Partition};
+use k2v_client::{Bucket, Items, KeyRange, PartitionCounts};
 
 use crate::failure::Failure;
 use crate::filter::{Selection, Span};
@@ -76,7 +76,7 @@ pub(crate) async fn list_partitions(
     range: KeyRange,
 ) -> Result<(), Failure> {
     let out = &mut session.out;
-    let mut listing = Listing::new::<Partition>(out.format_or(Format::Table));
+    let mut listing = Listing::new::<PartitionCounts>(out.format_or(Format::Table));
     let mut partitions = bucket.partitions().range(range);
     while let Some(partition) = partitions.try_next().await? {
         listing.push(out, &partition)?;
@@ -87,7 +87,7 @@ pub(crate) async fn list_partitions(
     listing.finish(out)
 }
 
-impl Row for Partition {
+impl Row for PartitionCounts {
     const COLUMNS: &'static [Column] = &[
         Column::key("PARTITION KEY"),
         Column::number("ITEMS"),

@@ -12,6 +12,7 @@ pub(crate) mod profile;
 pub(crate) mod put;
 pub(crate) mod resolve;
 pub(crate) mod rm;
+pub(crate) mod take;
 pub(crate) mod watch;
 
 mod change_command;

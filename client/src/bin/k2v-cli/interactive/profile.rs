@@ -146,6 +146,11 @@ impl Add {
                 let file = std::path::absolute(file).map_err(Failure::io("find the file of the secret"))?;
                 (None, Some(file))
             }
+            None if options.secret.is_none() && env(NAMES.session_token).is_some() => {
+                return Err(Failure::usage(
+                    "AWS_SESSION_TOKEN is set, and a profile cannot hold temporary credentials: give --secret-file",
+                ));
+            }
             None => (options.secret.or_else(|| env(NAMES.secret).map(Secret::from)), None),
         };
         if secret.is_none() && secret_file.is_none() {

@@ -2,16 +2,18 @@
 
 use std::io::IsTerminal;
 use std::path::Path;
+use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
-use k2v_client::{Bucket, CausalityToken, Error};
+use k2v_client::{Bucket, CausalityToken, ETag, Error, Item};
+use serde_json::json;
 
 use super::siblings::refused_write;
 use crate::failure::Failure;
 use crate::input::read_input;
-use crate::output::quoted;
+use crate::output::{Format, quoted};
 use crate::session::Session;
 
 /// Write a value
@@ -20,6 +22,9 @@ use crate::session::Session;
 /// first, and its causality token is sent with the write. A value that is written in between stays as a concurrent one.
 /// If the item already holds concurrent values, nothing is written, and the exit code is 4. Put a value that looks like
 /// an option after `--`.
+///
+/// With a condition (--if-…), exactly one of several racing writers succeeds, and the others exit with 8. `-o json`
+/// then prints the new causality token and ETag. After exit code 6 or 7, the value may have been written.
 #[derive(Debug, Args)]
 pub(crate) struct Put {
     /// The partition key
@@ -36,33 +41,78 @@ pub(crate) struct Put {
     #[arg(long, value_name = "BASE64", allow_hyphen_values = true, conflicts_with = "value")]
     base64: Option<String>,
     /// Write without reading: the value is added as a concurrent one
-    #[arg(long, conflicts_with = "causality")]
+    #[arg(long, group = "mode")]
     blind: bool,
     /// Replace what this causality token covers, instead of reading the item first
-    #[arg(short, long, value_name = "TOKEN", allow_hyphen_values = true)]
+    #[arg(short, long, value_name = "TOKEN", allow_hyphen_values = true, group = "mode")]
     causality: Option<CausalityToken>,
+    /// Replace concurrent values too
+    #[arg(long, conflicts_with_all = ["blind", "causality", "if_absent", "if_match"])]
+    force: bool,
+    /// Write only if the item has no value: it was never written, is deleted, or has expired
+    #[arg(long, group = "mode")]
+    if_absent: bool,
+    /// Write only if the item has this ETag, which `get -o json` prints
+    #[arg(long, value_name = "ETAG", group = "mode")]
+    if_match: Option<ETag>,
+    /// Write only if the item has not changed since this command read it, so that no concurrent value results
+    #[arg(long, group = "mode")]
+    if_unchanged: bool,
+    /// The value expires after this time: seconds, or a number with s, m, h or d
+    #[arg(long, value_name = "TIME", value_parser = parse_ttl)]
+    ttl: Option<Duration>,
 }
 
 impl Put {
     pub(crate) async fn run(mut self, session: &mut Session) -> Result<(), Failure> {
         let bucket = session.bucket()?;
+        let partition = bucket.partition(&self.pk);
+        // The item is read before the value, which may take long to arrive.
+        if self.if_unchanged {
+            let item = partition.get(&self.sk).await?;
+            self.refuse_siblings(&item)?;
+            self.if_match = Some(item.etag()?.clone());
+        }
         let value = self.read_value(session)?;
+        let is_conditional = self.if_absent || self.if_match.is_some();
         let token = match self.causality.take() {
-            None if !self.blind => self.current_token(&bucket).await?,
+            None if !self.blind && !is_conditional => self.current_token(&bucket).await?,
             token => token,
         };
-        let written = bucket.insert_item(&self.pk, &self.sk, value, token.as_ref()).await;
-        written.map_err(Failure::write)
+        if !is_conditional && self.ttl.is_none() {
+            // This works with every server.
+            return bucket
+                .insert_item(&self.pk, &self.sk, value, token.as_ref())
+                .await
+                .map_err(Failure::write);
+        }
+        let mut write = match (&self.if_match, &token) {
+            (Some(etag), _) => partition.replace(&self.sk, value, etag),
+            (None, Some(token)) => partition.put(&self.sk, value).token(token),
+            (None, None) if self.if_absent => partition.create(&self.sk, value),
+            (None, None) => partition.insert(&self.sk, value),
+        };
+        if let Some(ttl) = self.ttl {
+            write = write.expires_in(ttl);
+        }
+        let written = write.await.map_err(Failure::write)?;
+        if is_conditional && session.out.format().is_some_and(Format::is_json) {
+            session.out.json_line(&json!({"ct": written.token, "etag": written.etag}))?;
+        }
+        Ok(())
     }
 
-    /// The token of the item's single value; `None` if the item was never written.
+    /// The token of the item's values; `None` if the item was never written.
     async fn current_token(&self, bucket: &Bucket) -> Result<Option<CausalityToken>, Failure> {
         match bucket.read_item(&self.pk, &self.sk).await {
-            Ok(item) if item.is_conflict() => Err(refused_write(&self.pk, &self.sk, &item)),
-            Ok(item) => Ok(Some(item.token)),
+            Ok(item) => self.refuse_siblings(&item).map(|()| Some(item.token)),
             Err(Error::NoSuchKey(_)) => Ok(None),
             Err(error) => Err(error.into()),
         }
+    }
+
+    fn refuse_siblings(&self, item: &Item) -> Result<(), Failure> {
+        if item.is_conflict() && !self.force { Err(refused_write(&self.pk, &self.sk, item)) } else { Ok(()) }
     }
 
     fn read_value(&mut self, session: &Session) -> Result<Vec<u8>, Failure> {
@@ -99,8 +149,30 @@ impl Put {
     }
 }
 
+fn parse_ttl(text: &str) -> Result<Duration, &'static str> {
+    let units = [("s", 1), ("m", 60), ("h", 3_600), ("d", 86_400), ("", 1)];
+    let seconds = units.into_iter().find_map(|(unit, seconds)| {
+        text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(seconds).filter(|&seconds| seconds > 0)
+    });
+    seconds
+        .map(Duration::from_secs)
+        .ok_or("give a positive whole number of seconds, or one with s, m, h or d")
+}
+
 /// The existing file that a value seems to name, including in the notations that other programs use for file input.
 fn named_file(value: &str) -> Option<&str> {
     let path = ["@", "file://"].into_iter().find_map(|before| value.strip_prefix(before)).unwrap_or(value);
     Path::new(path).is_file().then_some(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_to_live_is_positive_and_may_have_a_unit() {
+        let seconds = |text| parse_ttl(text).ok().map(|ttl| ttl.as_secs());
+        assert_eq!(["90", "90s", "2m", "1h", "7d"].map(seconds), [90, 90, 120, 3_600, 604_800].map(Some));
+        assert_eq!(["", "0", "0h", "-5", "1.5h", "1w", "h", "999999999999999999d"].map(seconds), [None; 8]);
+    }
 }

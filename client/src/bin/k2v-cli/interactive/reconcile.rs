@@ -1,13 +1,16 @@
 //! Makes a target item equal to a source item, with as few writes as possible.
 //!
-//! An item is the *set* of its values. To write a set, each value is written with the same causality token, which
+//! An item is the *set* of its values, each with its time of expiry.
+//! To write a set, each value is written with the same causality token, which
 //! covers the old values. The first write replaces the old values, and the others become its siblings. This is
 //! idempotent, because equal sets are skipped.
 
-use clap::ValueEnum;
-use k2v_client::{BatchInsert, Item, Value};
+use std::time::{Duration, UNIX_EPOCH};
 
-use crate::output::Line;
+use clap::ValueEnum;
+use k2v_client::{BatchInsert, Expiry, Item};
+
+use crate::output::{Line, TimedValue, with_expiry};
 
 /// What to do with an existing item that differs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -51,24 +54,29 @@ impl Tally {
 
 /// Plans the writes that make an item equal to `wanted`.
 pub(crate) fn plan(wanted: &Line, held: Option<&Item>, existing: Existing) -> Plan {
-    let goal = distinct(&wanted.v);
-    let have = held.map(|item| distinct(&item.values)).unwrap_or_default();
+    let goal = distinct(wanted.timed_values());
+    let have = distinct(held.map(|item| with_expiry(item.values.clone(), &item.expires)).unwrap_or_default());
     if goal == have {
         return Plan::Unchanged;
     }
-    let write = |value: &Value| BatchInsert::new(&wanted.pk, &wanted.sk, value.clone());
+    let write = |(value, expiry): &TimedValue| BatchInsert {
+        expiry: expiry
+            .and_then(|seconds| UNIX_EPOCH.checked_add(Duration::from_secs(seconds)))
+            .map(Expiry::At),
+        ..BatchInsert::new(&wanted.pk, &wanted.sk, value.clone())
+    };
+    let is_new = |(value, _): &&TimedValue| have.iter().all(|(held, _)| held != value);
     let writes: Vec<_> = match (held, existing) {
         (None, Existing::Replace | Existing::Keep | Existing::Merge) => goal.iter().map(write).collect(),
         (Some(item), Existing::Replace) => goal.iter().map(|value| write(value).token(&item.token)).collect(),
         (Some(_), Existing::Keep) => return Plan::Kept,
-        (Some(_), Existing::Merge) => goal.iter().filter(|value| !have.contains(value)).map(write).collect(),
+        (Some(_), Existing::Merge) => goal.iter().filter(is_new).map(write).collect(),
     };
     if writes.is_empty() { Plan::Unchanged } else { Plan::Write(writes) }
 }
 
 /// The values as a set.
-pub(crate) fn distinct(values: &[Value]) -> Vec<Value> {
-    let mut values = values.to_vec();
+fn distinct(mut values: Vec<TimedValue>) -> Vec<TimedValue> {
     values.sort();
     values.dedup();
     values
@@ -76,14 +84,21 @@ pub(crate) fn distinct(values: &[Value]) -> Vec<Value> {
 
 #[cfg(test)]
 mod tests {
+    use k2v_client::Value;
+
     use super::*;
 
     fn line(values: &[&str]) -> Line {
-        Line { pk: "p".into(), sk: "s".into(), ct: None, v: values.iter().map(|&text| text.into()).collect() }
+        Line::of_values("p", "s".into(), values.iter().map(|&text| (text.into(), None)).collect())
     }
 
     fn item(values: &[&str]) -> Item {
-        Item { token: "tok".into(), values: values.iter().map(|&text| text.into()).collect() }
+        Item {
+            token: "tok".into(),
+            values: values.iter().map(|&text| text.into()).collect(),
+            etag: None,
+            expires: Vec::new(),
+        }
     }
 
     /// The writes as text: `value` or `value@token`.
@@ -122,6 +137,17 @@ mod tests {
         check(&["a", "b"], Some(&["b", "c"]), Existing::Keep, &[]);
         check(&["a", "b"], Some(&["b", "c"]), Existing::Merge, &["a"]);
         check(&["a"], Some(&["a", "b"]), Existing::Merge, &[]);
+    }
+
+    #[test]
+    fn a_value_with_another_time_of_expiry_differs() {
+        let time = UNIX_EPOCH + Duration::from_secs(7);
+        let wanted = Line { expires: vec![Some(7)], ..line(&["a"]) };
+        let write = BatchInsert::new("p", "s", "a").token(&"tok".into()).expires_at(time);
+        assert_eq!(plan(&wanted, Some(&item(&["a"])), Existing::Replace), Plan::Write(vec![write]));
+        let expiring = Item { expires: vec![Some(time)], ..item(&["a"]) };
+        assert_eq!(plan(&wanted, Some(&expiring), Existing::Replace), Plan::Unchanged);
+        assert_eq!(plan(&wanted, Some(&item(&["a"])), Existing::Merge), Plan::Unchanged);
     }
 
     #[test]

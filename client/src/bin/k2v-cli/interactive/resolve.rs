@@ -17,7 +17,8 @@ use crate::terminal;
 ///
 /// The siblings are numbered as `get` and `conflicts ls` print them. Without an option, at a terminal, all of them are
 /// opened in the editor that VISUAL or EDITOR names, and the edited text is written; an empty or unchanged file changes
-/// nothing. If neither variable is set, the command asks for a number.
+/// nothing. If neither variable is set, the command asks for a number. If all siblings expire, the result expires
+/// with the last of them.
 ///
 /// An item without concurrent values is left unchanged; the exit code is 1 if it differs from the requested value.
 #[derive(Debug, Args)]
@@ -126,9 +127,12 @@ impl Resolve {
                 let (sk, value) = (key(sk), preview(&value));
                 return session.out.line(&format!("would write {sk}: {value}"));
             }
-            match &value {
-                Value::Data(data) => bucket.insert_item(pk, sk, data, Some(&item.token)).await,
-                Value::Tombstone => bucket.delete_item(pk, sk, &item.token).await,
+            match (&value, item.expires_at()) {
+                (Value::Data(data), None) => bucket.insert_item(pk, sk, data, Some(&item.token)).await,
+                (Value::Data(data), Some(time)) => {
+                    bucket.partition(pk).put(sk, data).token(&item.token).expires_at(time).await.map(drop)
+                }
+                (Value::Tombstone, _) => bucket.delete_item(pk, sk, &item.token).await,
             }
             .map_err(Failure::write)?;
             item = bucket.read_item(pk, sk).await?;

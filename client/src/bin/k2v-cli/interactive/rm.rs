@@ -2,7 +2,7 @@
 
 use clap::Args;
 use futures_util::TryStreamExt;
-use k2v_client::{Bucket, Error, KeyRange};
+use k2v_client::{Bucket, ETag, Error, KeyRange};
 
 use super::deleted::report;
 use super::{empty, ls};
@@ -33,6 +33,9 @@ pub(crate) struct Rm {
     /// Every item of every partition of the bucket
     #[arg(long, conflicts_with_all = ["pk", "prefix", "start", "end", "all"], help_heading = "Filter")]
     all_partitions: bool,
+    /// Delete the one named item only if it has this ETag; the exit code is 8 otherwise
+    #[arg(long, value_name = "ETAG", conflicts_with_all = ["prefix", "start", "end", "all", "all_partitions", "dry_run"])]
+    if_match: Option<ETag>,
     /// Only report what would be deleted
     #[arg(short = 'n', long)]
     dry_run: bool,
@@ -44,6 +47,13 @@ pub(crate) struct Rm {
 impl Rm {
     pub(crate) async fn run(self, session: &mut Session) -> Result<(), Failure> {
         let Some(pk) = &self.pk else { return empty::run(session, self.dry_run, self.yes).await };
+        if let Some(etag) = &self.if_match {
+            let [sk] = self.sk.as_slice() else {
+                return Err(Failure::usage("--if-match needs exactly one sort key"));
+            };
+            let partition = session.bucket()?.partition(pk);
+            return partition.delete(sk).if_match(etag).await.map(drop).map_err(Failure::write);
+        }
         if self.sk.is_empty() {
             return self.delete_range(session, pk).await;
         }

@@ -24,7 +24,7 @@ pub(crate) fn refused_write(pk: &str, sk: &str, item: &Item) -> Failure {
     Failure::Conflict {
         message: format!("nothing was written: {}", explain(&sorted(item.values.clone()))),
         hint: format!(
-            "`{resolve} --value TEXT` replaces them all with one value; `put --blind` adds a concurrent one."
+            "`put --force` or `{resolve} --value TEXT` replaces them all with one value; `put --blind` adds a concurrent one."
         ),
     }
 }

@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 
 use futures_util::TryStreamExt;
-use k2v_client::{Bucket, Entry, Error, Items, Partition, Partitions};
+use k2v_client::{Bucket, Entry, Error, Items, PartitionCounts, Partitions};
 
 /// The keys of the partitions of two buckets, each once.
 ///
@@ -12,8 +12,8 @@ use k2v_client::{Bucket, Entry, Error, Items, Partition, Partitions};
 pub(crate) struct PartitionKeys {
     source: Partitions,
     target: Partitions,
-    source_next: Option<Partition>,
-    target_next: Option<Partition>,
+    source_next: Option<PartitionCounts>,
+    target_next: Option<PartitionCounts>,
     is_started: bool,
 }
 

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use k2v_client::{BatchInsert, Bucket, Error, Value};
+use k2v_client::{BatchInsert, Bucket, Error, Expiry, Value};
 
 use crate::failure::{Exit, Failure};
 use crate::output::short_key;
@@ -109,8 +109,32 @@ impl Writer {
     /// exceed the server's request limit although it is within the value limit.
     async fn send(&self, writes: &[BatchInsert]) -> Result<(), Error> {
         match writes {
-            [BatchInsert { partition_key, sort_key, token, value: Value::Data(data) }] => {
-                self.bucket.insert_item(partition_key, sort_key, data, token.as_ref()).await
+            [
+                BatchInsert {
+                    partition_key,
+                    sort_key,
+                    token,
+                    value: Value::Data(data),
+                    condition: None,
+                    expiry: None,
+                },
+            ] => self.bucket.insert_item(partition_key, sort_key, data, token.as_ref()).await,
+            [
+                BatchInsert {
+                    partition_key,
+                    sort_key,
+                    token,
+                    value: Value::Data(data),
+                    expiry: Some(Expiry::At(time)),
+                    ..
+                },
+            ] => {
+                let partition = self.bucket.partition(partition_key);
+                let mut write = partition.insert(sort_key, data).expires_at(*time);
+                if let Some(token) = token {
+                    write = write.token(token);
+                }
+                write.await.map(drop)
             }
             writes => self.bucket.insert_batch(writes).await,
         }

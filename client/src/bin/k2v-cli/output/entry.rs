@@ -1,5 +1,7 @@
 //! Items, as they are printed: in listings, in exports, and one at a time.
 
+use std::time::{SystemTime, UNIX_EPOCH};
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use k2v_client::{Entry, Item, Value};
@@ -13,7 +15,7 @@ use super::text::{bytes, key, preview, printable};
 use crate::failure::Failure;
 
 /// An item with its address: a row of `ls` and `conflicts ls`, and a line of `export` and `watch`. Its fields have the protocol's names:
-/// partition key, sort key, causality token, values in base64 (`null` for a tombstone).
+/// partition key, sort key, causality token, ETag, values in base64 (`null` for a tombstone), times of expiry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Line {
@@ -21,18 +23,55 @@ pub(crate) struct Line {
     pub(crate) sk: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) ct: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) etag: Option<String>,
     pub(crate) v: Vec<Value>,
+    /// When each value expires, in Unix seconds; empty if none does.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) expires: Vec<Option<u64>>,
 }
 
+/// A value, and when it expires in Unix seconds.
+pub(crate) type TimedValue = (Value, Option<u64>);
+
 impl Line {
-    pub(crate) fn new(pk: &str, entry: Entry) -> Self {
-        Self {
-            pk: pk.to_owned(),
-            sk: entry.sort_key,
-            ct: Some(entry.item.token.into()),
-            v: sorted(entry.item.values),
-        }
+    pub(crate) fn new(pk: &str, Entry { sort_key, item }: Entry) -> Self {
+        let line = Self::of_values(pk, sort_key, with_expiry(item.values, &item.expires));
+        Self { ct: Some(item.token.into()), etag: item.etag.map(String::from), ..line }
     }
+
+    /// A line without token and ETag. The values are [`sorted`].
+    pub(crate) fn of_values(pk: &str, sk: String, mut values: Vec<TimedValue>) -> Self {
+        values.sort();
+        let (v, mut expires): (Vec<_>, Vec<_>) = values.into_iter().unzip();
+        if expires.iter().all(Option::is_none) {
+            expires.clear();
+        }
+        Self { pk: pk.to_owned(), sk, ct: None, etag: None, v, expires }
+    }
+
+    pub(crate) fn timed_values(&self) -> Vec<TimedValue> {
+        let expiry =
+            |index: usize, value: &Value| value.data().and(self.expires.get(index).copied().flatten());
+        self.v.iter().enumerate().map(|(index, value)| (value.clone(), expiry(index, value))).collect()
+    }
+}
+
+/// Pairs values with their times of expiry, of which there are none or one each. A tombstone has none.
+pub(crate) fn with_expiry(values: Vec<Value>, expires: &[Option<SystemTime>]) -> Vec<TimedValue> {
+    let seconds =
+        |index: usize| Some(expires.get(index).copied()??.duration_since(UNIX_EPOCH).ok()?.as_secs());
+    let timed = |(index, value): (usize, Value)| {
+        let expiry = value.data().and(seconds(index));
+        (value, expiry)
+    };
+    values.into_iter().enumerate().map(timed).collect()
+}
+
+/// A time of expiry in UTC, or in Unix seconds if it lies beyond the calendar.
+fn date(seconds: u64) -> String {
+    let time = i64::try_from(seconds).ok().and_then(|seconds| jiff::Timestamp::from_second(seconds).ok());
+    time.map_or_else(|| seconds.to_string(), |time| time.to_string())
 }
 
 impl Row for Line {
@@ -41,11 +80,15 @@ impl Row for Line {
 
     fn cells(&self) -> Vec<Cell> {
         let size = self.v.iter().filter_map(Value::data).map(|data| data.len() as u64).sum();
-        let value = match self.v.as_slice() {
+        let mut value = match self.v.as_slice() {
             [single @ Value::Tombstone] => Cell::styled(preview(single), style::FAINT),
             [single] => Cell::plain(preview(single)),
             several => Cell::styled(conflict_preview(several), style::ODD),
         };
+        // It comes first, because the end of a long value is cut.
+        if let Some(seconds) = self.expires.iter().flatten().min() {
+            value.text = format!("(expires {}) {}", date(*seconds), value.text);
+        }
         vec![Cell::styled(key(&self.sk), style::KEY), Cell::plain(bytes(size)), value]
     }
 
@@ -65,13 +108,17 @@ pub(crate) fn sorted(mut values: Vec<Value>) -> Vec<Value> {
     values
 }
 
-/// Prints an item in human-readable form: the token, then each value.
+/// Prints an item in human-readable form: the token and the ETag, then each value.
 pub(crate) fn describe(out: &mut Out, item: &Item) -> Result<(), Failure> {
-    let values = sorted(item.values.clone());
+    let mut values = with_expiry(item.values.clone(), &item.expires);
+    values.sort();
     let token = out.styled(style::FAINT, item.token.as_str());
     out.line(&format!("causality: {token}"))?;
+    if let Some(etag) = &item.etag {
+        out.line(&format!("etag: {}", out.styled(style::FAINT, etag.as_str())))?;
+    }
     let several = values.len() > 1;
-    for (index, value) in values.iter().enumerate() {
+    for (index, (value, expiry)) in values.iter().enumerate() {
         let number = if several { format!(" {}", index + 1) } else { String::new() };
         // The text before the colon is always a label, never part of the value.
         let line = match value.data().map(|data| (data, readable(data))) {
@@ -83,6 +130,9 @@ pub(crate) fn describe(out: &mut Out, item: &Item) -> Result<(), Failure> {
             }
         };
         out.line(&line)?;
+        if let Some(seconds) = expiry {
+            out.line(&format!("expires{number}: {}", date(*seconds)))?;
+        }
     }
     if several {
         let warning = format!("{} concurrent values: `k2v-cli resolve` makes one of them", values.len());

@@ -1,6 +1,6 @@
 //! The table of `read-index`: five left-aligned columns, separated by two spaces.
 
-use k2v_client::Partition;
+use k2v_client::PartitionCounts;
 use unicode_width::UnicodeWidthStr;
 
 use super::value_text::key_text;
@@ -21,8 +21,8 @@ pub(crate) struct IndexTable {
 }
 
 impl IndexTable {
-    pub(crate) fn push(&mut self, out: &mut Out, partition: &Partition) -> Result<(), Failure> {
-        let Partition { partition_key, entries, conflicts, values, bytes } = partition;
+    pub(crate) fn push(&mut self, out: &mut Out, partition: &PartitionCounts) -> Result<(), Failure> {
+        let PartitionCounts { partition_key, entries, conflicts, values, bytes } = partition;
         let [entries, conflicts, values, bytes] =
             [entries, conflicts, values, bytes].map(ToString::to_string);
         let row = [key_text(out, partition_key), entries, conflicts, values, bytes];

@@ -15,7 +15,7 @@
 //!
 //! Fields are in alphabetical order, each nested value is indented by two spaces, and no line feed follows.
 
-use k2v_client::{Entry, Partition, Value};
+use k2v_client::{Entry, PartitionCounts, Value};
 use serde::Serialize;
 
 use crate::failure::Failure;
@@ -53,9 +53,9 @@ pub(crate) struct PartitionJson {
     values: u64,
 }
 
-impl From<Partition> for PartitionJson {
-    fn from(partition: Partition) -> Self {
-        let Partition { partition_key, entries, conflicts, values, bytes } = partition;
+impl From<PartitionCounts> for PartitionJson {
+    fn from(partition: PartitionCounts) -> Self {
+        let PartitionCounts { partition_key, entries, conflicts, values, bytes } = partition;
         Self { bytes, conflicts, entries, partition_key, values }
     }
 }

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use futures_util::{Stream, TryStreamExt, stream};
-use k2v_client::{Bucket, Error, Page, Partition};
+use k2v_client::{Bucket, Error, Page, PartitionCounts};
 
 use super::index_table::IndexTable;
 use super::json_list::{Head, JsonList, PartitionJson};
@@ -44,7 +44,7 @@ impl ReadIndex {
     }
 
     /// Reads the results that must be buffered before printing, as for `read-range`.
-    async fn read(&self, bucket: &Bucket) -> Result<Page<Partition>, Error> {
+    async fn read(&self, bucket: &Bucket) -> Result<Page<PartitionCounts>, Error> {
         if self.page.limit.is_some() {
             return bucket.read_index(&self.page.key_range()).await;
         }
@@ -57,7 +57,7 @@ async fn print(
     out: &mut Out,
     format: Format,
     head: Head,
-    partitions: impl Stream<Item = Result<Partition, Error>>,
+    partitions: impl Stream<Item = Result<PartitionCounts, Error>>,
 ) -> Result<(), Failure> {
     let mut partitions = std::pin::pin!(partitions);
     if format == Format::Table {

@@ -1,0 +1,183 @@
+//! Follows several partitions, or a whole bucket, on one connection of server-sent events.
+
+use futures_util::StreamExt;
+use futures_util::stream::{self, BoxStream};
+use http_body_util::BodyExt;
+use hyper::body::Incoming;
+use serde::Deserialize;
+use tokio::time::{sleep, timeout};
+
+use crate::bucket::Bucket;
+use crate::call::Call;
+use crate::error::{Error, InvalidResponse};
+use crate::event_parser::{EventParser, RawEvent};
+use crate::item::{Entry, WireEntry};
+use crate::limits;
+
+/// What [`Bucket::watch_partitions`] and [`Bucket::watch_prefix`] report.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Event {
+    /// An item as it is now. It may be a tombstone, and may be reported twice.
+    Item {
+        /// The partition key.
+        partition_key: String,
+        /// The item with its sort key.
+        entry: Entry,
+    },
+    /// Drop your copy of a partition: its present items follow. Every watch starts with this.
+    Reset {
+        /// The partition key, or `None` for all watched partitions.
+        partition_key: Option<String>,
+    },
+    /// The events so far add up to the present content.
+    Ready,
+}
+
+/// The partitions that a stream follows.
+pub(crate) enum Watched {
+    Partitions(Vec<String>),
+    Prefix(String),
+}
+
+impl Bucket {
+    /// Watches these partitions on one connection: first their content, then every change. It needs a Troupe server.
+    ///
+    /// The stream resumes after lost connections, also through another node, and misses no change. It ends only on a
+    /// permanent error, or if the first connection cannot be made.
+    ///
+    /// ```no_run
+    /// # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
+    /// use futures_util::TryStreamExt;
+    /// use k2v_client::Event;
+    /// let mut events = bucket.watch_partitions(["notes", "tags"]);
+    /// while let Some(event) = events.try_next().await? {
+    ///     if let Event::Item { partition_key, entry } = event {
+    ///         println!("{partition_key} / {} is now {:?}", entry.sort_key, entry.item.values);
+    ///     }
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn watch_partitions(
+        &self,
+        partition_keys: impl IntoIterator<Item = impl Into<String>>,
+    ) -> BoxStream<'static, Result<Event, Error>> {
+        self.events(Watched::Partitions(partition_keys.into_iter().map(Into::into).collect()))
+    }
+
+    /// Like [`watch_partitions`](Self::watch_partitions), for all partitions whose keys begin with `prefix`. The empty
+    /// prefix is the whole bucket.
+    pub fn watch_prefix(&self, prefix: impl Into<String>) -> BoxStream<'static, Result<Event, Error>> {
+        self.events(Watched::Prefix(prefix.into()))
+    }
+
+    fn events(&self, watched: Watched) -> BoxStream<'static, Result<Event, Error>> {
+        let follower = Follower {
+            bucket: self.clone(),
+            watched,
+            connection: None,
+            last_id: None,
+            is_established: false,
+            failures_in_a_row: 0,
+        };
+        let next = |mut follower: Follower| async move { Ok(Some((follower.next().await?, follower))) };
+        stream::try_unfold(follower, next).boxed()
+    }
+}
+
+/// A stream of events across its connections.
+struct Follower {
+    bucket: Bucket,
+    watched: Watched,
+    connection: Option<(Incoming, EventParser)>,
+    last_id: Option<String>,
+    /// Whether any event has arrived. Before that, a failure may mean a wrong address, and attempts are limited.
+    is_established: bool,
+    failures_in_a_row: u32,
+}
+
+impl Follower {
+    async fn next(&mut self) -> Result<Event, Error> {
+        loop {
+            let error = match self.receive().await {
+                Ok(Some(event)) => return Ok(event),
+                Ok(None) => continue,
+                Err(error) => error,
+            };
+            self.connection = None;
+            self.failures_in_a_row = self.failures_in_a_row.saturating_add(1);
+            let policy = self.bucket.client.retry_policy();
+            if !error.is_transient()
+                || (!self.is_established && self.failures_in_a_row >= policy.attempts_max)
+            {
+                return Err(error);
+            }
+            sleep(policy.pause(self.failures_in_a_row, rand::random())).await;
+        }
+    }
+
+    /// Does one step: connects, reads a chunk, or parses an event.
+    async fn receive(&mut self) -> Result<Option<Event>, Error> {
+        let client = &self.bucket.client;
+        let Some((body, parser)) = &mut self.connection else {
+            let call = Call::watch(&self.bucket.name, &self.watched, self.last_id.as_deref())?;
+            self.connection = Some((client.open_events(&call).await?, EventParser::default()));
+            return Ok(None);
+        };
+        if let Some(raw) = parser.pop() {
+            return self.on_event(raw);
+        }
+        let bytes_max = client.response_bytes_max();
+        if parser.held_bytes() > bytes_max {
+            return Err(Error::ResponseTooLarge { bytes_max });
+        }
+        let after = limits::EVENTS_SILENCE_MAX;
+        let frame = timeout(after, body.frame()).await.map_err(|_| Error::Timeout { after })?;
+        let frame = frame.ok_or_else(|| Error::Disconnected("the server has ended the stream".into()))?;
+        if let Some(chunk) = frame.map_err(|error| Error::Disconnected(error.into()))?.data_ref() {
+            parser.push(chunk);
+        }
+        Ok(None)
+    }
+
+    fn on_event(&mut self, raw: RawEvent) -> Result<Option<Event>, Error> {
+        // The event has no status. If its cause is permanent, the next connection is refused with one.
+        if raw.name == "error" {
+            return Err(Error::Disconnected(String::from_utf8_lossy(&raw.data).trim().into()));
+        }
+        let event = parse(&raw).map_err(Error::InvalidResponse)?;
+        self.is_established = true;
+        if event == Some(Event::Ready) {
+            self.failures_in_a_row = 0;
+        }
+        if let Some(id) = raw.id {
+            self.last_id = Some(id).filter(|id| !id.is_empty());
+        }
+        Ok(event)
+    }
+}
+
+#[derive(Deserialize)]
+struct WireItem {
+    pk: String,
+    #[serde(flatten)]
+    entry: WireEntry,
+}
+
+#[derive(Deserialize)]
+struct WireReset {
+    pk: Option<String>,
+}
+
+/// `None` for an event that only carries an id, and for one that a later server adds.
+fn parse(raw: &RawEvent) -> Result<Option<Event>, InvalidResponse> {
+    Ok(match raw.name.as_str() {
+        "item" => {
+            let WireItem { pk, entry } = serde_json::from_slice(&raw.data)?;
+            Some(Event::Item { partition_key: pk, entry: entry.try_into()? })
+        }
+        "reset" => Some(Event::Reset { partition_key: serde_json::from_slice::<WireReset>(&raw.data)?.pk }),
+        "ready" => Some(Event::Ready),
+        _ => None,
+    })
+}

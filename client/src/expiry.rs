@@ -1,0 +1,102 @@
+//! When a value expires.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use serde::ser::SerializeMap;
+use serde::{Serialize, Serializer};
+
+use crate::error::InvalidResponse;
+use crate::poll::whole_seconds;
+
+/// The end of a value. From then on it reads as a tombstone. Servers count whole seconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Expiry {
+    /// This long after the write, by the server's clock. Rounded up to whole seconds, at least one.
+    In(Duration),
+    /// At this time, rounded down to a whole second. A time in the past writes a value that has already expired.
+    At(SystemTime),
+}
+
+impl Expiry {
+    /// The name and the value of the query parameter, which are also those of the field in a batch.
+    pub(crate) fn parameter(self) -> (&'static str, u64) {
+        match self {
+            Self::In(duration) => ("ttl", whole_seconds(duration)),
+            Self::At(time) => ("expires", unix_seconds(time)),
+        }
+    }
+}
+
+/// An object of one field, to be flattened into an entry of a batch.
+impl Serialize for Expiry {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let (name, seconds) = self.parameter();
+        let mut map = serializer.serialize_map(Some(1))?;
+        map.serialize_entry(name, &seconds)?;
+        map.end()
+    }
+}
+
+/// The methods that set an `Option<Expiry>` at the given path of fields.
+macro_rules! expiry_methods {
+    ($($field:ident).+) => {
+        /// The value expires this long after the write: see [`Expiry::In`](crate::Expiry::In).
+        pub fn expires_in(mut self, duration: std::time::Duration) -> Self {
+            self.$($field).+ = Some(crate::Expiry::In(duration));
+            self
+        }
+
+        /// The value expires at this time: see [`Expiry::At`](crate::Expiry::At).
+        pub fn expires_at(mut self, time: std::time::SystemTime) -> Self {
+            self.$($field).+ = Some(crate::Expiry::At(time));
+            self
+        }
+    };
+}
+pub(crate) use expiry_methods;
+
+/// Whole seconds since 1970; 0 for an earlier time.
+pub(crate) fn unix_seconds(time: SystemTime) -> u64 {
+    time.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
+}
+
+/// The times of expiry of `values` values. `seconds` is empty if none of them expires.
+pub(crate) fn times(
+    seconds: &[Option<u64>],
+    values: usize,
+) -> Result<Vec<Option<SystemTime>>, InvalidResponse> {
+    if !seconds.is_empty() && seconds.len() != values {
+        return Err(InvalidResponse::Expiry);
+    }
+    let time = |seconds| UNIX_EPOCH.checked_add(Duration::from_secs(seconds)).ok_or(InvalidResponse::Expiry);
+    seconds.iter().map(|seconds| seconds.map(time).transpose()).collect()
+}
+
+/// Parses `x-troupe-expires`: Unix seconds or `never` for each value, separated by commas.
+pub(crate) fn parse_header(header: &[u8]) -> Result<Vec<Option<u64>>, InvalidResponse> {
+    let text = str::from_utf8(header).map_err(|_| InvalidResponse::Expiry)?;
+    let parse = |word: &str| match word.trim() {
+        "never" => Ok(None),
+        seconds => seconds.parse().map(Some).map_err(|_| InvalidResponse::Expiry),
+    };
+    text.split(',').map(parse).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_header_lists_a_time_for_each_value() {
+        assert_eq!(parse_header(b"7").unwrap(), [Some(7)]);
+        assert_eq!(parse_header(b"never, 7,8").unwrap(), [None, Some(7), Some(8)]);
+        assert!(parse_header(b"soon").is_err() && parse_header(b"").is_err());
+    }
+
+    #[test]
+    fn times_that_do_not_fit_the_values_or_the_clock_are_refused() {
+        assert_eq!(times(&[], 2).unwrap(), []);
+        assert!(times(&[Some(7)], 2).is_err());
+        assert!(times(&[Some(u64::MAX)], 1).is_err());
+    }
+}

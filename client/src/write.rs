@@ -1,0 +1,115 @@
+//! Writes that return their token and ETag, and may have a condition or an expiry.
+//!
+//! A server without these extensions, such as Garage, ignores them and stores a plain write. Such a server sends no
+//! ETags. So a client that has not yet seen an ETag reads the item before it writes, and refuses the write if the
+//! answer has none. The answer to the write is checked too.
+
+use futures_util::future::BoxFuture;
+use serde::Deserialize;
+
+use crate::batch::{BatchInsert, check_count};
+use crate::bucket::Bucket;
+use crate::call::Call;
+use crate::client::CallResponse;
+use crate::condition::condition_methods;
+use crate::error::{Error, InvalidResponse};
+use crate::expiry::expiry_methods;
+use crate::token::{CausalityToken, ETag};
+
+/// The result of a write. It serves the next write of the item without a read.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+pub struct Written {
+    /// Covers the new value and what it replaced.
+    #[serde(rename = "ct")]
+    pub token: CausalityToken,
+    /// The ETag that the item has while this write is its only value.
+    pub etag: ETag,
+}
+
+/// A write or deletion of one item, made by a [`Partition`](crate::Partition). Set its options, then await it.
+///
+/// # Errors
+/// [`Error::PreconditionFailed`] if it has a condition that does not hold. [`Error::OutcomeUnknown`] if the answer was
+/// lost and the write is not one that may be [repeated](crate::RetryPolicy).
+#[derive(Debug)]
+#[must_use = "a write does nothing until it is awaited"]
+pub struct Write<'a> {
+    pub(crate) bucket: &'a Bucket,
+    pub(crate) op: BatchInsert,
+    /// Whether a write with neither token nor condition takes its token from a read.
+    pub(crate) reads_first: bool,
+}
+
+impl Write<'_> {
+    /// Replaces what `token` covers, instead of reading the item first.
+    pub fn token(mut self, token: &CausalityToken) -> Self {
+        self.op.token = Some(token.clone());
+        self
+    }
+
+    condition_methods!(op.condition);
+    expiry_methods!(op.expiry);
+
+    async fn send(self) -> Result<Written, Error> {
+        let Self { bucket, mut op, reads_first } = self;
+        if reads_first && op.token.is_none() && op.condition.is_none() {
+            op.token = Some(bucket.get(&op.partition_key, &op.sort_key).await?.token);
+        }
+        let call = Call::write(&bucket.name, &op)?;
+        bucket.require_extensions(&op).await?;
+        bucket.client.write(&call, CallResponse::written).await
+    }
+}
+
+impl<'a> IntoFuture for Write<'a> {
+    type Output = Result<Written, Error>;
+    type IntoFuture = BoxFuture<'a, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.send())
+    }
+}
+
+impl Bucket {
+    /// Writes several values like [`insert_batch`](Self::insert_batch), and returns the result of each, in order.
+    ///
+    /// If any write has a condition, the batch must name one partition, each item once, and at most 1,000 items. It is
+    /// then applied wholly or not at all, and never repeated once the server may have received it.
+    ///
+    /// # Errors
+    /// [`Error::PreconditionFailed`], whose [`failed`](crate::RemoteError::failed) names the items.
+    /// [`Error::Unsupported`] if the server has no conditions. Otherwise as [`insert_item`](Self::insert_item).
+    ///
+    /// ```no_run
+    /// # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
+    /// use k2v_client::BatchInsert;
+    /// let seat = |seat| BatchInsert::new("seats", seat, "ann").if_absent();
+    /// bucket.write_batch(&[seat("12a"), seat("12b")]).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn write_batch(&self, ops: &[BatchInsert]) -> Result<Vec<Written>, Error> {
+        let Some(first) = ops.first() else { return Ok(Vec::new()) };
+        let call = Call::insert_batch(&self.name, ops)?.asking_for_tokens();
+        self.require_extensions(first).await?;
+        let parse = |body: &[u8]| -> Result<_, InvalidResponse> {
+            let written: Vec<Written> = serde_json::from_slice(body)?;
+            check_count(ops.len(), written.len())?;
+            Ok(written)
+        };
+        self.client.write(&call, |answer| answer.json(parse)).await
+    }
+
+    /// Fails if a read of the item of `op` shows that the server lacks the extensions.
+    async fn require_extensions(&self, op: &BatchInsert) -> Result<(), Error> {
+        if self.client.has_seen_etag() {
+            return Ok(());
+        }
+        match self.get(&op.partition_key, &op.sort_key).await {
+            Ok(item) => item.etag().map(drop),
+            // The key may only write, or the item is too large to read. The answer to the write is checked anyway.
+            Err(Error::AccessDenied(_) | Error::ResponseTooLarge { .. }) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+}
