@@ -1,4 +1,4 @@
-//! The promises of `k2v-cli`, checked by running it against a real node. One topic per file.
+//! The promises of `k2v-cli`, the library and its patterns, checked against real nodes. One topic per file.
 
 #![expect(clippy::unwrap_used, clippy::expect_used, reason = "a test that cannot go on has failed")]
 
@@ -6,16 +6,20 @@
 #[expect(dead_code, unused_imports, reason = "the other test binary uses the rest")]
 mod harness;
 
+mod lossy_proxy;
 mod program;
 
 mod arguments;
+mod behaviours;
 mod benchmark;
+mod conditions;
 mod conflicts;
 mod editor;
 mod endpoints;
 mod exit_codes;
 mod guide;
 mod manual;
+mod patterns;
 mod people;
 mod profiles;
 mod real_data;

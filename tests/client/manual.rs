@@ -3,10 +3,11 @@
 use crate::harness::{Home, Node};
 use crate::program::Program;
 
-const COMMANDS: [&str; 25] = [
+const COMMANDS: [&str; 26] = [
     "get",
     "put",
     "rm",
+    "take",
     "ls",
     "du",
     "watch",
@@ -66,7 +67,7 @@ fn the_two_examples_of_each_command_work_one_after_the_other() {
     /// Ordered so that each command finds the data it needs.
     const IN_TURN: &str = "put,get,ls,du,conflicts,conflicts ls,resolve,export,import,profile,profile add,profile ls,\
         profile use,doctor,copy,completions,man,insert,read,list,poll-item,poll-range,read-index,read-range,delete,\
-        delete-range,rm";
+        delete-range,rm,take";
     /// These commands run for long or for ever. It is enough that they parse.
     const ENDLESS: [&str; 2] = ["watch", "bench"];
     let (node, home) = (Node::dev(), Home::new());
@@ -77,7 +78,7 @@ fn the_two_examples_of_each_command_work_one_after_the_other() {
     let mut script = format!("cd '{}'\n", home.path().display());
     script += r#"
         mkdir -p ~/.local/share/bash-completion/completions ~/.config/fish/completions
-        for name in bob zoe; do k2v-cli put carts $name one; k2v-cli put --blind carts $name two; done
+        for name in bob yan zoe; do k2v-cli put carts $name one; k2v-cli put --blind carts $name two; done
         marker=$(k2v-cli poll-range carts -a -j | sed -n 's/.*"seen_marker": "\(.*\)",/\1/p')
     "#;
     for command in IN_TURN.split(',') {

@@ -190,32 +190,38 @@ impl Drop for Running {
     }
 }
 
-/// The program. `cargo test --workspace` has built it; where it is missing, or older than its source, it is built as the guide says.
+/// The command line.
 pub(crate) fn binary() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
-    BINARY.get_or_init(|| {
-        let test = std::env::current_exe().expect("the test knows its own path");
-        let directory = test.parent().and_then(Path::parent).expect("tests are in `deps`");
-        let binary = directory.join("k2v-cli");
-        let client = Path::new(env!("CARGO_MANIFEST_DIR")).join("client");
-        let newest = newest_below(&client.join("src"));
-        if fs::metadata(&binary).and_then(|found| found.modified()).is_ok_and(|built| built >= newest) {
-            return binary;
-        }
-        let mut build = Command::new(env!("CARGO"));
-        build.current_dir(&client).args(["build", "--features", "cli", "--bin", "k2v-cli"]);
-        if !cfg!(debug_assertions) {
-            build.arg("--release");
-        }
-        build.arg("--target-dir").arg(directory.parent().expect("profiles are in the target directory"));
-        assert!(build.status().expect("cargo runs").success(), "k2v-cli builds");
-        binary
-    })
+    BINARY.get_or_init(|| built("k2v-cli", "src/bin", &["--features", "cli", "--bin", "k2v-cli"]))
 }
 
+/// A program of the client's package. `cargo test --workspace` has built it. If it is missing, or older than the library
+/// or the folder `source`, it is built with the options `target`.
+pub(crate) fn built(name: &str, source: &str, target: &[&str]) -> PathBuf {
+    let test = std::env::current_exe().expect("the test knows its own path");
+    let directory = test.parent().and_then(Path::parent).expect("tests are in `deps`");
+    let binary = directory.join(name);
+    let client = Path::new(env!("CARGO_MANIFEST_DIR")).join("client");
+    let newest = newest_below(&client.join("src")).max(newest_below(&client.join(source)));
+    if fs::metadata(&binary).and_then(|found| found.modified()).is_ok_and(|built| built >= newest) {
+        return binary;
+    }
+    let mut build = Command::new(env!("CARGO"));
+    build.current_dir(&client).arg("build").args(target);
+    if !cfg!(debug_assertions) {
+        build.arg("--release");
+    }
+    build.arg("--target-dir").arg(directory.parent().expect("profiles are in the target directory"));
+    assert!(build.status().expect("cargo runs").success(), "{name} builds");
+    binary
+}
+
+/// Leaves out the folder `bin`, which is not part of the library.
 fn newest_below(directory: &Path) -> SystemTime {
     let entries = fs::read_dir(directory).expect("the source is there").flatten();
     let times = entries.map(|entry| match entry.file_type() {
+        _ if entry.file_name() == "bin" => SystemTime::UNIX_EPOCH,
         Ok(kind) if kind.is_dir() => newest_below(&entry.path()),
         _ => entry.metadata().and_then(|found| found.modified()).expect("files have times"),
     });
