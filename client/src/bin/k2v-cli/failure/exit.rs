@@ -32,7 +32,9 @@ impl From<&Error> for Exit {
             Error::NoSuchKey(_) | Error::NoSuchBucket(_) => Self::NotFound,
             Error::Conflict(_) | Error::StillConflicting { .. } | Error::Siblings { .. } => Self::Conflict,
             Error::PreconditionFailed(_) => Self::PreconditionFailed,
-            Error::OutcomeUnknown(cause) => Self::from(&**cause),
+            // No other code may stand for a write that was perhaps applied.
+            Error::OutcomeUnknown(cause) if matches!(**cause, Error::Timeout { .. }) => Self::Timeout,
+            Error::OutcomeUnknown(_) => Self::Unavailable,
             Error::AccessDenied(_) | Error::ClockSkew(_) | Error::WrongRegion(_) => Self::Authentication,
             Error::Unavailable(_)
             | Error::InsufficientStorage(_)

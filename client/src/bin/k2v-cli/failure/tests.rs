@@ -29,6 +29,7 @@ fn every_kind_of_error_has_the_code_that_scripts_rely_on() {
     check(Error::Disconnected("reset".into()), 6);
     check(Error::Timeout { after: Duration::ZERO }, 7);
     check(Error::OutcomeUnknown(Box::new(Error::Timeout { after: Duration::ZERO })), 7);
+    check(Error::OutcomeUnknown(Box::new(Error::Server(remote()))), 6);
     check(Error::PreconditionFailed(remote()), 8);
     check(Error::InvalidArgument(k2v_client::InvalidArgument::EmptySortKey), 2);
     check(Error::Server(remote()), 1);
