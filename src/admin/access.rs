@@ -90,7 +90,12 @@ impl PortTokens {
         let metrics_are_open = self.metrics.is_none() && !self.metrics_require_token;
         let is_open = matches!(
             endpoint,
-            Endpoint::Health | Endpoint::Live | Endpoint::Ready | Endpoint::OpenApi | Endpoint::CheckDomain
+            Endpoint::Health
+                | Endpoint::Live
+                | Endpoint::Ready
+                | Endpoint::OpenApi
+                | Endpoint::K2vOpenApi
+                | Endpoint::CheckDomain
         );
         if is_open || (is_metrics && metrics_are_open) {
             return Ok(Caller::Reader);

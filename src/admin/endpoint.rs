@@ -10,6 +10,7 @@ pub(crate) enum Endpoint {
     Ready,
     Metrics,
     OpenApi,
+    K2vOpenApi,
     CheckDomain,
     GetClusterStatus,
     GetClusterHealth,
@@ -79,7 +80,7 @@ pub(crate) const WRITE_ITEMS: &str = "WriteItems";
 const NO_OBJECTS: &str = "Troupe keeps K2V items, no objects and no blocks";
 
 /// Every call, with its name (as used in token scopes) and its method.
-pub(super) static CALLS: [(&str, Method, Endpoint); 66] = [
+pub(super) static CALLS: [(&str, Method, Endpoint); 67] = [
     ("GetClusterStatus", Method::GET, Endpoint::GetClusterStatus),
     ("GetClusterHealth", Method::GET, Endpoint::GetClusterHealth),
     ("GetClusterStatistics", Method::GET, Endpoint::GetClusterStatistics),
@@ -145,6 +146,7 @@ pub(super) static CALLS: [(&str, Method, Endpoint); 66] = [
     ("Ready", Method::GET, Endpoint::Ready),
     ("Metrics", Method::GET, Endpoint::Metrics),
     ("OpenApi", Method::GET, Endpoint::OpenApi),
+    ("K2vOpenApi", Method::GET, Endpoint::K2vOpenApi),
     ("CheckDomain", Method::GET, Endpoint::CheckDomain),
 ];
 
@@ -156,6 +158,7 @@ fn path_parts(name: &str) -> (&'static str, &str) {
         "Ready" => ("/readyz", ""),
         "Metrics" => ("/metrics", ""),
         "OpenApi" => ("/openapi.json", ""),
+        "K2vOpenApi" => ("/k2v-openapi.json", ""),
         "CheckDomain" => ("/check", ""),
         "AcceptDataLoss"
         | "SetBucketCors"

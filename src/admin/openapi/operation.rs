@@ -122,6 +122,9 @@ pub(super) fn operation(endpoint: Endpoint) -> Operation {
             Operation { is_open: false, ..Operation::text("The node's numbers, for Prometheus") }
         }
         Endpoint::OpenApi => Operation { is_open: true, ..Operation::json::<Value>("This description") },
+        Endpoint::K2vOpenApi => {
+            Operation { is_open: true, ..Operation::json::<Value>("The description of the K2V API") }
+        }
         Endpoint::CheckDomain => Operation {
             response: SuccessResponse::NotOffered("Troupe serves no websites"),
             ..Operation::text("Whether a website is served under a domain").with(DOMAIN)

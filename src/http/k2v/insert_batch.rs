@@ -14,6 +14,7 @@ use crate::http::preconditions::parse_condition;
 use actix_web::HttpResponse;
 use actix_web::http::header::CONTENT_TYPE;
 use base64::Engine;
+use schemars::JsonSchema;
 use serde::Deserialize;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +22,7 @@ use std::sync::Arc;
 use troupe_actors::causality::{Context, Expiry, TokenKey, Value};
 use troupe_actors::clock::WallMs;
 use troupe_actors::ids::{Partition, ShardIndex, SortKey};
-use troupe_actors::limits::CONDITIONAL_ITEMS_MAX;
+use troupe_actors::limits::{CONDITIONAL_ITEMS_MAX, PARTITION_KEY_BYTES_MAX, SORT_KEY_BYTES_MAX};
 use troupe_actors::shard::{BatchPart, ItemWrite, Receipt, WriteError};
 
 pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
@@ -74,19 +75,31 @@ pub(super) struct InsertBatch {
     is_conditional: bool,
 }
 
-#[derive(Deserialize)]
-struct InsertItem<'b> {
+/// One write of a batch.
+#[derive(Deserialize, JsonSchema)]
+#[schemars(rename = "BatchWrite")]
+pub(super) struct InsertItem<'b> {
+    /// The partition key.
     #[serde(borrow)]
+    #[schemars(length(min = 1, max = PARTITION_KEY_BYTES_MAX))]
     pk: Text<'b>,
+    /// The sort key.
     #[serde(borrow)]
+    #[schemars(length(min = 1, max = SORT_KEY_BYTES_MAX))]
     sk: Text<'b>,
+    /// The causality token of the values to replace.
     #[serde(borrow, default)]
     ct: Option<Text<'b>>,
+    /// The value in standard base64 with padding. Without one, the write deletes.
     #[serde(borrow, default)]
     v: Option<Text<'b>>,
+    /// A condition: `absent`, `exists`, or the ETag that the item must have.
     #[serde(borrow, default, rename = "if")]
     condition: Option<Text<'b>>,
+    /// The value expires after this many seconds.
+    #[schemars(range(min = 1))]
     ttl: Option<u64>,
+    /// The value expires at this Unix second. Not with `ttl`.
     expires: Option<u64>,
 }
 

@@ -12,6 +12,7 @@ mod insert_item;
 mod item_json;
 mod item_version;
 pub(crate) mod listing;
+pub(crate) mod openapi;
 mod pages;
 mod poll;
 mod poll_item;

@@ -48,13 +48,18 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
 }
 
 range_query! {
-    /// The body as it came.
+    /// A range of items to wait for.
+    #[schemars(rename = "PollQuery")]
     struct RawPoll {
+        /// How long to wait, in seconds. It has the default and the bounds of a poll of an item.
         #[serde(default)]
         timeout: Option<u64>,
+        /// The marker of an earlier response for this range, or for one that contains it.
         #[serde(default)]
         seen_marker: Option<String>,
+        /// Whether each item has its `etag`.
         #[serde(default, deserialize_with = "null_is_false")]
+        #[schemars(with = "Option<bool>")]
         etags: bool,
     }
 }

@@ -35,14 +35,17 @@ pub(super) fn parse_list<'b, T: Deserialize<'b>>(
 /// unknown fields would take many times its length.
 macro_rules! range_query {
     ($(#[$attribute:meta])* struct $name:ident { $($own:tt)* }) => {
+        #[derive(Debug, Deserialize, schemars::JsonSchema)]
         $(#[$attribute])*
-        #[derive(Debug, Deserialize)]
         #[serde(rename_all = "camelCase")]
-        struct $name {
+        pub(super) struct $name {
+            /// Only sort keys that begin with it.
             #[serde(default)]
             prefix: Option<String>,
+            /// The first sort key, inclusive. It must begin with `prefix`.
             #[serde(default)]
             start: Option<String>,
+            /// The last sort key, exclusive.
             #[serde(default)]
             end: Option<String>,
             $($own)*
@@ -65,7 +68,8 @@ pub(super) fn null_is_false<'de, D: Deserializer<'de>>(deserializer: D) -> Resul
 }
 
 /// Text that is borrowed from the body unless it holds an escape.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, schemars::JsonSchema)]
+#[schemars(inline)]
 pub(super) struct Text<'b>(pub(super) Cow<'b, str>);
 
 impl<'de: 'b, 'b> Deserialize<'de> for Text<'b> {
