@@ -126,6 +126,20 @@ fn a_client_that_disconnects_leaves_no_subscription_and_a_whole_bucket_needs_non
 }
 
 #[test]
+fn streams_count_against_the_share_of_their_key_that_is_for_polls() {
+    let node = Node::dev_in(Home::new(), &[("TROUPE_CONNECTIONS_MAX", "32")]);
+    let client = node.client();
+    let watch = client.sign(client.watch_request(WHOLE));
+    let streams: Vec<Follower> =
+        std::iter::from_fn(|| Follower::try_open(Connection::open(node.addr).unwrap(), &watch))
+            .take(32)
+            .collect();
+    assert_eq!(streams.len(), 20);
+    check_error(&client.exchange(&watch), 503, "ServiceUnavailable");
+    client.put("a", "1", None, "still served").expect(204);
+}
+
+#[test]
 fn nothing_is_queued_for_a_client_that_does_not_read() {
     const WRITES: usize = 100;
     let node = Node::dev();

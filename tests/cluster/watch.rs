@@ -3,6 +3,7 @@
 use crate::cluster::Cluster;
 use crate::harness::events::Follower;
 use crate::harness::{Client, base64};
+use crate::membership::wait_until_settled;
 use serde_json::{Value, json};
 
 const QUERIES: [&[(&str, &str)]; 2] = [&[("partitions", r#"["p0","p1","p2","p3","p4","p5"]"#)], &[]];
@@ -68,5 +69,26 @@ fn followers_end_up_equal_to_the_store_without_starting_over_while_nodes_are_kil
     cluster.kill(1);
     for follower in &mut followers {
         follower.until("error ServiceUnavailable");
+    }
+}
+
+#[test]
+fn open_streams_follow_the_shards_to_a_node_that_replaces_another() {
+    let mut cluster = Cluster::start(3);
+    let client = cluster.client(0);
+    change(&client, 0);
+    let mut followers = QUERIES.map(|query| client.watch(query));
+    followers.iter_mut().for_each(|follower| _ = follower.until("ready"));
+    let fourth = cluster.add_node();
+    cluster.command(0, &["layout", "remove", &cluster.members[1].id]);
+    cluster.assign(&[fourth]);
+    change(&client, 1);
+    wait_until_settled(&cluster);
+    cluster.wait_until_served(fourth);
+    for (round, dying) in [(2, 1), (3, 2)] {
+        cluster.kill(dying);
+        change(&client, round);
+        let contents = client.contents();
+        followers.iter_mut().for_each(|follower| follower.until_equal(&contents));
     }
 }

@@ -56,6 +56,24 @@ fn a_stream_resumes_with_what_changed_meanwhile_also_in_new_and_emptied_partitio
 }
 
 #[test]
+fn a_value_arrives_with_its_time_of_expiry_and_is_then_reported_as_deleted() {
+    let node = shared_node();
+    let client = in_own_bucket(&node, "watched");
+    let followers = [LISTED, WHOLE].map(|query| client.watch(query));
+    let followers = followers.map(|mut follower| (follower.until("ready"), follower).1);
+    let write = json!([
+        { "pk": "a", "sk": "late", "v": "", "expires": 4_000_000_000_u64 },
+        { "pk": "a", "sk": "soon", "v": "", "ttl": 1 },
+    ]);
+    client.insert_batch(&write).expect(204);
+    for mut follower in followers {
+        let mut items = std::iter::from_fn(|| follower.next_event());
+        assert_eq!(items.find(|item| item["sk"] == "late").unwrap()["expires"], json!([4_000_000_000_u64]));
+        assert!(items.any(|item| item["sk"] == "soon" && item["v"] == json!([null])));
+    }
+}
+
+#[test]
 fn a_stream_shows_only_its_partitions_or_its_prefix() {
     let node = shared_node();
     for query in [[("partitions", r#"["u/ann/1","u/ann/2"]"#)], [("prefix", "u/ann/")]] {
