@@ -142,7 +142,10 @@ impl Cluster {
         seen: &Histories,
     ) -> Result<Vec<(ItemIndex, History)>, Violation> {
         let mut seen = *seen;
-        if let Some(key) = self.conditions.accepting.remove(&decision)
+        // If the leader's own replica rejected the proposal, the states are repairs.
+        let proposals = &self.conditions.proposals;
+        let is_stored = |key: &_| states.items.starts_with(&proposals[key].proposal.items);
+        if let Some(key) = self.conditions.accepting.remove(&decision).filter(is_stored)
             && let Some(mut proposed) = self.conditions.proposals.remove(&key)
         {
             if !std::mem::replace(&mut proposed.is_chosen, true) {
