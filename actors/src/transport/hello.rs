@@ -19,8 +19,8 @@ use sha2::Sha256;
 use std::ops::RangeInclusive;
 
 /// The wire versions that this build supports. A release supports its own and the previous one, which allows rolling
-/// upgrades. Version 1 was never released.
-pub(crate) const WIRE_VERSIONS: RangeInclusive<u8> = 2..=2;
+/// upgrades. Versions 1 and 2 were never released.
+pub(crate) const WIRE_VERSIONS: RangeInclusive<u8> = 3..=3;
 
 /// A node's first message on a connection. Fields are only ever appended.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -11,6 +11,7 @@ const ADDITIONS: &[(&str, &str)] = &[
     ("actors/src/store/journal/disk.rs", "the journal's file, which needs no more of a shell than this"),
     ("actors/src/store/journalled/folders.rs", "the folders of the stores"),
     ("actors/src/shard/batch_sender.rs", "what the shells of a thread's shards send together"),
+    ("actors/src/replication/conditional/shell.rs", "a task for each shard that this node leads"),
     ("actors/src/blocking.rs", "threads for what would hold up those of the actors"),
     ("actors/src/whole_file.rs", "small files, replaced as a whole, for several shells"),
 ];

@@ -29,8 +29,11 @@ pub(crate) const SUMS_KEY: &[u8] = b"sums";
 /// Never written. Development builds left it in a store whose conversion to [`FORMAT`] was interrupted.
 pub(crate) const UNCONVERTED_KEY: &[u8] = b"migration";
 
-/// The only format that this version reads and writes. Lower numbers were used before the first release.
-pub(crate) const FORMAT: u32 = 5;
+/// The format that this version writes. It added expiring values, registers, deleted runs and prefixes of permissions.
+pub(crate) const FORMAT: u32 = 6;
+
+/// The oldest format that this version opens. Each of its rows is a valid row of [`FORMAT`], so only its number changes.
+pub(crate) const FORMAT_OLDEST: u32 = 5;
 
 /// The slice of the shards that an environment holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -89,7 +92,7 @@ mod tests {
 
     #[test]
     fn the_bytes_of_a_row_never_change() {
-        assert_eq!(encode_format(FORMAT), [0, 0, 0, 5]);
+        assert_eq!(encode_format(FORMAT), [0, 0, 0, 6]);
         assert_eq!(encode_u64(0x0102), [0, 0, 0, 0, 0, 0, 1, 2]);
         assert_eq!(encode_u64s([1, 0x0203]), [0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 2, 3]);
         assert_eq!(encode_lane(LaneId { lane: 1, lanes: 0x0203 }), [0, 1, 2, 3]);
