@@ -267,5 +267,11 @@ pub(crate) const OF_CONDITIONAL_WRITES: &[(Mutation, &[&str])] = &[
     (Mutation::RegisterCoveredByOneRound, &[of_a_cluster::context::TRUE]),
 ];
 
-/// Those of them that take many runs to catch, each with a seed that catches it.
-pub(crate) const RARE_IN_CONDITIONAL_WRITES: &[(Mutation, u64)] = &[];
+/// Those of them that take dozens of runs to catch, each with a seed that catches it.
+pub(crate) const SLOW_IN_CONDITIONAL_WRITES: &[(Mutation, u64)] = &[
+    (Mutation::ConditionCheckedAtTheLeaderOnly, 18),
+    (Mutation::AcceptedBelowThePromise, 49),
+    (Mutation::RefusedWithoutTheRepair, 45),
+    (Mutation::OpenProposalIgnored, 124),
+    (Mutation::RegisterCoveredByOneRound, 225),
+];
