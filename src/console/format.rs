@@ -58,3 +58,12 @@ pub(super) fn date(seconds: u64) -> String {
 pub(super) fn short_id(id: &str) -> String {
     id.chars().take(16).collect()
 }
+
+/// A message with each whole id shortened. Commands accept the beginning of an id, except before `@`.
+pub(super) fn with_short_ids(message: &str) -> String {
+    let shorten = |word: &str| match word.split_at_checked(64) {
+        Some((id, rest)) if hex::decode(id).is_ok() && !rest.starts_with('@') => short_id(id) + rest,
+        _ => word.to_owned(),
+    };
+    message.split(' ').map(shorten).collect::<Vec<_>>().join(" ")
+}

@@ -156,7 +156,7 @@ impl OperatorItems {
             };
             (
                 item.values().into_iter().map(view).collect(),
-                tokens.seal_token(partition.hash, sort_key.as_str(), &item.token_context()),
+                tokens.seal_item(partition.hash, sort_key.as_str(), item),
             )
         };
         let read = async |bytes_max| self.replicas.read_item(partition, &key, bytes_max, &render).await;

@@ -42,7 +42,7 @@ if __name__ == "__main__":
         make_traffic(node, int(sys.argv[2]) if len(sys.argv) > 2 else 5)
         lost.kill()
         until(lambda: node.admin("GetClusterStatus")["findings"], "the lost node is noticed")
-        page = chromium.signed_in(chromium.launch(stack.callback).new_context(viewport={"width": 1200, "height": 800}), node)
+        page = chromium.signed_in(chromium.launch(stack.callback).new_context(viewport={"width": 1200, "height": 900}), node)
         page.screenshot(path=f"{sys.argv[1]}/console-overview.png")
         page.emulate_media(color_scheme="dark")
         page.set_viewport_size({"width": 1200, "height": 580})

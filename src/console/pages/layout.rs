@@ -13,7 +13,7 @@ use crate::admin::model::{
 };
 use crate::config::Bytes;
 use crate::console::fields::{Fields, url};
-use crate::console::format::{count, counted, short_id, size};
+use crate::console::format::{count, counted, short_id, size, with_short_ids};
 use crate::console::frame::{Page, Updates};
 use crate::console::limits::{LIST_BYTES_MAX, SIDE_LIST_BYTES_MAX};
 use crate::console::stored_text::cell;
@@ -107,14 +107,8 @@ fn staged(
 
 /// The lines of the admin API's description of a change, with node ids as the tables show them.
 fn lines(message: &[String]) -> Markup {
-    let shorten = |word: &str| match word.split_at_checked(64) {
-        Some((id, rest)) if id.bytes().all(|byte| byte.is_ascii_hexdigit()) => {
-            format!("`{}`{rest}", short_id(id))
-        }
-        _ => word.to_owned(),
-    };
     let (items, left_out) = fit(message, (usize::MAX, SIDE_LIST_BYTES_MAX / 2), |text| {
-        html! { li { (sentence(&text.split(' ').map(shorten).collect::<Vec<_>>().join(" "))) } }
+        html! { li { (sentence(&with_short_ids(text))) } }
     });
     html! { ul.lines { (items) @if left_out.is_some() { li { code { "troupe layout show" } " has the rest." } } } }
 }

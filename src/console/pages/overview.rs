@@ -6,7 +6,7 @@ use crate::admin::model::{
     FindingResp, GetClusterHealthResponse, GetClusterStatusResponse, LocalListWorkersRequest, MultiResponse,
     NodeResp, WorkerInfoResp,
 };
-use crate::console::format::{count, counted, duration, short_id, size};
+use crate::console::format::{count, counted, duration, short_id, size, with_short_ids};
 use crate::console::frame::{Page, Updates};
 use crate::console::limits::{LIST_BYTES_MAX, SIDE_LIST_BYTES_MAX};
 use crate::console::plot;
@@ -81,8 +81,10 @@ fn alarms(
             reporters.entry((severity == "notice", severity.as_str(), text)).or_default().push(node);
         }
     }
-    let (rows, left_out) =
-        fit(&reporters, (usize::MAX, SIDE_LIST_BYTES_MAX), |((_, severity, text), nodes)| {
+    let (rows, left_out) = fit(
+        &reporters,
+        (usize::MAX, SIDE_LIST_BYTES_MAX),
+        |((_, severity, text), nodes)| {
             let tone = match *severity {
                 "critical" => Tone::Bad,
                 "warning" => Tone::Warning,
@@ -90,8 +92,9 @@ fn alarms(
             };
             let by =
                 if let [node] = nodes[..] { short_id(node) } else { counted(nodes.len() as u64, "node") };
-            html! { li { (badge(tone, severity)) p { (sentence(text)) small { "Reported by " (by) } } } }
-        });
+            html! { li { (badge(tone, severity)) p { (sentence(&with_short_ids(text))) small { "Reported by " (by) } } } }
+        },
+    );
     let list = html! {
         ul.alarms { (rows) }
         @if left_out.is_some() { p.hint { "There are more. " code { "troupe alarms" } " lists them all." } }
@@ -129,9 +132,11 @@ fn nodes(status: &GetClusterStatusResponse) -> Markup {
 
 fn node_tile(node: &NodeResp) -> Markup {
     let role = match &node.role {
-        Some(role) => role.capacity.map_or("gateway".to_owned(), |bytes| format!("capacity {}", size(bytes))),
-        None if node.draining => "hands over its data".to_owned(),
-        None => "no role".to_owned(),
+        Some(role) => {
+            role.capacity.map_or("Gateway".to_owned(), |bytes| format!("Capacity: {}", size(bytes)))
+        }
+        None if node.draining => "Hands over its data".to_owned(),
+        None => "No role".to_owned(),
     };
     html! {
         li.down[!node.is_up] {
@@ -151,8 +156,8 @@ pub(super) fn node_state(node: &NodeResp) -> Markup {
     match (state, node.state_secs) {
         ("up", _) => badge(Tone::Good, state),
         ("suspected", _) => badge(Tone::Warning, state),
-        (_, Some(seconds)) => badge(Tone::Bad, &format!("{state} for {}", duration(seconds))),
-        (_, None) => badge(Tone::Bad, state),
+        ("down", Some(seconds)) => badge(Tone::Bad, &format!("{state} for {}", duration(seconds))),
+        _ => badge(Tone::Bad, state),
     }
 }
 
