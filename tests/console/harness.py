@@ -56,7 +56,7 @@ def connect(origin):
 class Node:
     """`troupe dev`, or a server without a layout. `cleanup` registers what stops it."""
 
-    def __init__(self, cleanup, is_dev=True):
+    def __init__(self, cleanup, is_dev=True, **variables):
         folder = tempfile.TemporaryDirectory()
         cleanup(folder.cleanup)
         self.folder = pathlib.Path(folder.name)
@@ -72,7 +72,7 @@ class Node:
             )
             arguments = ["-c", self.config, "server"]
         with self.log.open("w") as log:
-            self.process = subprocess.Popen([PROGRAM, *arguments], stdout=log, stderr=log)
+            self.process = subprocess.Popen([PROGRAM, *arguments], stdout=log, stderr=log, env=os.environ | variables)
         cleanup(self.kill)
         self.k2v_origin, self.rpc_addr = self.logged(r"K2V API on (\S+), RPC on (\S+)").groups()
         self.origin = self.admin("CreateConsoleLink", {})["origin"]

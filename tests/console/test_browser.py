@@ -230,6 +230,9 @@ class Cluster(InBrowser):
 
         self.follow("Layout")
         self.stage(nodes[1], "Edit", "lyon", "2 GB")
+        self.reveal("Edit", self.page.get_by_role("row", name=nodes[2].id[:16]))
+        self.submit("Stage its removal")
+        self.sees("These changes cannot be applied")
         self.submit("Discard the changes")
         self.reveal("Change copies")
         self.fill("Copies of each item", "2")

@@ -142,6 +142,31 @@ class Contents(unittest.TestCase):
             self.assertNotIn("personal data", text)
         self.assertRegex(operator.get("/console").text, r"Refused</h2><p[^>]*><strong>4<")
 
+    def test_a_slow_request_is_listed_with_its_waits(self):
+        impatient = Node(self.addCleanup, TROUPE_SLOW_REQUEST_MS="1")
+        impatient.put("dev", [("personal data", f"{number}", b"v") for number in range(5000)])
+        for text in [Session(impatient).get("/console/activity").text, impatient.command("activity")]:
+            self.assertRegex(text, r"ueue \d+ ms, journal \d+ ms")
+            self.assertNotIn("personal data", text)
+
+    def test_quotas_are_set_and_only_an_empty_bucket_is_deleted(self):
+        full, empty = node.bucket("full"), node.bucket("empty")
+        node.put("full", [("p", "s", b"v")])
+        self.assertEqual(operator.post(page_path("/bucket/quotas", id=full), size="much").status, 400)
+        operator.post(page_path("/bucket/quotas", id=full), size="10 GB", items=4)
+        self.assertEqual(node.admin("GetBucketInfo", id=full)["quotas"], {"maxSize": 10**10, "maxObjects": 4})
+        self.assertIn("Quota: 1 of 4 used", operator.get(page_path("/bucket", id=full)).text)
+        self.assertEqual([operator.post(page_path("/bucket/delete", id=bucket)).status for bucket in (full, empty)], [409, 303])
+        self.assertEqual(operator.get(page_path("/bucket", id=empty)).status, 404)
+
+    def test_a_sample_finds_the_busiest_partition(self):
+        bucket = node.bucket("busy")
+        with concurrent.futures.ThreadPoolExecutor(1) as pool:
+            page = pool.submit(operator.get, page_path("/bucket", id=bucket, sample=1))
+            while not concurrent.futures.wait([page], timeout=0.1).done:
+                node.k2v("SEARCH", "busy", [{"partitionKey": key} for key in ["cold", "hot", "hot", "hot"]])
+        self.assertRegex(page.result().text, "Busiest partitions.*>hot<.*>cold<")
+
     def test_the_largest_partitions_come_first(self):
         bucket = node.bucket("sizes")
         node.put("sizes", [(f"p{size}", "s", b"x" * size) for size in range(1, 40)])
