@@ -414,7 +414,8 @@ async fn calls_survive_a_killed_node(partition: &Partition, mut half_way: HalfWa
         while since_the_kill < 3 {
             match increment(partition).await.map_err(|error| error.class()) {
                 Ok(_) => {
-                    (counted, since_the_kill) = (counted + 1, since_the_kill + u64::from(*is_killed.borrow()));
+                    (counted, since_the_kill) =
+                        (counted + 1, since_the_kill + u64::from(*is_killed.borrow()));
                 }
                 Err(ErrorClass::OutcomeUnknown) => unknown += 1,
                 Err(class) => assert_eq!(class, ErrorClass::Unavailable),

@@ -52,10 +52,10 @@ fn anchor(heading: &str) -> String {
     kept.map(|c| if c == ' ' { '-' } else { c }).collect()
 }
 
-/// What a file holds; nothing for a folder.
+/// What a file holds; nothing for a folder or an image.
 fn contents(path: &str) -> Option<String> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(path);
-    if path.is_dir() { Some(String::new()) } else { std::fs::read_to_string(path).ok() }
+    path.exists().then(|| std::fs::read_to_string(path).unwrap_or_default())
 }
 
 /// In a line's backquotes: paths of the source tree, and behind the path of a file the names of tests in it.
