@@ -36,7 +36,7 @@ fn the_page_shows_each_program_as_it_is_run() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_pattern_keeps_its_promise_among_ten_racers_and_a_killed_node() {
-    let rounds = rounds("TROUPE_TEST_PATTERN_ROUNDS", 4);
+    let rounds = rounds("PATTERN_ROUNDS", 4);
     let mut cluster = Cluster::start(3);
     let mut proxies = Vec::new();
     for member in &cluster.members {
