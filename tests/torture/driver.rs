@@ -37,6 +37,8 @@ pub(crate) struct Pace {
     pub(crate) client_rest: Duration,
     /// Between the end of a fault and the next one.
     pub(crate) calm_ms: Range<u64>,
+    /// How many faults strike together. One of these numbers is drawn each time.
+    pub(crate) at_once: &'static [usize],
     /// Faults strike other nodes than the first one.
     pub(crate) spares_first: bool,
     /// Whether the nodes' resource use is sampled throughout.
@@ -47,7 +49,13 @@ impl Pace {
     /// As much as two cores carry: the nodes, the network and the clients.
     pub(crate) fn fast() -> Pace {
         let client_rest = Duration::from_millis(number("REST_MS", 4));
-        Pace { client_rest, calm_ms: 300..1500, spares_first: false, is_watched: false }
+        Pace {
+            client_rest,
+            calm_ms: 300..1500,
+            at_once: &[1, 1, 2, 3],
+            spares_first: false,
+            is_watched: false,
+        }
     }
 }
 
@@ -73,6 +81,7 @@ struct Run {
     /// What strikes next: each fault once, then each again in another order.
     coming: VecDeque<&'static Fault>,
     course: Option<Course>,
+    at_once: &'static [usize],
     spares_first: bool,
     report: Report,
 }
@@ -188,6 +197,7 @@ impl Run {
             chosen,
             coming: VecDeque::new(),
             course: options.pace.is_watched.then(Course::new),
+            at_once: options.pace.at_once,
             spares_first: options.pace.spares_first,
             report,
         }
@@ -201,7 +211,7 @@ impl Run {
 
     /// What strikes now: often one fault, at times two or three that go together.
     fn draw(&mut self) -> Vec<&'static Fault> {
-        let wanted = [1, 1, 2, 3][self.rng.random_range(0..4)];
+        let wanted = self.at_once[self.rng.random_range(0..self.at_once.len())];
         let mut drawn: Vec<&'static Fault> = Vec::new();
         while drawn.len() < wanted {
             if self.coming.is_empty() {

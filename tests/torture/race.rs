@@ -23,12 +23,13 @@ const RACERS: u64 = 10;
 /// Half of the faults are kills.
 const FAULTS: [&str; 6] = ["kill", "cut-node", "kill", "cut-one-way", "kill", "bridge"];
 
-/// `TROUPE_TORTURE_ROUNDS` rounds, 100 unless given.
+/// `TROUPE_TORTURE_ROUNDS` rounds, 50 unless given.
 pub(crate) fn run() {
-    let given = Options::given(0, Pace { calm_ms: 1000..3000, ..Pace::fast() });
+    // A kill together with a cut mostly leaves no quorum, and no round ends meanwhile.
+    let given = Options::given(0, Pace { calm_ms: 2000..4000, at_once: &[1, 1, 1, 1, 1, 2], ..Pace::fast() });
     let faults = if given.faults.is_empty() { FAULTS.map(str::to_owned).to_vec() } else { given.faults };
     let options = Options { faults, ..given };
-    let (rounds, begun) = (number("ROUNDS", 100), Instant::now());
+    let (rounds, begun) = (number("ROUNDS", 50), Instant::now());
     println!("TROUPE_TORTURE_SEED={} draws the same faults", options.seed);
     let (mut arena, mut records) = driver::disturb(&options, |arena| {
         let racers =

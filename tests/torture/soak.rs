@@ -13,6 +13,7 @@ pub(crate) fn run() {
         calm_ms: 30_000..90_000,
         spares_first: true,
         is_watched: true,
+        ..Pace::fast()
     };
     let given = Options::given(7200, pace);
     let faults = match given.faults.is_empty() {
