@@ -228,6 +228,10 @@ impl Grant {
         answer: Result<HttpResponse, ApiError>,
     ) -> Result<HttpResponse, ApiError> {
         if matches!(self.terms.access, Access::Write) {
+            // A failed condition stored nothing and describes the item: it was a read.
+            if answer.as_ref().is_err_and(|error| error.status() == StatusCode::PRECONDITION_FAILED) {
+                self.check(control)?;
+            }
             // DeleteBucket closes the bucket and then searches for items. It finds this write only if the bucket is
             // still open.
             let is_open =

@@ -34,6 +34,7 @@ mod kill;
 mod large;
 mod large_items;
 mod library;
+mod limited_credentials;
 mod limits;
 mod logs;
 mod lost_store;

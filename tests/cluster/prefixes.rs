@@ -1,8 +1,9 @@
 //! Prefixes and temporary credentials, given with the commands at one node and used at the others.
 
 use crate::cluster::{BUCKET, Cluster, wait_until};
-use crate::harness::{Client, Credentials};
+use crate::harness::{Client, Connection, Credentials};
 use serde_json::{Value, json};
+use std::time::SystemTime;
 
 fn bucket_command(cluster: &Cluster, at: usize, verb: &str, options: &[&str]) -> String {
     cluster.command(at, &[&["bucket", verb, BUCKET, "--key", "ann"], options].concat())
@@ -81,4 +82,23 @@ fn prefixes_and_temporary_credentials_hold_at_every_node() {
     bucket_command(&cluster, 2, "allow", &["--read", "--write", "--whole-bucket"]);
     wait_for_rights(&ann(&cluster, 0), [true; 3]);
     wait_for_rights(&user(&cluster, 0), [true, false, false]);
+    check_a_late_refusal_reveals_nothing(&cluster);
+}
+
+/// A conditional write waits for paused replicas until its credentials have expired.
+fn check_a_late_refusal_reveals_nothing(cluster: &Cluster) {
+    let now_s = || SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs();
+    let expires = now_s() + 2;
+    let user = cluster
+        .client(0)
+        .delegated(&json!({ "expires": expires, "bucket": BUCKET, "read": true, "write": true }));
+    let request = user.sign(user.put_request("a", "sk", None, "y").with("if-none-match", "*"));
+    let mut connection = Connection::open_at(user.addr).unwrap();
+    (1..3).for_each(|at| cluster.signal(at, "STOP"));
+    connection.send(&request.to_bytes()).unwrap();
+    wait_until("the credentials expire", || if now_s() < expires { Err(String::new()) } else { Ok(()) });
+    (1..3).for_each(|at| cluster.signal(at, "CONT"));
+    let answer = connection.receive().unwrap();
+    println!("{answer}");
+    assert!(matches!(answer.status, 403 | 503) && answer.header("etag").is_none(), "{answer}");
 }
