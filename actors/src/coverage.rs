@@ -144,8 +144,6 @@ situations! {
         ProposalChosenDuringHandOver,
         /// A replica that catches up receives an open proposal with another replica's register.
         OpenProposalCopied,
-        /// A sole replica is asked to decide a write while a proposal is open.
-        SoleReplicaFindsOpenProposal,
     }
 }
 

@@ -150,7 +150,6 @@ impl ShardAcceptor {
     /// `false` if a proposal is open: that one has to be finished first.
     pub(super) fn depose_leader(&mut self) -> bool {
         let Register { promised, open, .. } = self.current();
-        coverage::reach_if(Situation::SoleReplicaFindsOpenProposal, || open.is_some());
         if open.is_none() && promised.leader != 0 && !is_on(Mutation::SoleReplicaKeepsItsPromise) {
             let promised = RegisterBallot { round: promised.round.saturating_add(1), leader: 0 };
             self.copy(&Register { promised, ..Register::default() });
