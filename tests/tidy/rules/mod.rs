@@ -1,5 +1,6 @@
 //! One file per rule.
 
+mod behaviours;
 mod deploy;
 mod dialect;
 mod documents;
@@ -28,5 +29,5 @@ const RULES: &[Rule] = &[
 
 pub(crate) fn complaints(sources: &[Source]) -> Vec<String> {
     let of_each_file = sources.iter().flat_map(|source| RULES.iter().flat_map(|rule| rule(source)));
-    of_each_file.chain(type_names::rule(sources)).collect()
+    of_each_file.chain(type_names::rule(sources)).chain(behaviours::rule(sources)).collect()
 }
