@@ -40,7 +40,7 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Starts `nodes` nodes, each in its own zone, with three replicas of every shard.
+    /// Starts `nodes` nodes, each in its own zone, with three replicas of every shard, or as many as nodes.
     pub(crate) fn start(nodes: usize) -> Cluster {
         Cluster::start_with(nodes, "")
     }
@@ -66,7 +66,7 @@ impl Cluster {
         let mut cluster = Cluster {
             members: (0..nodes).map(|_| Member::new()).collect(),
             credentials: unknown,
-            replication_factor: 3,
+            replication_factor: nodes.min(3),
             extra: extra.to_owned(),
             environment: owned(environment),
             permit: None,

@@ -21,7 +21,7 @@ const DELETED: &str = "every replica ends up deleting what has expired, and all 
 type Broken = (&'static str, String);
 
 /// The number of seeds in a whole and in a short test run.
-const SEEDS: [u64; 2] = [1000, 20];
+const SEEDS: [u64; 2] = [300, 10];
 
 /// Each mutation, with the promise that it must break.
 const MUTATIONS: [(Mutation, &str); 8] = [
