@@ -165,9 +165,9 @@ mod tests {
             assert!(first.claim(&job(), ETag(1)) && !second.claim(&job(), ETag(1)));
             assert_eq!(second.are_skipped_deleted().now_or_never(), None);
             if is_deleted {
-                first.deleted()
+                first.deleted();
             } else {
-                drop(first)
+                drop(first);
             }
             assert_eq!(second.are_skipped_deleted().now_or_never(), Some(is_deleted));
             assert_eq!(claims.begin(QUEUE).claim(&job(), ETag(1)), !is_deleted);
