@@ -2,11 +2,12 @@
 
 use super::register::{Proposal, ProposalId, Register, RegisterBallot};
 use super::{BatchId, ItemState};
-use crate::causality::Context;
+use crate::causality::{Context, Item};
 use crate::coverage::{self, Situation};
 use crate::ids::{ItemKey, ShardIndex};
 use crate::limits::CONDITIONAL_ITEMS_MAX;
 use crate::mutation::{Mutation, is_on};
+use crate::store::StoreError;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
@@ -61,6 +62,49 @@ pub struct RegisterPromise {
     pub clock: Context,
 }
 
+impl RegisterPromise {
+    /// The promise of a complete replica to a leader that knows `finished`. The replica itself knows that the proposals
+    /// up to `finished_time` are.
+    pub(super) fn new(
+        register: Register,
+        finished: ProposalId,
+        finished_time: u64,
+        items: Vec<Option<ByteBuf>>,
+        clock: Context,
+    ) -> RegisterPromise {
+        RegisterPromise {
+            is_complete: true,
+            newest_time: register.accepted.time.max(finished_time),
+            newer: (register.accepted > finished).then_some(register),
+            clock: if items.iter().any(Option::is_some) { clock } else { Context::empty() },
+            items,
+        }
+    }
+}
+
+/// Reads [`RegisterPromise::items`]. `read` applies [`unless_expected`] to an item.
+pub(super) fn read_for_leader(
+    keys: &[(ItemKey, Option<u64>)],
+    bytes_max: usize,
+    mut read: impl FnMut(&ItemKey, Option<u64>) -> Result<Option<ByteBuf>, StoreError>,
+) -> Result<Vec<Option<ByteBuf>>, StoreError> {
+    let (mut items, mut bytes) = (Vec::with_capacity(keys.len()), 0);
+    for (key, expected) in keys {
+        let item = read(key, *expected)?;
+        bytes += item.as_ref().map_or(0, |encoded| encoded.len());
+        if bytes > bytes_max && !items.is_empty() {
+            break;
+        }
+        items.push(item);
+    }
+    Ok(items)
+}
+
+/// The encoded item, unless it has the state hash that the leader expects.
+pub(super) fn unless_expected(item: &Item<'_>, expected: Option<u64>) -> Option<ByteBuf> {
+    (expected != Some(item.state_hash())).then(|| item.encode().into())
+}
+
 impl RegisterRequest {
     /// Whether a request of another node is within its bounds, and all its items belong to `shard`.
     pub fn is_of(&self, shard: ShardIndex) -> bool {
@@ -95,15 +139,28 @@ pub(super) struct ShardAcceptor {
     pending: Vec<(BatchId, Register)>,
     /// Whether `kept` has something that no stored or pending register has.
     is_dirty: bool,
+    /// The promise in the stored register.
+    stored_promise: RegisterBallot,
+    /// Changes whenever `kept` or `stored_promise` does.
+    revision: u64,
 }
 
 impl ShardAcceptor {
     pub(super) fn new(stored: Register) -> ShardAcceptor {
-        ShardAcceptor { kept: stored, pending: Vec::new(), is_dirty: false }
+        ShardAcceptor { stored_promise: stored.promised, kept: stored, ..ShardAcceptor::default() }
     }
 
     pub(super) fn kept(&self) -> &Register {
         &self.kept
+    }
+
+    /// Whether the promise of [`ShardAcceptor::kept`] is durable. One that was copied may not be yet.
+    pub(super) fn is_promise_stored(&self) -> bool {
+        self.kept.promised == self.stored_promise
+    }
+
+    pub(super) fn revision(&self) -> u64 {
+        self.revision
     }
 
     /// The register that the next request builds on.
@@ -144,6 +201,7 @@ impl ShardAcceptor {
             self.kept.open.is_some() && self.kept.open != before.open
         });
         self.is_dirty |= self.kept != before;
+        self.revision += u64::from(self.kept != before);
     }
 
     /// Revokes the promise to the present leader, because a sole replica is about to decide a write without it. Returns
@@ -160,7 +218,7 @@ impl ShardAcceptor {
     /// Empties the register, because the shard has moved to other nodes.
     pub(super) fn clear(&mut self) {
         let is_dirty = self.is_dirty || self.current() != Register::default();
-        *self = ShardAcceptor { is_dirty, ..ShardAcceptor::default() };
+        *self = ShardAcceptor { is_dirty, revision: self.revision + 1, ..ShardAcceptor::default() };
     }
 
     /// Whether the next batch has to store the register.
@@ -184,10 +242,15 @@ impl ShardAcceptor {
         self.is_dirty = false;
     }
 
-    pub(super) fn committed(&mut self, batch: BatchId) {
-        if self.pending_batch().is_some() && self.pending[0].0 == batch {
-            self.kept.join(&self.pending.remove(0).1);
+    /// Returns whether the batch has stored the register.
+    pub(super) fn committed(&mut self, batch: BatchId) -> bool {
+        if self.pending.first().is_none_or(|(first, _)| *first != batch) {
+            return false;
         }
+        let (_, stored) = self.pending.remove(0);
+        self.kept.join(&stored);
+        (self.stored_promise, self.revision) = (stored.promised, self.revision + 1);
+        true
     }
 
     /// All uncommitted batches are refused.

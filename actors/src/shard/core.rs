@@ -10,7 +10,7 @@
 //! 3. **Settle** ([`Event::Persisted`], [`Event::PeerAnswered`]). The request is answered once its quorum is durable or
 //!    can no longer be reached.
 
-use super::acceptor::ShardAcceptor;
+use super::acceptor::{ShardAcceptor, read_for_leader, unless_expected};
 use super::changes::{Changes, RecentChanges};
 use super::completeness::{Completeness, ReplicaStatus, Transition};
 use super::dots::Dots;
@@ -42,7 +42,6 @@ use crate::store::schedule::ScheduleKey;
 use crate::store::totals::Growth;
 use crate::store::{Epoch, Position, ShardMeta, ShardState, StoreError, StoredItem, Write};
 use bytes::Bytes;
-use serde_bytes::ByteBuf;
 use std::collections::BTreeSet;
 
 /// The bounds of a shard. An operator may set the first two. The simulator sets all of them so low that it reaches
@@ -305,6 +304,10 @@ impl ShardCore {
         self.acceptor.kept()
     }
 
+    pub(super) fn acceptor(&self) -> &ShardAcceptor {
+        &self.acceptor
+    }
+
     fn is_row_dirty(&self) -> bool {
         self.dots.is_dirty()
             || self.clock.is_dirty()
@@ -499,15 +502,17 @@ impl ShardCore {
         let reply = match request {
             RegisterRequest::Accept { .. } => RegisterReply::Accepted { is_complete },
             RegisterRequest::Prepare { finished, items, .. } => {
-                let items = self.read_for_leader(items, read, &mut staged)?;
-                let has_states = items.iter().any(Option::is_some);
-                RegisterReply::Promised(Box::new(RegisterPromise {
-                    is_complete,
-                    newer: (register.accepted > *finished).then(|| register.clone()),
-                    newest_time: register.accepted.time.max(self.clock.finished()),
-                    clock: if has_states { self.clock.advertised() } else { Context::empty() },
-                    items,
-                }))
+                let items = read_for_leader(items, self.limits.proposal_bytes_max, |key, expected| {
+                    // The answer waits for an item that is not committed yet.
+                    staged.after = staged.after.max(self.overlay.batch_of(key));
+                    Ok(match &self.uncommitted(key) {
+                        Some(encoded) => unless_expected(&decode_uncommitted(encoded), expected),
+                        None => unless_expected(&read(key)?.unwrap_or_default(), expected),
+                    })
+                })?;
+                let (clock, finished_time) = (self.clock.advertised(), self.clock.finished());
+                let promise = RegisterPromise::new(register.clone(), *finished, finished_time, items, clock);
+                RegisterReply::Promised(Box::new(RegisterPromise { is_complete, ..promise }))
             }
         };
         if register != self.acceptor.current() || self.acceptor.is_dirty() {
@@ -516,31 +521,6 @@ impl ShardCore {
             staged.register = Some(Box::new((register, request.grows())));
         }
         Ok((staged, reply))
-    }
-
-    /// The items of [`RegisterPromise::items`]. The answer waits for those that are not committed yet.
-    fn read_for_leader(
-        &self,
-        keys: &[(ItemKey, Option<u64>)],
-        read: ReadItem<'_, '_>,
-        staged: &mut Staged,
-    ) -> Result<Vec<Option<ByteBuf>>, WriteError> {
-        let (mut items, mut bytes) = (Vec::with_capacity(keys.len()), 0);
-        for (key, expected) in keys {
-            let uncommitted = self.uncommitted(key);
-            let item = match &uncommitted {
-                Some(encoded) => decode_uncommitted(encoded),
-                None => read(key)?.unwrap_or_default(),
-            };
-            let is_sent = *expected != Some(item.state_hash());
-            bytes += if is_sent { item.encoded_bytes() } else { 0 };
-            if bytes > self.limits.proposal_bytes_max && !items.is_empty() {
-                break;
-            }
-            staged.after = staged.after.max(self.overlay.batch_of(key));
-            items.push(is_sent.then(|| item.encode().into()));
-        }
-        Ok(items)
     }
 
     /// Stages the removal of rows, and skips those that may not be removed or have a write in flight. [`Event::Submit`]
@@ -992,8 +972,9 @@ impl ShardCore {
     }
 
     fn persisted(&mut self, id: BatchId, effects: &mut Vec<Effect>) {
-        self.acceptor.committed(id);
-        self.clock.finished_up_to(self.acceptor.kept().finished_time());
+        if self.acceptor.committed(id) {
+            self.clock.finished_up_to(self.acceptor.kept().finished_time());
+        }
         let Some(batch) = self.in_flight.stored(id) else { return };
         let (dots, emptied) = (std::mem::take(&mut batch.dots), std::mem::take(&mut batch.emptied));
         if let Some((last, _)) = dots.last().filter(|(last, _)| last.actor == self.clock.actor()) {

@@ -1,5 +1,6 @@
 //! The handle through which the rest of the node reaches its shards.
 
+use super::acceptor::{read_for_leader, unless_expected};
 use super::actor::{ShardActor, ShardServices};
 use super::batch_sender::BatchSender;
 use super::change_log::ChangeLogs;
@@ -9,8 +10,8 @@ use super::reply::{ReplyTo, Tally, WriteOutcome};
 use super::row_check::{HasPeers, RowChecker};
 use super::{
     BatchPart, BucketQuota, Changes, Event, ItemWrite, Moment, PollError, PollId, QuotaLookup, Receipt,
-    Register, RegisterReply, RegisterRequest, Removal, ReplicaStatus, RoundEnd, ShardCore, ShardLimits,
-    States, Transition, UnknownCause, View, Watched, WriteError, WritePlan,
+    Register, RegisterPromise, RegisterReply, RegisterRequest, Removal, ReplicaStatus, RoundEnd, ShardCore,
+    ShardLimits, States, Transition, UnknownCause, View, Watched, WriteError, WritePlan,
 };
 use crate::causality::{Context, SeenMarker};
 use crate::clock::{WallMs, wall_now};
@@ -382,10 +383,36 @@ impl Shards {
         if self.is_held_back(shard) {
             return Err(WriteError::NoCoordinator);
         }
+        if let Some(promise) = self.standing_promise(shard, &request)? {
+            return Ok(RegisterReply::Promised(Box::new(promise)));
+        }
         let (reply, mut replied) = oneshot::channel();
         self.commit(shard, |answer| ShardRequest::Register { request: Box::new(request), reply, answer })
             .await?;
         replied.try_recv().map_err(|_| WriteError::Unknown(UnknownCause::Stopping))
+    }
+
+    /// Answers a leader that only reads under the ballot which is promised already. That changes nothing, so like any
+    /// read it uses a snapshot and not the shard's actor. A write that the snapshot lacks is not acknowledged here, and
+    /// a promise that is still on its way rejects the leader's proposal later.
+    fn standing_promise(
+        &self,
+        shard: ShardIndex,
+        request: &RegisterRequest,
+    ) -> Result<Option<RegisterPromise>, StoreError> {
+        let RegisterRequest::Prepare { ballot, finished, items } = request else { return Ok(None) };
+        let register = self.published(shard).register_if_promised(*ballot);
+        let Some(register) = register.filter(|_| !items.is_empty() && self.may_vote(shard)) else {
+            return Ok(None);
+        };
+        let View { snapshot, clock, .. } = self.view(shard)?;
+        let items = read_for_leader(items, self.inner.limits.proposal_bytes_max, |key, expected| {
+            Ok(unless_expected(&snapshot.item(key)?.unwrap_or_default(), expected))
+        })?;
+        // The replica may have lost rows, or begun to remove them, before the snapshot was taken.
+        Ok(self
+            .may_vote(shard)
+            .then(|| RegisterPromise::new(register, *finished, self.finished(shard), items, clock)))
     }
 
     /// Merges the states that this node has decided as a leader, and returns once they are durable at a majority of each

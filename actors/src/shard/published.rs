@@ -1,7 +1,8 @@
 //! The state of a shard that any thread may read without asking its actor.
 
+use super::acceptor::ShardAcceptor;
 use super::clock::Moment;
-use super::{Register, ReplicaStatus, ShardClock, ShardCore};
+use super::{Register, RegisterBallot, ReplicaStatus, ShardClock, ShardCore};
 use crate::causality::Context;
 use crate::ids::ActorId;
 use arc_swap::ArcSwap;
@@ -20,12 +21,25 @@ pub(super) struct PublishedShard {
     status_changed: watch::Sender<()>,
     under_way: Mutex<Vec<ActorId>>,
     is_verified: AtomicBool,
-    register: Mutex<Register>,
+    register: Mutex<PublishedRegister>,
+    /// The revision of `register`. Only the shard reads it, to skip the lock for most events.
+    register_revision: AtomicU64,
     /// Signals that `register` has an open proposal. All shards of a node share it.
     proposal_accepted: Arc<Notify>,
     finished: AtomicU64,
     /// How often another replica has reported a loss of data.
     peer_losses: AtomicU64,
+}
+
+struct PublishedRegister {
+    kept: Register,
+    is_promise_stored: bool,
+}
+
+impl PublishedRegister {
+    fn of(acceptor: &ShardAcceptor) -> PublishedRegister {
+        PublishedRegister { kept: acceptor.kept().clone(), is_promise_stored: acceptor.is_promise_stored() }
+    }
 }
 
 struct PublishedClock {
@@ -69,7 +83,8 @@ impl PublishedShard {
             status_changed,
             under_way: Mutex::default(),
             is_verified: AtomicBool::new(false),
-            register: Mutex::new(core.register().clone()),
+            register: Mutex::new(PublishedRegister::of(core.acceptor())),
+            register_revision: AtomicU64::new(core.acceptor().revision()),
             proposal_accepted,
             finished: AtomicU64::new(core.clock().finished()),
             peer_losses: AtomicU64::new(0),
@@ -99,7 +114,9 @@ impl PublishedShard {
             }
         }
         // Before the status: a replica that is complete has the registers of the others.
-        self.publish_register(core.register());
+        if self.register_revision.load(Ordering::Relaxed) != core.acceptor().revision() {
+            self.publish_register(core.acceptor());
+        }
         self.finished.store(clock.finished(), Ordering::Release);
         if self.status() != core.status() {
             self.status.store(Arc::new(core.status()));
@@ -114,19 +131,24 @@ impl PublishedShard {
         }
     }
 
-    fn publish_register(&self, register: &Register) {
-        let summary = |register: &Register| (register.promised, register.accepted, register.open.is_some());
-        let mut published = self.register.lock().unwrap_or_else(PoisonError::into_inner);
-        if summary(&published) != summary(register) {
-            published.clone_from(register);
-            if register.open.is_some() {
-                self.proposal_accepted.notify_one();
-            }
+    fn publish_register(&self, acceptor: &ShardAcceptor) {
+        let register = PublishedRegister::of(acceptor);
+        let is_open = register.kept.open.is_some();
+        *self.register.lock().unwrap_or_else(PoisonError::into_inner) = register;
+        self.register_revision.store(acceptor.revision(), Ordering::Relaxed);
+        if is_open {
+            self.proposal_accepted.notify_one();
         }
     }
 
     pub(super) fn register(&self) -> Register {
-        self.register.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.register.lock().unwrap_or_else(PoisonError::into_inner).kept.clone()
+    }
+
+    /// The register, if it has durably promised exactly `ballot`.
+    pub(super) fn register_if_promised(&self, ballot: RegisterBallot) -> Option<Register> {
+        let register = self.register.lock().unwrap_or_else(PoisonError::into_inner);
+        (register.is_promise_stored && register.kept.promised == ballot).then(|| register.kept.clone())
     }
 
     pub(super) fn finished(&self) -> u64 {

@@ -162,7 +162,8 @@ impl Leader {
         let others: Vec<NodeId> =
             layout.holders(shard).into_iter().filter(|node| *node != router.node()).collect();
         let peers = router.nearest(&others);
-        let hedge_delay = router.hedge_delay(&peers);
+        // Most replies that are timed need no commit, so a leader waits longer than a read does.
+        let hedge_delay = 3 * router.hedge_delay(&peers);
         let (node, leader, limits) = (router.node(), shards.random().max(1), shards.limits());
         let plan = DecisionPlan { node, shard, layout: layout.clone(), peers, leader, limits };
         let mut losses = shards.peer_losses(shard);
