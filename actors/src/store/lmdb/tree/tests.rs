@@ -109,8 +109,8 @@ fn the_format_before_this_one_is_opened() {
 fn a_newer_format_is_refused_and_left_alone() {
     let newer = environment::encode_format(environment::FORMAT + 1);
     let error = reopen_with(environment::FORMAT_KEY, &newer).unwrap_err();
-    assert!(matches!(error, OpenError::NewerFormat { found: 6, supported: 5, .. }), "{error}");
-    assert!(error.to_string().contains("format 6"), "{error}");
+    assert!(matches!(error, OpenError::NewerFormat { found: 7, supported: 6, .. }), "{error}");
+    assert!(error.to_string().contains("format 7"), "{error}");
 }
 
 #[test]
