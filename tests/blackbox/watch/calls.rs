@@ -1,6 +1,7 @@
 //! What a watch sends, on one node and through any node of a cluster.
 
 use super::{LISTED, WHOLE};
+use crate::harness::events::Follower;
 use crate::harness::{Client, base64, check_error, shared_node};
 use crate::index::in_own_bucket;
 use serde_json::{Value, json};
@@ -92,21 +93,27 @@ fn a_stream_shows_only_its_partitions_or_its_prefix() {
 fn a_client_that_reconnects_after_every_few_events_still_gets_the_whole_bucket() {
     let node = shared_node();
     let client = in_own_bucket(&node, "watched");
-    let item =
-        |number: u32| json!({ "pk": format!("p{}", number / 2), "sk": number.to_string(), "v": base64("x") });
-    client.insert_batch(&Value::Array((0..20).map(item).collect())).expect(204);
-    let mut follower = client.watch(WHOLE);
-    for connection in 0.. {
-        assert!(connection < 50, "the listing does not advance");
-        while follower.events.len() < 5 && follower.events.last().is_none_or(|event| event != "ready") {
-            follower.next_event().unwrap();
+    let write = |numbers: std::ops::Range<u32>| {
+        let item = |number: u32| json!({ "pk": format!("p{}", number / 2), "sk": number.to_string(), "v": base64("x") });
+        client.insert_batch(&Value::Array(numbers.map(item).collect())).expect(204);
+    };
+    let catch_up = |mut follower: Follower, what: &str| {
+        // Each connection gets past one entry of a log or one partition at least, and there are up to three logs.
+        for _ in 0..100 {
+            while follower.events.len() < 5 && follower.events.last().is_none_or(|event| event != "ready") {
+                follower.next_event().unwrap();
+            }
+            if follower.events.last().unwrap() == "ready" {
+                assert_eq!(follower.copy, client.contents());
+                return follower;
+            }
+            follower = follower.resume(&client, WHOLE, || ());
         }
-        if follower.events.last().unwrap() == "ready" {
-            break;
-        }
-        follower = follower.resume(&client, WHOLE, || ());
-    }
-    assert_eq!(follower.copy, client.contents());
+        panic!("{what} does not advance");
+    };
+    write(0..20);
+    let follower = catch_up(client.watch(WHOLE), "the listing");
+    catch_up(follower.resume(&client, WHOLE, || write(20..40)), "the reading of the change logs");
 }
 
 #[test]

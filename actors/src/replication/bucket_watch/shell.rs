@@ -3,7 +3,7 @@
 
 use super::core::{WatchPlan, WatchTable, WatcherId};
 use crate::ids::{BucketId, NodeId, PartitionKey, SortKey};
-use crate::limits::{CHANGE_LOG_LINGER_S, CHANGE_PAGE_BYTES_MAX, WATCH_CHECK_MS};
+use crate::limits::{CHANGE_BYTES_FIXED, CHANGE_LOG_LINGER_S, CHANGE_PAGE_BYTES_MAX, WATCH_CHECK_MS};
 use crate::replication::error::ReadError;
 use crate::replication::index::shell::read_sets;
 use crate::replication::message::{Message, WireWatched, decode};
@@ -26,6 +26,9 @@ pub struct BucketWatch {
     wake: Arc<Notify>,
     /// The pages behind the last [`WatchStep::Changed`], without their changes.
     undelivered: Vec<(NodeId, LogPosition, LogPage)>,
+    /// Bytes of changes in the next step. The positions move only between steps. So the first step has one change of
+    /// each log, and steps grow with what was read: a client whose connections are short still advances.
+    step_bytes: usize,
 }
 
 /// What a [`BucketWatch`] found.
@@ -82,7 +85,7 @@ impl BucketWatch {
         let id = state.table.add(prefix.clone(), positions);
         state.wakers.insert(id, Arc::clone(&wake));
         drop(state);
-        BucketWatch { watched, id, prefix, wake, undelivered: Vec::new() }
+        BucketWatch { watched, id, prefix, wake, undelivered: Vec::new(), step_bytes: 0 }
     }
 
     /// The next step. Changes that were not reported as delivered are returned again.
@@ -103,11 +106,13 @@ impl BucketWatch {
                 WatchPlan::Read(logs) => break logs,
             }
         };
-        let bytes_max = CHANGE_PAGE_BYTES_MAX / logs.len();
+        let bytes_max = self.step_bytes / logs.len();
         let reads = logs.iter().map(|(node, from)| shared.read(*node, Some(*from), &self.prefix, bytes_max));
         let pages: Option<Vec<LogPage>> = join_all(reads).await.into_iter().collect();
         let mut changed: BTreeMap<PartitionKey, BTreeSet<SortKey>> = BTreeMap::new();
         for ((node, from), mut page) in logs.into_iter().zip(pages.ok_or(ReadError::Unavailable)?) {
+            self.step_bytes =
+                CHANGE_PAGE_BYTES_MAX.min(self.step_bytes + page.changes.len() * CHANGE_BYTES_FIXED);
             for (partition_key, sort_key) in std::mem::take(&mut page.changes) {
                 changed.entry(partition_key).or_default().insert(sort_key);
             }
