@@ -134,12 +134,6 @@ pub(crate) fn row_at(record: &[u8], at: usize) -> Option<(RowChange<'_>, usize)>
     Some((RowChange { keyspace, key, value: Some(record.get(value_at..end)?) }, end))
 }
 
-/// Keyspace and key of the row at `at`, as the bytes that rows are ordered by; empty if none is there.
-pub(crate) fn ordered_key_at(record: &[u8], at: usize) -> &[u8] {
-    let key_bytes = record.get(at..at + 2).map_or(0, |length| u16::from_be_bytes([length[0], length[1]]));
-    record.get(at + 6..at + ROW_HEAD_BYTES + usize::from(key_bytes)).unwrap_or_default()
-}
-
 fn u64_at(bytes: &[u8], at: usize) -> u64 {
     bytes[at..].first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }
@@ -202,8 +196,6 @@ mod tests {
             prop_assert_eq!(rows.iter().map(|row| row_bytes(&change(row))).sum::<usize>(), head.rows_bytes as usize);
             let mut at = HEAD_BYTES;
             for row in &rows {
-                let ordered = [&[row.0 as u8][..], &row.1].concat();
-                prop_assert_eq!(ordered_key_at(record, at), ordered.as_slice());
                 let (read, next) = row_at(record, at).unwrap();
                 prop_assert_eq!(read, change(row));
                 at = next;
@@ -223,7 +215,7 @@ mod tests {
 
         #[test]
         fn no_bytes_make_the_row_decoder_panic(bytes in prop::collection::vec(any::<u8>(), 0..200), at in 0..210usize) {
-            let _ = (RecordHead::decode(&bytes), is_intact(&bytes), row_at(&bytes, at), ordered_key_at(&bytes, at));
+            let _ = (RecordHead::decode(&bytes), is_intact(&bytes), row_at(&bytes, at));
         }
     }
 }

@@ -51,7 +51,7 @@ impl<V: RowView> JournalledSnapshot<V> {
         let mut more = 0;
         let everything = (Bound::Unbounded, Bound::Unbounded);
         for (newer, table) in self.tables.layers().enumerate() {
-            for row in table.range(keyspace, &everything) {
+            for row in table.range(keyspace, &everything, false) {
                 let is_newest = self.tables.layers().take(newer).all(|t| t.row(keyspace, row.key).is_none());
                 if is_newest {
                     let is_stored = self.tree.row(keyspace, row.key)?.is_some();
@@ -117,6 +117,5 @@ impl<V: RowView> RowView for JournalledSnapshot<V> {
 }
 
 fn layer<'v>(table: &'v Memtable, keyspace: Keyspace, bounds: &RowBounds, descending: bool) -> RowLayer<'v> {
-    let rows = table.range(keyspace, bounds).map(|row| Ok((row.key, row.value)));
-    if descending { Box::new(rows.rev()) } else { Box::new(rows) }
+    Box::new(table.range(keyspace, bounds, descending).map(|row| Ok((row.key, row.value))))
 }

@@ -692,7 +692,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         let everything = (Bound::Unbounded, Bound::Unbounded);
         for keyspace in [Keyspace::Partitions, Keyspace::Shards, Keyspace::Names] {
             for table in tables.layers() {
-                sums.follow(&view, table.range(keyspace, &everything))?;
+                sums.follow(&view, table.range(keyspace, &everything, false))?;
             }
         }
         Ok(sums)

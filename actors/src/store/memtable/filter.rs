@@ -43,19 +43,16 @@ impl FilterLayer {
 
 impl BloomFilter {
     pub(super) fn add(&mut self, key: &[u8]) {
-        let words = match &self.newest {
-            Some(newest) if self.keys_left > 0 => return self.add_to(&Arc::clone(newest), key),
-            Some(full) => (full.words.len() * GROWTH).min(WORDS_MAX),
-            None => WORDS_MIN,
+        let layer = match &self.newest {
+            Some(newest) if self.keys_left > 0 => newest,
+            full => {
+                let words =
+                    full.as_ref().map_or(WORDS_MIN, |full| (full.words.len() * GROWTH).min(WORDS_MAX));
+                self.keys_left = words * KEYS_PER_WORD;
+                let (words, older) = ((0..words).map(|_| AtomicU64::new(0)).collect(), self.newest.take());
+                self.newest.insert(Arc::new(FilterLayer { words, older }))
+            }
         };
-        let words_of_layer = (0..words).map(|_| AtomicU64::new(0)).collect();
-        let layer = Arc::new(FilterLayer { words: words_of_layer, older: self.newest.take() });
-        self.keys_left = words * KEYS_PER_WORD;
-        self.add_to(&layer, key);
-        self.newest = Some(layer);
-    }
-
-    fn add_to(&mut self, layer: &FilterLayer, key: &[u8]) {
         self.keys_left -= 1;
         let (hash, bits) = locate(key);
         // Relaxed ordering suffices: readers get the filter with its memtable, which is published afterwards.
