@@ -13,7 +13,7 @@
 //! membership  which nodes are up
 //! incarnation   detects that this node lost data
 //!   transport   requests between nodes
-//!       ids, limits, clock, cluster_time, mutation, coverage, request_timing, whole_file, blocking
+//!       ids, limits, clock, cluster_time, mutation, coverage, request_timing, wake, whole_file, blocking
 //! ```
 
 pub mod antientropy;
@@ -34,4 +34,5 @@ pub mod request_timing;
 pub mod shard;
 pub mod store;
 pub mod transport;
+pub mod wake;
 pub mod whole_file;

@@ -23,6 +23,7 @@ use troupe_actors::clock::monotonic_now;
 use troupe_actors::control::Control;
 use troupe_actors::replication::Replicas;
 use troupe_actors::request_timing::RequestTiming;
+use troupe_actors::wake::batch_wakes;
 
 /// The dependencies of the K2V server.
 pub(crate) struct K2vParts {
@@ -119,6 +120,7 @@ pub(crate) fn bind(addr: &ListenAddr, config: &Config, parts: K2vParts) -> io::R
     };
     let metrics = parts.metrics;
     let app = move || {
+        tokio::spawn(batch_wakes());
         // One gateway per worker, so that requests do not contend for its reference count.
         let shared = Rc::new((gateway.clone(), Arc::clone(&metrics)));
         let serve = move |request: ServiceRequest| {

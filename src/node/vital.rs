@@ -36,7 +36,8 @@ pub(crate) fn end_with_vital_threads() {
 /// # Errors
 /// [`NodeError::Thread`].
 pub(super) fn arbiter(beats: &Beats, name: &'static str) -> Result<Arbiter, NodeError> {
-    let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build();
+    // These threads have no sockets. With an I/O driver, each wake-up would be a system call, also while they run.
+    let runtime = || tokio::runtime::Builder::new_current_thread().enable_time().build();
     let (arbiter, beats) = (Arbiter::try_with_tokio_rt(runtime).map_err(NodeError::Thread)?, beats.clone());
     arbiter.spawn_fn(move || {
         IS_VITAL.set(true);

@@ -1,30 +1,117 @@
-//! The shell of a shard: turns messages into events, and carries out effects.
+//! The shell of a shard, which turns messages into events and carries out effects, and the worker that gives the shards
+//! of one thread their turns.
+//!
+//! A shard is an actor: it has a mailbox, handles one message at a time, and shares no state. But it has no task of its
+//! own. One actix actor for each thread runs the shards that have input, and then sends what they all produced. A task
+//! for each shard would cost a wake-up for each message.
 
 use super::batch_sender::BatchSender;
 use super::lookup::BatchLookup;
 use super::mailbox::{
-    ChangesRequest, Inbox, InboxControl, Mailbox, PeerAnswered, ShardInput, ShardRequest, SubscribeRequest,
+    ChangesRequest, Mailbox, PeerAnswered, RunQueue, ShardInput, ShardRequest, SubscribeRequest,
 };
 use super::published::PublishedShard;
 use super::reply::ReplyTo;
-use super::row_check::RowChecker;
+use super::row_check::{RowCheckResult, RowChecker};
 use super::{
     BatchId, Effect, Event, Fence, PollId, ReadRow, Receipt, RequestId, ShardCore, Staged, WriteError,
 };
 use crate::clock::{WallMs, wall_now};
 use crate::ids::{NodeId, ShardIndex};
-use crate::limits::PEER_TICK_MS;
+use crate::limits::{PEER_TICK_MS, SHARD_YIELD_BYTES, SHARD_YIELD_MESSAGES};
 use crate::request_timing::TimedWrite;
 use crate::store::lane::{LaneHandle, LanePermit, Owner, Persist, PersistError, Persisted};
 use crate::store::schedule::{ScheduleKey, still_scheduled};
 use crate::store::{Snapshot, Store, Write};
 use actix::prelude::*;
+use futures_util::stream::poll_fn;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::Poll;
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
+
+/// Runs the shards of one thread.
+pub(super) struct ShardWorker {
+    /// By the slots of their mailboxes.
+    shards: Vec<ShardActor>,
+    run_queue: Arc<RunQueue>,
+    sender: Rc<BatchSender>,
+    /// The shards that wait for an [`Event::Tick`] and have no timer yet.
+    await_timer: Vec<usize>,
+}
+
+/// The slots of the shards that have input.
+struct ReadyShards(Vec<usize>);
+
+impl ShardWorker {
+    pub(super) fn new(
+        shards: Vec<ShardActor>,
+        run_queue: Arc<RunQueue>,
+        sender: Rc<BatchSender>,
+    ) -> ShardWorker {
+        ShardWorker { shards, run_queue, sender, await_timer: Vec::new() }
+    }
+
+    /// Shards that ask for a tick at about the same time share a timer. So a tick may come a little late, never early.
+    fn schedule_tick(&mut self, slot: usize, ctx: &mut Context<Self>) {
+        if !std::mem::take(&mut self.shards[slot].wants_tick) {
+            return;
+        }
+        if self.await_timer.is_empty() {
+            ctx.run_later(Duration::from_millis(PEER_TICK_MS / 10), |worker, ctx| {
+                let slots = std::mem::take(&mut worker.await_timer);
+                ctx.run_later(Duration::from_millis(PEER_TICK_MS), |worker, ctx| worker.tick(slots, ctx));
+            });
+        }
+        self.await_timer.push(slot);
+    }
+
+    fn tick(&mut self, slots: Vec<usize>, ctx: &mut Context<Self>) {
+        for slot in slots {
+            self.shards[slot].step(Event::Tick);
+            self.schedule_tick(slot, ctx);
+        }
+        self.sender.flush();
+    }
+}
+
+impl Actor for ShardWorker {
+    type Context = Context<Self>;
+
+    fn started(&mut self, ctx: &mut Context<Self>) {
+        let (run_queue, mut has_run) = (Arc::clone(&self.run_queue), false);
+        ctx.add_stream(poll_fn(move |task| {
+            // Timers and other tasks of the thread run between two rounds. The queue wakes the task for the next one.
+            let ready = if has_run { Vec::new() } else { run_queue.take(task.waker()) };
+            has_run = !ready.is_empty();
+            if has_run { Poll::Ready(Some(ReadyShards(ready))) } else { Poll::Pending }
+        }));
+    }
+}
+
+impl StreamHandler<ReadyShards> for ShardWorker {
+    fn handle(&mut self, ReadyShards(slots): ReadyShards, ctx: &mut Context<Self>) {
+        for slot in slots {
+            if self.shards[slot].take_turn() == TurnEnd::Yielded {
+                self.run_queue.push(slot);
+            }
+            self.schedule_tick(slot, ctx);
+        }
+        self.sender.flush();
+    }
+}
+
+/// Why a shard's turn ended.
+#[derive(PartialEq, Eq)]
+enum TurnEnd {
+    /// It has no more input.
+    Idle,
+    /// It has used up its share, and needs another turn.
+    Yielded,
+}
 
 /// The actor of one shard.
 pub(super) struct ShardActor {
@@ -33,7 +120,10 @@ pub(super) struct ShardActor {
     services: ShardServices,
     sender: Rc<BatchSender>,
     mailbox: Arc<Mailbox>,
-    inbox: Rc<InboxControl>,
+    /// The request that waits for the row check. No other is taken meanwhile.
+    paused: Option<Box<ShardRequest>>,
+    /// Bytes of the new states that this turn has produced.
+    turn_bytes: usize,
     published: Arc<PublishedShard>,
     requests: BTreeMap<RequestId, PendingReply>,
     next_request: RequestId,
@@ -41,7 +131,7 @@ pub(super) struct ShardActor {
     /// Lane capacity for the next batch. It is reserved before the batch takes effect, so that the lane never turns one
     /// away.
     permit: Option<LanePermit>,
-    /// Whether to start the tick timer once the current event is handled.
+    /// Whether to ask the worker for a tick once the turn is over.
     wants_tick: bool,
 }
 
@@ -79,13 +169,49 @@ impl ShardActor {
             services,
             sender,
             mailbox,
-            inbox: Rc::default(),
+            paused: None,
+            turn_bytes: 0,
             published,
             requests: BTreeMap::new(),
             next_request: RequestId(0),
             polls: BTreeMap::new(),
             permit: None,
             wants_tick: false,
+        }
+    }
+
+    /// Handles a bounded number of messages and bytes, so that a flooded shard does not starve the others.
+    fn take_turn(&mut self) -> TurnEnd {
+        self.turn_bytes = 0;
+        for _ in 0..SHARD_YIELD_MESSAGES {
+            let Some(input) = self.mailbox.take(self.paused.is_none(), self.core.awaits_answers()) else {
+                return TurnEnd::Idle;
+            };
+            self.handle(input);
+            if self.turn_bytes >= SHARD_YIELD_BYTES {
+                break;
+            }
+        }
+        TurnEnd::Yielded
+    }
+
+    fn handle(&mut self, input: ShardInput) {
+        match input {
+            ShardInput::Persisted(Persisted { batch, outcome, permit }) => {
+                self.persisted(batch, outcome);
+                drop(permit);
+            }
+            ShardInput::PeerAnswered(PeerAnswered { batch, peer, durable }) => {
+                self.step(Event::PeerAnswered { batch, peer, durable });
+            }
+            ShardInput::RowsChecked(result) => self.rows_checked(*result),
+            ShardInput::Request(request)
+                if request.relies_on_rows()
+                    && self.services.row_checker.is_due(self.shard, &self.published) =>
+            {
+                self.verify_rows_first(request);
+            }
+            ShardInput::Request(request) => self.handle_request(request),
         }
     }
 
@@ -176,7 +302,7 @@ impl ShardActor {
             Ok(staged) => staged,
             Err(error) => return answer.send(Err(error)),
         };
-        self.inbox.spend(staged.bytes());
+        self.turn_bytes = self.turn_bytes.saturating_add(staged.bytes());
         if staged.needs_lane() {
             let Some(permit) = self.services.lane.reserve(staged.bytes()) else {
                 return answer.send(Err(WriteError::Overloaded));
@@ -197,7 +323,6 @@ impl ShardActor {
     fn step(&mut self, event: Event) {
         let answered_by = if let Event::PeerAnswered { peer, .. } = event { Some(peer) } else { None };
         let effects = self.core.step(event);
-        self.inbox.set_awaits_answers(self.core.awaits_answers());
         self.published.publish(&self.core);
         for effect in effects {
             self.run(effect, answered_by);
@@ -255,35 +380,38 @@ impl ShardActor {
         }
     }
 
-    fn schedule_tick(&mut self, ctx: &mut Context<Self>) {
-        if std::mem::take(&mut self.wants_tick) {
-            ctx.run_later(Duration::from_millis(PEER_TICK_MS), |shard, ctx| {
-                shard.step(Event::Tick);
-                shard.schedule_tick(ctx);
-            });
+    /// Runs the row check before `request` relies on absent rows. Later requests wait as well.
+    fn verify_rows_first(&mut self, request: ShardRequest) {
+        self.paused = Some(Box::new(request));
+        let (services, shard, mailbox) = (self.services.clone(), self.shard, Arc::clone(&self.mailbox));
+        actix::spawn(async move {
+            let Some(recounts) = services.row_checker.check(services.store, shard).await else {
+                return mailbox.rows_checked(RowCheckResult::Verified);
+            };
+            let permit = services.lane.reserve_next(recounts.iter().map(Write::bytes).sum()).await.ok();
+            mailbox.rows_checked(RowCheckResult::RowsMissing { recounts, permit });
+        });
+    }
+
+    fn rows_checked(&mut self, result: RowCheckResult) {
+        match result {
+            RowCheckResult::Verified => {
+                self.published.set_verified();
+                if let Some(request) = self.paused.take() {
+                    self.handle_request(*request);
+                }
+            }
+            RowCheckResult::RowsMissing { recounts, permit } => {
+                self.permit = permit;
+                self.record_missing_rows(recounts);
+            }
+            // Dropping the paused request fails it. The next request starts a new check.
+            RowCheckResult::Failed => self.paused = None,
         }
     }
 
-    /// Runs the row check before `request` relies on absent rows. Later requests wait as well.
-    fn verify_rows_first(&mut self, request: ShardRequest, ctx: &mut Context<Self>) {
-        self.inbox.pause_requests();
-        let (services, shard) = (self.services.clone(), self.shard);
-        let check = async move {
-            let recounts = services.row_checker.check(services.store, shard).await?;
-            let permit = services.lane.reserve_next(recounts.iter().map(Write::bytes).sum()).await;
-            Some((recounts, permit.ok()))
-        };
-        ctx.spawn(check.into_actor(self).map(|missing, shard, ctx| match missing {
-            None => shard.resume(request, ctx),
-            Some((recounts, permit)) => {
-                shard.permit = permit;
-                shard.record_missing_rows(recounts, request, ctx);
-            }
-        }));
-    }
-
     /// The shard may be used again once the loss is recorded on disk.
-    fn record_missing_rows(&mut self, recounts: Vec<Write>, paused: ShardRequest, ctx: &mut Context<Self>) {
+    fn record_missing_rows(&mut self, recounts: Vec<Write>) {
         let partitions = recounts.len();
         log::error!(
             "shard {} lacks rows of {partitions} partitions: it is compared with its other replicas",
@@ -293,18 +421,11 @@ impl ShardActor {
         let request =
             self.register(PendingReply { answer: answer.into(), timing: None, receipts: Vec::new() });
         self.step(Event::RowsMissing { request, recounts });
-        ctx.spawn(stored.into_actor(self).map(|stored, shard, ctx| match stored {
-            Ok(Ok(_)) => shard.resume(paused, ctx),
-            // Dropping the paused request fails it. The next request starts a new check.
-            Ok(Err(_)) | Err(_) => shard.inbox.resume_requests(),
-        }));
-    }
-
-    fn resume(&mut self, paused: ShardRequest, ctx: &mut Context<Self>) {
-        self.published.set_verified();
-        self.inbox.resume_requests();
-        self.handle_request(paused);
-        self.schedule_tick(ctx);
+        let mailbox = Arc::clone(&self.mailbox);
+        actix::spawn(async move {
+            let is_stored = matches!(stored.await, Ok(Ok(_)));
+            mailbox.rows_checked(if is_stored { RowCheckResult::Verified } else { RowCheckResult::Failed });
+        });
     }
 
     fn subscribe(&mut self, subscribe: SubscribeRequest) {
@@ -331,36 +452,8 @@ fn send<T>(answer: oneshot::Sender<T>, outcome: T) {
     let _ = answer.send(outcome);
 }
 
-impl Actor for ShardActor {
-    type Context = Context<Self>;
-
-    fn started(&mut self, ctx: &mut Context<Self>) {
-        ctx.add_stream(Inbox::new(Arc::clone(&self.mailbox), Rc::clone(&self.inbox)));
-    }
-}
-
-impl StreamHandler<ShardInput> for ShardActor {
-    fn handle(&mut self, input: ShardInput, ctx: &mut Context<Self>) {
-        match input {
-            ShardInput::Persisted(Persisted { batch, outcome, permit }) => {
-                self.persisted(batch, outcome);
-                drop(permit);
-            }
-            ShardInput::PeerAnswered(PeerAnswered { batch, peer, durable }) => {
-                self.step(Event::PeerAnswered { batch, peer, durable });
-            }
-            ShardInput::Request(request)
-                if request.relies_on_rows()
-                    && self.services.row_checker.is_due(self.shard, &self.published) =>
-            {
-                self.verify_rows_first(request, ctx);
-            }
-            ShardInput::Request(request) => self.handle_request(request),
-        }
-        self.schedule_tick(ctx);
-    }
-
-    fn finished(&mut self, _: &mut Context<Self>) {
-        // The inbox never ends before the actor does.
+impl Drop for ShardActor {
+    fn drop(&mut self) {
+        self.mailbox.stop();
     }
 }

@@ -17,9 +17,8 @@ use crate::limits::{
 use crate::store::lane::{LaneHandle, Persist};
 use crate::transport::{Link, OnOutcome, Peers, Subsystem};
 use bytes::Bytes;
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::rc::Rc;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -30,8 +29,6 @@ pub(super) struct BatchSender {
     peer_batches: RefCell<BTreeMap<NodeId, PeerBatch>>,
     /// A node has few lanes.
     batches: RefCell<Vec<(LaneHandle, Vec<Persist>)>>,
-    /// Whether a flush is scheduled.
-    is_flush_scheduled: Cell<bool>,
 }
 
 /// The next message to one node.
@@ -61,35 +58,20 @@ impl Drop for PendingMerge {
 impl BatchSender {
     pub(super) fn new(peers: Peers) -> BatchSender {
         let sender = Arc::new(MergeSender { peers, unshared: Mutex::default() });
-        BatchSender {
-            sender,
-            peer_batches: RefCell::default(),
-            batches: RefCell::default(),
-            is_flush_scheduled: Cell::new(false),
-        }
+        BatchSender { sender, peer_batches: RefCell::default(), batches: RefCell::default() }
     }
 
-    /// Queues a batch for a lane. Call it on an actor thread.
-    pub(super) fn persist(self: &Rc<Self>, lane: &LaneHandle, persist: Persist) {
+    /// Queues a batch for a lane.
+    pub(super) fn persist(&self, lane: &LaneHandle, persist: Persist) {
         let mut batches = self.batches.borrow_mut();
         match batches.iter_mut().find(|(of, _)| of.is_same(lane)) {
             Some((_, batches)) => batches.push(persist),
             None => batches.push((lane.clone(), vec![persist])),
         }
-        drop(batches);
-        self.schedule_flush();
     }
 
-    /// The flush runs after every shard that is ready now.
-    fn schedule_flush(self: &Rc<Self>) {
-        if !self.is_flush_scheduled.replace(true) {
-            let this = Rc::clone(self);
-            actix_rt::spawn(async move { this.flush() });
-        }
-    }
-
-    fn flush(&self) {
-        self.is_flush_scheduled.set(false);
+    /// Sends what is queued.
+    pub(super) fn flush(&self) {
         for (peer, peer_batch) in self.peer_batches.take() {
             self.send_now(peer, peer_batch.body.into(), peer_batch.merges);
         }
@@ -104,9 +86,9 @@ impl BatchSender {
         }
     }
 
-    /// Queues a merge for the other replicas of a shard. Call it on an actor thread.
+    /// Queues a merge for the other replicas of a shard.
     pub(super) fn send(
-        self: &Rc<Self>,
+        &self,
         shard: ShardIndex,
         states: States,
         batch: BatchId,
@@ -132,7 +114,7 @@ impl BatchSender {
         }
     }
 
-    fn enqueue(self: &Rc<Self>, peer: NodeId, body: &[u8], merge: PendingMerge) {
+    fn enqueue(&self, peer: NodeId, body: &[u8], merge: PendingMerge) {
         let mut peer_batches = self.peer_batches.borrow_mut();
         let peer_batch = peer_batches.entry(peer).or_default();
         let is_full = peer_batch.body.len() + body.len() > PIECE_BYTES_MAX
@@ -144,7 +126,6 @@ impl BatchSender {
         if is_full {
             self.send_now(peer, full.body.into(), full.merges);
         }
-        self.schedule_flush();
     }
 
     fn send_now(&self, peer: NodeId, body: Bytes, merges: Vec<PendingMerge>) {

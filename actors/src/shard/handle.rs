@@ -1,10 +1,10 @@
 //! The handle through which the rest of the node reaches its shards.
 
 use super::acceptor::{read_for_leader, unless_expected};
-use super::actor::{ShardActor, ShardServices};
+use super::actor::{ShardActor, ShardServices, ShardWorker};
 use super::batch_sender::BatchSender;
 use super::change_log::ChangeLogs;
-use super::mailbox::{ChangesRequest, Mailbox, ShardRequest, SubscribeRequest, TrySendError};
+use super::mailbox::{ChangesRequest, Mailbox, RunQueue, ShardRequest, SubscribeRequest, TrySendError};
 use super::published::PublishedShard;
 use super::reply::{ReplyTo, Tally, WriteOutcome};
 use super::row_check::{HasPeers, RowChecker};
@@ -101,7 +101,8 @@ impl Shards {
             random: SipHasher13::new_with_keys(rng.next_u64(), rng.next_u64()),
             drawn: AtomicU64::new(0),
         };
-        let mut by_arbiter: Vec<Vec<_>> = arbiters.iter().map(|_| Vec::new()).collect();
+        let mut by_arbiter: Vec<(Arc<RunQueue>, Vec<_>)> =
+            arbiters.iter().map(|_| Default::default()).collect();
         for shard in ShardIndex::all() {
             let (store, lane) = lanes[lane_of(shard, lanes.len())].clone();
             let (meta, is_damaged) = match store.snapshot()?.shard_meta(shard) {
@@ -121,13 +122,14 @@ impl Shards {
             if is_damaged {
                 core.step(Event::Distrusted);
             }
+            let (run_queue, shards) = &mut by_arbiter[shard.index() % arbiters.len()];
             let (published, mailbox) = (
                 Arc::new(PublishedShard::of(
                     &core,
                     inner.status_changed.clone(),
                     Arc::clone(&inner.proposal_accepted),
                 )),
-                Arc::new(Mailbox::new(Arc::clone(&inner.change_logs))),
+                Arc::new(Mailbox::new(Arc::clone(run_queue), shards.len(), Arc::clone(&inner.change_logs))),
             );
             // An empty shard needs no row check. A damaged one may still have items that no partition accounts for.
             if !is_damaged && !store.digests().holds_any(shard) {
@@ -137,20 +139,18 @@ impl Shards {
             inner.mailboxes.push(Arc::clone(&mailbox));
             let (poller_gauge, row_checker) = (Arc::clone(&inner.pollers), Arc::clone(&inner.row_checker));
             let services = ShardServices { store, lane, poller_gauge, row_checker };
-            by_arbiter[shard.index() % arbiters.len()].push((shard, core, services, published, mailbox));
+            shards.push((shard, core, services, published, mailbox));
         }
         inner.change_logs.seed(rng.next_u64());
-        for (arbiter, shards) in arbiters.iter().zip(by_arbiter) {
+        for (arbiter, (run_queue, shards)) in arbiters.iter().zip(by_arbiter) {
             let peers = Arc::clone(peers);
             arbiter.spawn_fn(move || {
                 let sender = Rc::new(BatchSender::new(peers));
-                for (shard, core, services, published, mailbox) in shards {
-                    // The actor is reached only through its mailbox, so its address is not needed.
-                    drop(
-                        ShardActor::new(shard, core, services, Rc::clone(&sender), published, mailbox)
-                            .start(),
-                    );
-                }
+                let shards = shards.into_iter().map(|(shard, core, services, published, mailbox)| {
+                    ShardActor::new(shard, core, services, Rc::clone(&sender), published, mailbox)
+                });
+                // The shards are reached only through their mailboxes, so the worker's address is not needed.
+                drop(ShardWorker::new(shards.collect(), run_queue, sender).start());
             });
         }
         Ok(Shards { inner: Arc::new(inner) })

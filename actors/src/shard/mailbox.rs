@@ -2,15 +2,15 @@
 //!
 //! An actix mailbox is drained before anything else runs: a flooded shard did not see its commits for seconds, and
 //! neither did the other shards of its thread. So requests wait in a bounded queue of their own. The shard handles
-//! commits first, then answers of peers, then one request at a time. After a bounded number of messages or bytes it
-//! yields to the other shards of its thread.
+//! commits first, then answers of peers, then one request at a time. A mailbox that receives input puts its shard into
+//! the [`RunQueue`] of its thread.
 //!
 //! A node has a thousand shards, so a shard's memory is mostly out of the cache by the time it runs again. All its
-//! queues therefore share one lock and reuse their few slots. Three Tokio channels per shard touched new memory with
-//! every message, and a shard spent a fifteenth of its time waiting for that memory.
+//! queues therefore share one lock and reuse their few slots.
 
 use super::change_log::ChangeLogs;
 use super::reply::ReplyTo;
+use super::row_check::RowCheckResult;
 use super::{
     BatchId, Changes, Event, ItemWrite, PollError, PollId, RegisterReply, RegisterRequest, Removal, States,
     Watched, WriteError, WritePlan,
@@ -19,21 +19,20 @@ use crate::causality::SeenMarker;
 use crate::clock::WallMs;
 use crate::ids::{NodeId, Partition, PartitionHash, SortKey};
 use crate::layout::Layout;
-use crate::limits::{SHARD_REQUESTS_MAX, SHARD_YIELD_BYTES, SHARD_YIELD_MESSAGES};
+use crate::limits::SHARD_REQUESTS_MAX;
 use crate::request_timing::TimedWrite;
 use crate::store::Write;
 use crate::store::lane::{OnPersisted, Persisted};
 use crate::store::range::KeyRange;
 use crate::store::schedule::ScheduleKey;
 use crate::store::totals::Growth;
-use futures_util::Stream;
-use std::cell::Cell;
+use crate::wake::wake_soon;
+use futures_util::task::AtomicWaker;
 use std::collections::VecDeque;
 use std::fmt;
-use std::pin::{Pin, pin};
-use std::rc::Rc;
+use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::{Context, Poll, Waker};
+use std::task::Waker;
 use tokio::sync::{Notify, oneshot};
 
 /// A request to a shard, with the channel for its answer if it has one.
@@ -109,6 +108,7 @@ pub(super) struct ChangesRequest {
 pub(super) enum ShardInput {
     Persisted(Persisted),
     PeerAnswered(PeerAnswered),
+    RowsChecked(Box<RowCheckResult>),
     Request(ShardRequest),
 }
 
@@ -123,9 +123,11 @@ pub(super) struct PeerAnswered {
 const CAPACITY_KEPT_MAX: usize = 64;
 
 /// The queues of one shard. Any thread may send; only the shard takes.
-#[derive(Default)]
 pub(super) struct Mailbox {
     state: Mutex<QueueState>,
+    run_queue: Arc<RunQueue>,
+    /// The shard's position among those of its thread.
+    slot: usize,
     /// Wakes senders that found the request queue full.
     has_capacity: Notify,
     /// Receives the keys of the shard's commits.
@@ -137,8 +139,10 @@ struct QueueState {
     persisted: VecDeque<Persisted>,
     answered: VecDeque<PeerAnswered>,
     requests: VecDeque<ShardRequest>,
-    /// The shard's task, if it is waiting for input.
-    waker: Option<Waker>,
+    /// A shard has at most one row check under way.
+    rows_checked: Option<Box<RowCheckResult>>,
+    /// Whether the shard is in the run queue or has its turn.
+    is_scheduled: bool,
     /// Whether answers of other replicas wake it.
     awaits_answers: bool,
     is_stopped: bool,
@@ -167,8 +171,8 @@ impl TrySendError {
 pub(super) struct ShardStopped;
 
 impl Mailbox {
-    pub(super) fn new(change_logs: Arc<ChangeLogs>) -> Mailbox {
-        Mailbox { change_logs, ..Mailbox::default() }
+    pub(super) fn new(run_queue: Arc<RunQueue>, slot: usize, change_logs: Arc<ChangeLogs>) -> Mailbox {
+        Mailbox { state: Mutex::default(), run_queue, slot, has_capacity: Notify::new(), change_logs }
     }
 
     /// Queues a request, unless the queue is full.
@@ -181,7 +185,7 @@ impl Mailbox {
             return Err(TrySendError::Full(Box::new(request)));
         }
         state.requests.push_back(request);
-        wake(state);
+        self.schedule(state);
         Ok(())
     }
 
@@ -206,8 +210,17 @@ impl Mailbox {
         if !state.is_stopped {
             state.answered.push_back(answered);
             if state.awaits_answers {
-                wake(state);
+                self.schedule(state);
             }
+        }
+    }
+
+    /// Queues the result of the shard's row check.
+    pub(super) fn rows_checked(&self, result: RowCheckResult) {
+        let mut state = self.state();
+        if !state.is_stopped {
+            state.rows_checked = Some(Box::new(result));
+            self.schedule(state);
         }
     }
 
@@ -217,14 +230,20 @@ impl Mailbox {
     }
 
     /// The next input: commits first, then answers of peers, then requests if `takes_requests`. If there is none, the
-    /// next input wakes `task`; an answer does so only if `awaits_answers`.
-    fn take(&self, task: &Context<'_>, takes_requests: bool, awaits_answers: bool) -> Option<ShardInput> {
+    /// shard's turn is over, and the next input schedules another.
+    ///
+    /// An answer does so only if `awaits_answers`. Otherwise the shard finds it when it next runs: the last replica
+    /// mostly answers long after the client was answered.
+    pub(super) fn take(&self, takes_requests: bool, awaits_answers: bool) -> Option<ShardInput> {
         let mut state = self.state();
         if let Some(persisted) = pop(&mut state.persisted) {
             return Some(ShardInput::Persisted(persisted));
         }
         if let Some(answered) = pop(&mut state.answered) {
             return Some(ShardInput::PeerAnswered(answered));
+        }
+        if let Some(result) = state.rows_checked.take() {
+            return Some(ShardInput::RowsChecked(result));
         }
         let was_full = state.requests.len() >= SHARD_REQUESTS_MAX;
         if takes_requests && let Some(request) = pop(&mut state.requests) {
@@ -234,17 +253,25 @@ impl Mailbox {
             }
             return Some(ShardInput::Request(request));
         }
-        state.waker = Some(task.waker().clone());
+        state.is_scheduled = false;
         state.awaits_answers = awaits_answers;
         None
     }
 
     /// Called when the shard stops. Drops everything that is queued, and accepts nothing more.
-    fn stop(&self) {
+    pub(super) fn stop(&self) {
         let left =
             std::mem::replace(&mut *self.state(), QueueState { is_stopped: true, ..QueueState::default() });
         self.has_capacity.notify_waiters();
         drop(left);
+    }
+
+    fn schedule(&self, mut state: MutexGuard<'_, QueueState>) {
+        let was_scheduled = std::mem::replace(&mut state.is_scheduled, true);
+        drop(state);
+        if !was_scheduled {
+            self.run_queue.push(self.slot);
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, QueueState> {
@@ -261,7 +288,7 @@ impl OnPersisted for Mailbox {
         let mut state = self.state();
         if !state.is_stopped {
             state.persisted.push_back(persisted);
-            wake(state);
+            self.schedule(state);
         }
     }
 }
@@ -272,88 +299,29 @@ impl fmt::Debug for Mailbox {
     }
 }
 
-/// The receiving end of a [`Mailbox`]: a stream that regularly yields to the other shards of its thread.
-pub(super) struct Inbox {
-    mailbox: Arc<Mailbox>,
-    control: Rc<InboxControl>,
-}
-
-/// The state that a shard's actor shares with its [`Inbox`].
+/// The shards of one thread that have input, in the order in which they received it.
 #[derive(Default)]
-pub(super) struct InboxControl {
-    /// Messages handled since the inbox last yielded.
-    messages: Cell<usize>,
-    /// Bytes of new states that they produced.
-    bytes: Cell<usize>,
-    awaits_answers: Cell<bool>,
-    is_paused: Cell<bool>,
-    /// The task to wake when requests resume.
-    paused_task: Cell<Option<Waker>>,
+pub(super) struct RunQueue {
+    /// Positions among the thread's shards. Each is here at most once.
+    ready: Mutex<Vec<usize>>,
+    worker: Arc<AtomicWaker>,
 }
 
-impl InboxControl {
-    /// Counts the bytes of new states that the current message produced.
-    pub(super) fn spend(&self, bytes: usize) {
-        self.bytes.set(self.bytes.get().saturating_add(bytes));
+impl RunQueue {
+    /// Queues a shard that was idle, or whose turn ended before its input did.
+    pub(super) fn push(&self, slot: usize) {
+        self.ready().push(slot);
+        wake_soon(&self.worker);
     }
 
-    /// Sets whether an answer of a peer wakes the shard. If not, the shard finds the answer when it next runs: the last
-    /// replica mostly answers long after the client was answered.
-    pub(super) fn set_awaits_answers(&self, awaits_answers: bool) {
-        self.awaits_answers.set(awaits_answers);
+    /// Takes all queued shards. `task` is woken for the next one.
+    pub(super) fn take(&self, task: &Waker) -> Vec<usize> {
+        self.worker.register(task);
+        std::mem::take(&mut self.ready())
     }
 
-    /// Holds back requests. Commits and answers of other replicas still pass.
-    pub(super) fn pause_requests(&self) {
-        self.is_paused.set(true);
-    }
-
-    pub(super) fn resume_requests(&self) {
-        self.is_paused.set(false);
-        if let Some(task) = self.paused_task.take() {
-            task.wake();
-        }
-    }
-}
-
-impl Inbox {
-    pub(super) fn new(mailbox: Arc<Mailbox>, control: Rc<InboxControl>) -> Inbox {
-        Inbox { mailbox, control }
-    }
-}
-
-impl Stream for Inbox {
-    type Item = ShardInput;
-
-    fn poll_next(self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<Option<ShardInput>> {
-        let InboxControl { messages, bytes, awaits_answers, is_paused, paused_task } = &*self.control;
-        if messages.get() >= SHARD_YIELD_MESSAGES || bytes.get() >= SHARD_YIELD_BYTES {
-            // The stream is polled again after every other ready task of this thread.
-            task.waker().wake_by_ref();
-        } else {
-            paused_task.set(is_paused.get().then(|| task.waker().clone()));
-            if let Some(input) = self.mailbox.take(task, !is_paused.get(), awaits_answers.get()) {
-                messages.set(messages.get() + 1);
-                return Poll::Ready(Some(input));
-            }
-        }
-        messages.set(0);
-        bytes.set(0);
-        Poll::Pending
-    }
-}
-
-impl Drop for Inbox {
-    fn drop(&mut self) {
-        self.mailbox.stop();
-    }
-}
-
-fn wake(mut state: MutexGuard<'_, QueueState>) {
-    let waker = state.waker.take();
-    drop(state);
-    if let Some(waker) = waker {
-        waker.wake();
+    fn ready(&self) -> MutexGuard<'_, Vec<usize>> {
+        self.ready.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -369,17 +337,9 @@ fn pop<T>(queue: &mut VecDeque<T>) -> Option<T> {
 mod tests {
     use super::*;
     use futures_util::FutureExt;
-    use futures_util::task::noop_waker_ref;
-    use std::sync::atomic::{AtomicUsize, Ordering};
-    use std::task::Wake;
 
-    #[derive(Default)]
-    struct Woken(AtomicUsize);
-
-    impl Wake for Woken {
-        fn wake(self: Arc<Self>) {
-            self.0.fetch_add(1, Ordering::Relaxed);
-        }
+    fn mailbox() -> Mailbox {
+        Mailbox::new(Arc::default(), 7, Arc::default())
     }
 
     fn answer(batch: u64) -> PeerAnswered {
@@ -392,41 +352,38 @@ mod tests {
 
     #[test]
     fn answers_come_before_requests_and_wake_the_shard_only_if_they_are_awaited() {
-        let (mailbox, woken) = (Mailbox::default(), Arc::new(Woken::default()));
-        let waker = Waker::from(Arc::clone(&woken));
-        let task = Context::from_waker(&waker);
-        let wakes = || woken.0.load(Ordering::Relaxed);
-        assert!(mailbox.take(&task, true, false).is_none());
+        let mailbox = mailbox();
+        let scheduled = || mailbox.run_queue.take(Waker::noop());
+        assert!(mailbox.take(true, false).is_none());
         mailbox.answered(answer(1));
-        assert_eq!(wakes(), 0);
+        assert_eq!(scheduled(), [0; 0]);
         assert!(mailbox.try_send(request(1)).is_ok() && mailbox.try_send(request(2)).is_ok());
-        assert_eq!(wakes(), 1, "only once until it takes again");
-        assert!(matches!(mailbox.take(&task, true, false), Some(ShardInput::PeerAnswered(_))));
-        assert!(mailbox.take(&task, false, true).is_none(), "it takes no requests now");
+        assert_eq!(scheduled(), [7], "only once until it takes again");
+        assert!(matches!(mailbox.take(true, false), Some(ShardInput::PeerAnswered(_))));
+        assert!(mailbox.take(false, true).is_none(), "it takes no requests now");
         mailbox.answered(answer(2));
-        assert_eq!(wakes(), 2);
-        assert!(matches!(mailbox.take(&task, true, false), Some(ShardInput::PeerAnswered(_))));
+        assert_eq!(scheduled(), [7]);
+        assert!(matches!(mailbox.take(true, false), Some(ShardInput::PeerAnswered(_))));
         assert!(matches!(
-            mailbox.take(&task, true, false),
+            mailbox.take(true, false),
             Some(ShardInput::Request(ShardRequest::Unsubscribe(PollId(1))))
         ));
     }
 
     #[test]
     fn a_request_waits_for_capacity_and_fails_when_the_shard_stops() {
-        let mailbox = Mailbox::default();
-        let task = Context::from_waker(noop_waker_ref());
+        let mailbox = mailbox();
         (0..SHARD_REQUESTS_MAX as u64).for_each(|number| assert!(mailbox.try_send(request(number)).is_ok()));
         assert!(matches!(mailbox.try_send(request(0)), Err(TrySendError::Full(_))));
         let (mut first, mut second) =
             (Box::pin(mailbox.send(request(1))), Box::pin(mailbox.send(request(2))));
         assert!(first.as_mut().now_or_never().is_none() && second.as_mut().now_or_never().is_none());
-        assert!(mailbox.take(&task, true, false).is_some());
+        assert!(mailbox.take(true, false).is_some());
         assert!(matches!(first.as_mut().now_or_never(), Some(Ok(()))), "a slot is free");
         assert!(second.as_mut().now_or_never().is_none());
         mailbox.stop();
         assert!(matches!(second.as_mut().now_or_never(), Some(Err(ShardStopped))));
         assert!(matches!(mailbox.try_send(request(0)), Err(TrySendError::Stopped(_))));
-        assert!(mailbox.take(&task, true, false).is_none(), "queued requests are dropped");
+        assert!(mailbox.take(true, false).is_none(), "queued requests are dropped");
     }
 }

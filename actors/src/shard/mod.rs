@@ -10,7 +10,8 @@
 //! ```
 //!
 //! * [`ShardCore`] decides: the next state of an item, its dot, and when requests are answered and pollers woken.
-//! * `ShardActor` reads the items that the core asks for, and carries out the core's effects.
+//! * `ShardActor` reads the items that the core asks for, and carries out the core's effects. One
+//!   `ShardWorker` runs the shards of a thread.
 //! * [`Shards`] is the handle through which the rest of the node reaches all shards.
 
 mod acceptor;

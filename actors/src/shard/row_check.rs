@@ -16,12 +16,23 @@ use super::published::PublishedShard;
 use crate::blocking;
 use crate::ids::ShardIndex;
 use crate::limits::{ROW_CHECK_ROWS_MAX, ROW_CHECKS_MAX};
+use crate::store::lane::LanePermit;
 use crate::store::{Snapshot, Store, StoreError, Write};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::Semaphore;
 
 /// Whether other nodes hold replicas of a shard.
 pub type HasPeers = Arc<dyn Fn(ShardIndex) -> bool + Send + Sync>;
+
+/// How far the row check of a shard has come.
+pub(super) enum RowCheckResult {
+    /// No row is missing, or the loss is recorded on disk.
+    Verified,
+    /// Rows are missing. Lane capacity for the corrections is reserved, unless the lane has stopped.
+    RowsMissing { recounts: Vec<Write>, permit: Option<LanePermit> },
+    /// The loss could not be recorded.
+    Failed,
+}
 
 /// Runs the row checks of a node's shards.
 pub(super) struct RowChecker {

@@ -2,9 +2,10 @@
 
 use crate::transport::outbox::{Outbox, OutgoingMessage};
 use crate::transport::{NotSent, OnOutcome};
+use crate::wake::wake_soon;
 use futures_util::task::AtomicWaker;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Context;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -13,7 +14,7 @@ use tokio::sync::watch;
 pub(super) struct LinkHandle {
     serial: u64,
     outbox: Mutex<Outbox<OnOutcome>>,
-    waker: AtomicWaker,
+    waker: Arc<AtomicWaker>,
     has_ended: AtomicBool,
     is_retired: AtomicBool,
     probes: watch::Sender<Probes>,
@@ -34,7 +35,7 @@ impl LinkHandle {
         LinkHandle {
             serial,
             outbox,
-            waker: AtomicWaker::new(),
+            waker: Arc::default(),
             has_ended: AtomicBool::new(false),
             is_retired: AtomicBool::new(false),
             probes: watch::Sender::default(),
@@ -77,7 +78,7 @@ impl LinkHandle {
     /// Queues a message.
     pub(super) fn send(&self, message: OutgoingMessage<OnOutcome>) -> Result<(), NotSent> {
         self.outbox().push(message)?;
-        self.waker.wake();
+        wake_soon(&self.waker);
         Ok(())
     }
 

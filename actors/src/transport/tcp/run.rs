@@ -7,6 +7,7 @@ use crate::limits::{HANDSHAKES_MAX, LINK_TICK_MS};
 use crate::transport::Link;
 use crate::transport::hello::Goodbye;
 use crate::transport::roster::{Dial, DialError};
+use crate::wake::batch_wakes;
 use futures_util::{StreamExt, stream};
 use rand::Rng;
 use std::sync::Arc;
@@ -19,6 +20,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Runs until the node stops.
 pub(super) async fn run(handshake: Handshake, proven: Receiver<ProvenConnection>) {
     let hub = Arc::clone(handshake.hub());
+    tokio::spawn(batch_wakes());
     let listening = tokio::spawn(answer_all(handshake.clone(), proven));
     let mut stopping = hub.subscribe_stopping();
     let mut tick = tokio::time::interval(Duration::from_millis(LINK_TICK_MS));
