@@ -47,6 +47,8 @@ struct PeerAvailability {
 pub(super) struct Schedule {
     peers: BTreeMap<NodeId, PeerAvailability>,
     comparisons: BTreeMap<ReplicaPair, PairState>,
+    /// No comparison is due before this time, so that an idle node does not search them at every tick.
+    quiet_until_ms: u64,
 }
 
 impl Schedule {
@@ -54,7 +56,7 @@ impl Schedule {
     pub(super) fn link(&mut self, peer: NodeId, is_up: bool) {
         self.peers.entry(peer).or_default().is_up = is_up;
         if is_up {
-            let of_peer = self.comparisons.iter_mut().filter(|(pair, _)| pair.peer == peer);
+            let of_peer = self.changing().iter_mut().filter(|(pair, _)| pair.peer == peer);
             of_peer.for_each(|(_, comparison)| comparison.due_ms = 0);
         }
     }
@@ -66,19 +68,19 @@ impl Schedule {
 
     /// Makes all comparisons of the selected shards due.
     pub(super) fn compare_now(&mut self, of: impl Fn(ShardIndex) -> bool) {
-        let due = self.comparisons.iter_mut().filter(|(pair, _)| of(pair.shard));
+        let due = self.changing().iter_mut().filter(|(pair, _)| of(pair.shard));
         due.for_each(|(_, comparison)| comparison.due_ms = 0);
     }
 
     /// Makes all comparisons with the selected peers due.
     pub(super) fn compare_now_with(&mut self, of: impl Fn(NodeId) -> bool) {
-        let due = self.comparisons.iter_mut().filter(|(pair, _)| of(pair.peer));
+        let due = self.changing().iter_mut().filter(|(pair, _)| of(pair.peer));
         due.for_each(|(_, comparison)| comparison.due_ms = 0);
     }
 
     /// Adds and removes pairs to match the layout.
     pub(super) fn set_pairs(&mut self, pairs: BTreeSet<ReplicaPair>) {
-        self.comparisons.retain(|pair, _| pairs.contains(pair));
+        self.changing().retain(|pair, _| pairs.contains(pair));
         for pair in pairs {
             self.comparisons.entry(pair).or_default();
         }
@@ -91,9 +93,14 @@ impl Schedule {
         urgency: impl Fn(ShardIndex) -> Urgency,
     ) -> Vec<(NodeId, Vec<ShardIndex>)> {
         let mut due: BTreeMap<NodeId, Vec<(Urgency, Option<u64>, ShardIndex)>> = BTreeMap::new();
-        for (pair, comparison) in &self.comparisons {
-            let is_free = self.peers.get(&pair.peer).is_some_and(|peer| peer.is_up && !peer.is_asked);
-            if is_free && !comparison.is_in_round && comparison.due_ms <= now_ms {
+        if now_ms < self.quiet_until_ms {
+            return Vec::new();
+        }
+        self.quiet_until_ms = u64::MAX;
+        for (pair, comparison) in self.comparisons.iter().filter(|(_, comparison)| !comparison.is_in_round) {
+            self.quiet_until_ms = self.quiet_until_ms.min(comparison.due_ms);
+            let is_free = |peer: &PeerAvailability| peer.is_up && !peer.is_asked;
+            if comparison.due_ms <= now_ms && self.peers.get(&pair.peer).is_some_and(is_free) {
                 let entry = (urgency(pair.shard), comparison.compared_ms, pair.shard);
                 due.entry(pair.peer).or_default().push(entry);
             }
@@ -112,7 +119,7 @@ impl Schedule {
 
     /// Records that the pair is equal.
     pub(super) fn found_equal(&mut self, pair: ReplicaPair, now_ms: u64, limits: &EntropyLimits) {
-        if let Some(comparison) = self.comparisons.get_mut(&pair) {
+        if let Some(comparison) = self.changing().get_mut(&pair) {
             *comparison = PairState {
                 due_ms: now_ms.saturating_add(limits.interval_ms),
                 compared_ms: Some(now_ms),
@@ -123,7 +130,7 @@ impl Schedule {
 
     /// Records that the pair differs. Returns `true` if it also differed last time, so that a round must begin.
     pub(super) fn found_different(&mut self, pair: ReplicaPair, now_ms: u64, limits: &EntropyLimits) -> bool {
-        let Some(comparison) = self.comparisons.get_mut(&pair) else { return false };
+        let Some(comparison) = self.changing().get_mut(&pair) else { return false };
         let differed_before = std::mem::replace(&mut comparison.is_suspect, true);
         comparison.due_ms = now_ms.saturating_add(limits.recheck_ms);
         comparison.is_in_round |= differed_before;
@@ -147,8 +154,14 @@ impl Schedule {
         }
     }
 
+    /// The comparisons, for a change that may make one due earlier.
+    fn changing(&mut self) -> &mut BTreeMap<ReplicaPair, PairState> {
+        self.quiet_until_ms = 0;
+        &mut self.comparisons
+    }
+
     fn postpone(&mut self, pair: ReplicaPair, due_ms: u64) {
-        if let Some(comparison) = self.comparisons.get_mut(&pair) {
+        if let Some(comparison) = self.changing().get_mut(&pair) {
             comparison.is_in_round = false;
             comparison.due_ms = due_ms;
         }
