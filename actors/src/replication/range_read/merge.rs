@@ -50,6 +50,13 @@ pub fn differences(states: &SourcePage<'_>, others: &[HashPage], is_descending: 
     let ends = others.iter().filter_map(|other| other.upto.as_deref());
     let ends = ends.chain(states.upto.as_deref());
     let upto = ends.min_by(|a, b| order(a, b, is_descending != is_on(Mutation::PageMergedBeyondItsEnd)));
+    let is_same_page = |other: &HashPage| {
+        let rows = other.rows.iter().map(|(key, hash)| (key.as_str(), *hash));
+        rows.eq(states.items.iter().map(|(key, item)| (&**key, item.state_hash())))
+    };
+    if others.iter().all(is_same_page) {
+        return PageDifferences { keys: Vec::new(), upto: upto.map(str::to_owned) };
+    }
     let is_within = |key: &str| upto.is_none_or(|upto| order(key, upto, is_descending).is_le());
     let mut counted: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
     for (key, item) in states.items.iter().filter(|(key, _)| is_within(key)) {
