@@ -16,6 +16,7 @@ mod env;
 mod error;
 pub(in crate::store) mod loss;
 mod open;
+mod packing;
 mod reserve;
 mod snapshot;
 mod stats;

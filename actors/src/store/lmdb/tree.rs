@@ -9,7 +9,7 @@ use super::error::{OpenAbort, OpenError};
 use super::reserve::{DiskReserve, map_reserve_bytes};
 use super::snapshot::LmdbSnapshot;
 use super::stats::{PageUse, StoreStats};
-use super::{loss, open, witness};
+use super::{loss, open, packing, witness};
 use crate::limits::STORE_HEADROOM_BYTES;
 use crate::store::integrity::damage::DamagedRows;
 use crate::store::keys::environment;
@@ -160,9 +160,8 @@ impl LmdbTree {
     /// Writes `rows` in one transaction.
     fn write<'r>(&self, rows: impl Iterator<Item = RowChange<'r>>) -> Result<(), CommitError> {
         let mut txn = self.env.write_txn()?;
-        for row in rows {
-            self.tables.apply(&mut txn, &row)?;
-        }
+        let page_bytes = self.env.unnamed_database_stat().page_size as usize;
+        packing::apply(&self.tables, &mut txn, &*self.env.read_txn()?, page_bytes, rows)?;
         if self.reserve.take() {
             let pages = PageUse::of(&self.env);
             if let Err(error) = self.file.grow_ahead(pages.file_bytes, pages.map_bytes) {
