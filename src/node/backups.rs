@@ -28,7 +28,6 @@ use tokio::sync::Semaphore;
 use troupe_actors::blocking;
 use troupe_actors::limits::COPY_FREE_BYTES_MIN as FREE_BYTES_MIN;
 use troupe_actors::store::StoreError;
-use troupe_actors::store::journalled::NodeStore;
 use troupe_actors::store::lmdb::CopyError;
 use troupe_actors::store::set::StoreSet;
 
@@ -74,7 +73,7 @@ pub(super) enum SnapshotError {
 pub(super) struct Backups(Arc<BackupsInner>);
 
 struct BackupsInner {
-    stores: StoreSet<NodeStore>,
+    stores: StoreSet,
     metadata_dir: PathBuf,
     dir: PathBuf,
     is_leaving: Arc<AtomicBool>,
@@ -102,7 +101,7 @@ impl Backups {
     pub(super) fn new(
         config: &SnapshotConfig,
         metadata_dir: &Path,
-        stores: StoreSet<NodeStore>,
+        stores: StoreSet,
         is_leaving: Arc<AtomicBool>,
     ) -> Backups {
         let dir = config.dir.clone().unwrap_or_else(|| metadata_dir.join(FOLDER));

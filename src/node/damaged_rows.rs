@@ -8,7 +8,6 @@ use troupe_actors::blocking;
 use troupe_actors::clock::monotonic_now;
 use troupe_actors::ids::PartitionHash;
 use troupe_actors::limits::DAMAGED_ITEMS_MAX;
-use troupe_actors::store::journalled::NodeStore;
 use troupe_actors::store::set::StoreSet;
 
 /// How often the reported damage is collected.
@@ -18,7 +17,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_secs(60);
 
 /// Starts the background task. Ends with the runtime.
-pub(super) fn keep_replacing(stores: StoreSet<NodeStore>, repairs: Repairs) {
+pub(super) fn keep_replacing(stores: StoreSet, repairs: Repairs) {
     actix_rt::spawn(async move {
         let mut tried: BTreeMap<PartitionHash, Instant> = BTreeMap::new();
         loop {

@@ -23,7 +23,7 @@ const LANES_DEFAULT: u16 = 1;
 
 /// Every environment, and the writer of each.
 pub(super) struct Lanes {
-    pub(super) stores: StoreSet<NodeStore>,
+    pub(super) stores: StoreSet,
     actors: Vec<Addr<LaneActor>>,
     handles: Vec<LaneHandle>,
     /// Each lane has its own thread, because commits block it.
@@ -104,7 +104,7 @@ impl Lanes {
     }
 
     /// Commits all queued batches and stops the lanes. All writers must have stopped.
-    pub(super) async fn stop(self) -> StoreSet<NodeStore> {
+    pub(super) async fn stop(self) -> StoreSet {
         self.drain().await;
         stop_and_join(self.arbiters).await;
         self.stores.iter().for_each(|store| store.stop_background());

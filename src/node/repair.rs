@@ -51,7 +51,7 @@ pub(super) struct Repairs(Arc<RepairsInner>);
 #[derive(Clone)]
 pub(super) struct RepairParts {
     pub(super) metadata_dir: PathBuf,
-    pub(super) stores: StoreSet<NodeStore>,
+    pub(super) stores: StoreSet,
     /// By lane.
     pub(super) lanes: Vec<LaneHandle>,
     pub(super) shards: Shards,

@@ -51,7 +51,7 @@ impl Rpc {
         config: &Config,
         identity: &Identity,
         cluster: Option<ClusterId>,
-        stores: &StoreSet<NodeStore>,
+        stores: &StoreSet,
         disk: Disk,
     ) -> Result<Rpc, NodeError> {
         let (listener, addr) = listen(&config.rpc.bind_addr)?;
@@ -239,7 +239,7 @@ fn secret_bytes(secret: &Secret) -> [u8; 32] {
         .unwrap_or_else(|_| Sha256::digest(secret.reveal().as_bytes()).into())
 }
 
-fn commit_positions(stores: &StoreSet<NodeStore>) -> Vec<Environment> {
+fn commit_positions(stores: &StoreSet) -> Vec<Environment> {
     let position = |store: &Arc<NodeStore>| Environment {
         id: store.environment_number(),
         sequence: store.last_commit().sequence,
@@ -248,7 +248,7 @@ fn commit_positions(stores: &StoreSet<NodeStore>) -> Vec<Environment> {
 }
 
 /// Reads the stores' latest commits outside the links' tasks, because a store may have to finish a commit first.
-async fn keep_reading_positions(stores: StoreSet<NodeStore>, environments: Arc<ArcSwap<Vec<Environment>>>) {
+async fn keep_reading_positions(stores: StoreSet, environments: Arc<ArcSwap<Vec<Environment>>>) {
     let mut interval = tokio::time::interval(CHECK_INTERVAL);
     loop {
         interval.tick().await;

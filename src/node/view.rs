@@ -17,14 +17,13 @@ use troupe_actors::control::Control;
 use troupe_actors::membership::Membership;
 use troupe_actors::replication::Replicas;
 use troupe_actors::shard::Shards;
-use troupe_actors::store::journalled::NodeStore;
 use troupe_actors::store::set::StoreSet;
 
 /// A node's stores and shards.
 pub(super) struct StoreView {
     /// `metadata_dir`.
     pub(super) dir: PathBuf,
-    pub(super) stores: StoreSet<NodeStore>,
+    pub(super) stores: StoreSet,
     pub(super) shards: Shards,
     pub(super) replicas: Replicas,
     pub(super) control: Control,

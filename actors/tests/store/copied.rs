@@ -8,7 +8,7 @@ use troupe_actors::store::lmdb::{CopyError, OpenError};
 use troupe_actors::store::set::StoreSet;
 use troupe_actors::store::{Epoch, Store};
 
-fn open(home: &Path, lanes_if_new: u16, epoch: u64) -> Result<StoreSet<NodeStore>, OpenError> {
+fn open(home: &Path, lanes_if_new: u16, epoch: u64) -> Result<StoreSet, OpenError> {
     let options = LanesOptions {
         lanes_if_new,
         map_size: 128 << 20,

@@ -2,6 +2,8 @@
 
 use crate::model::{Model, commit, open_journalled as open, options};
 use std::fs;
+use std::sync::Arc;
+use troupe_actors::ids::ShardIndex;
 use troupe_actors::store::journalled::{Durability, LanesOptions};
 use troupe_actors::store::lmdb::{FileLoss, LmdbOptions, LmdbTree, OpenError};
 use troupe_actors::store::set::StoreSet;
@@ -95,4 +97,15 @@ fn the_file_grows_ahead_so_that_few_transactions_extend_it() {
     model.check(&store);
     drop(store);
     model.check(&open(dir.path(), 2));
+}
+
+#[test]
+fn a_shard_is_in_the_store_of_its_lane() {
+    let dir = tempfile::tempdir().unwrap();
+    let set = StoreSet::open_all(dir.path(), &lanes(3)).unwrap();
+    let stores: Vec<_> = set.iter().collect();
+    for shard in ShardIndex::all() {
+        assert!(Arc::ptr_eq(set.store_of(shard), stores[set.lane_of(shard)]));
+    }
+    assert!(Arc::ptr_eq(set.control(), stores[0]));
 }

@@ -37,12 +37,12 @@ const MADE: &str = "has-store";
 const MADE_TEXT: &str =
     "This node keeps what it stores in the folder `store`. If that is missing, restore it.\n";
 
-impl StoreSet<NodeStore> {
+impl StoreSet {
     /// Opens or creates the stores of the node whose folder is `home`.
     ///
     /// # Errors
     /// [`OpenError`]; stored data is unchanged.
-    pub fn open_all(home: &Path, options: &LanesOptions) -> Result<StoreSet<NodeStore>, OpenError> {
+    pub fn open_all(home: &Path, options: &LanesOptions) -> Result<StoreSet, OpenError> {
         let (dir, made) = (&home.join(FOLDER), home.join(MADE));
         let was_made = fs::exists(&made).map_err(|source| OpenError::io(home, source))?;
         fs::create_dir_all(dir).map_err(|source| OpenError::io(dir, source))?;
