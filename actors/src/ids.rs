@@ -11,6 +11,9 @@ use std::sync::Arc;
 pub struct ShardIndex(u16);
 
 impl ShardIndex {
+    /// The shard at index zero.
+    pub const FIRST: ShardIndex = ShardIndex(0);
+
     /// The shard at `index`, if there is one.
     pub fn new(index: usize) -> Option<ShardIndex> {
         u16::try_from(index).ok().filter(|_| index < SHARD_COUNT).map(ShardIndex)

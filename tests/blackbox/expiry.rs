@@ -154,8 +154,7 @@ fn values_that_expire_together_are_deleted_after_a_crash() {
 
     let node = Node::restart(node.kill(), &[]);
     let (client, id) = (node.client(), node.admin().bucket_id(&node.bucket));
-    // Unlike the index, the totals count what is stored.
-    wait_until("only one value is stored", || {
+    wait_until("only one value counts", || {
         let totals = node.admin().get("/troupe/v1/GetBucketTotals", &[("id", &id)]).expect(200).json();
         if totals["entries"] == 1 { Ok(()) } else { Err(totals.to_string()) }
     });

@@ -92,6 +92,20 @@ fn wait_until_shown(client: &Client, is_shown: bool) {
     });
 }
 
+/// Also while the nodes delete nothing, so that no commit wakes the poll.
+fn check_a_poll_receives_an_expiry(client: &Client) {
+    // A busy machine may take longer than the value lives, so its life grows until it is read.
+    let read_in_time = |ttl: u64| {
+        let sk = format!("polled {ttl}");
+        put(client, &sk, "ttl", ttl);
+        let item = Item::of_answer(&get(client, &sk));
+        item.holds(&[Some("v")]).then_some((sk, item.token))
+    };
+    let (sk, token) = (1..).find_map(read_in_time).unwrap();
+    let poll = client.poll_request("pk", &sk, &token, "30").with("accept", "application/json");
+    assert!(Item::of_answer(&client.call(poll).expect(200)).holds(&[None]));
+}
+
 #[test]
 fn a_single_node_deletes_nothing_after_a_jump_until_an_operator_confirms_it() {
     let Some(clocked) = Clocked::start(1) else { return };
@@ -117,6 +131,7 @@ fn wrong_clocks_in_a_cluster_destroy_no_value() {
     // All clocks jump together: the value is hidden, and it is back when they are.
     (0..3).for_each(|at| clocked.jump(at, AHEAD));
     wait_until_shown(&client, false);
+    check_a_poll_receives_an_expiry(&client);
     (0..3).for_each(|at| _ = clocked.set(at, "+0"));
     (0..3).for_each(|at| wait_until_shown(&clocked.cluster.client(at), true));
 

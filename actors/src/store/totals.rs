@@ -3,7 +3,7 @@
 //! They are kept for each shard in which the bucket has rows (about 80 bytes each). Nodes hold different shards, so a
 //! cluster's total can only be summed by shard.
 
-use super::counters::PartitionCounters;
+use super::counters::{CountersDelta, PartitionCounters};
 use super::partition::{PartitionDelta, PartitionState};
 use crate::ids::{BucketId, Partition, ShardIndex};
 use crate::limits::QUOTA_ITEM_BYTES;
@@ -70,14 +70,21 @@ pub(crate) enum IndexChange {
     Ends,
 }
 
-/// The sums, as of the store's last commit.
+/// By bucket and shard: how the counters change when some expired values are deleted.
+pub type ExpiredTotals = BTreeMap<(BucketId, ShardIndex), CountersDelta>;
+
+/// The sums, as of the store's last commit, and without the expired values that are known to await their deletion.
 #[derive(Debug, Default)]
-pub struct BucketTotals(RwLock<TotalsByBucket>);
+pub struct BucketTotals {
+    stored: RwLock<TotalsByBucket>,
+    expired: RwLock<ExpiredTotals>,
+}
 
 impl BucketTotals {
     /// A bucket's total.
     pub fn of(&self, bucket: BucketId) -> BucketTotal {
-        self.read().0.get(&bucket).map(|of_bucket| of_bucket.sum).unwrap_or_default()
+        let stored = self.read().0.get(&bucket).map(|of_bucket| of_bucket.sum).unwrap_or_default();
+        self.without_expired(bucket, stored, |_| true)
     }
 
     /// A bucket's total in the selected shards.
@@ -85,10 +92,46 @@ impl BucketTotals {
         let totals = self.read();
         let shards = totals.0.get(&bucket).into_iter().flat_map(|of_bucket| &of_bucket.shards);
         let asked = shards.filter(|(shard, _)| is_asked(**shard)).map(|(_, total)| *total);
-        asked.fold(BucketTotal::default(), BucketTotal::and)
+        self.without_expired(bucket, asked.fold(BucketTotal::default(), BucketTotal::and), &is_asked)
     }
 
-    /// The total of each bucket.
+    /// Leaves these expired values out of the totals from now on.
+    pub fn hide(&self, values: &ExpiredTotals) {
+        let mut expired = self.expired.write().unwrap_or_else(PoisonError::into_inner);
+        for (key, delta) in values {
+            let sum = expired.entry(*key).or_default();
+            *sum = sum.checked_add(*delta).unwrap_or(*sum);
+        }
+    }
+
+    /// Undoes [`BucketTotals::hide`] for values that are about to be deleted, so that they are not left out twice.
+    pub fn unhide(&self, values: &ExpiredTotals) {
+        self.hide(&values.iter().map(|(key, delta)| (*key, delta.negated())).collect());
+    }
+
+    /// Undoes every [`BucketTotals::hide`].
+    pub fn unhide_all(&self) {
+        self.expired.write().unwrap_or_else(PoisonError::into_inner).clear();
+    }
+
+    fn without_expired(
+        &self,
+        bucket: BucketId,
+        stored: BucketTotal,
+        is_asked: impl Fn(ShardIndex) -> bool,
+    ) -> BucketTotal {
+        let expired = self.expired.read().unwrap_or_else(PoisonError::into_inner);
+        let of_bucket = expired.range((bucket, ShardIndex::FIRST)..).take_while(|((of, _), _)| *of == bucket);
+        // A value that was written when it had expired already is unhidden without having been hidden.
+        let deltas = of_bucket.filter(|((_, shard), delta)| is_asked(*shard) && delta.bytes <= 0);
+        deltas.fold(stored, |total, (_, delta)| BucketTotal {
+            counters: total.counters.checked_add(*delta).unwrap_or(total.counters),
+            stored_bytes: total.stored_bytes.saturating_add_signed(delta.bytes),
+            ..total
+        })
+    }
+
+    /// What is stored of each bucket, expired values included.
     pub fn all(&self) -> Vec<(BucketId, BucketTotal)> {
         self.read().0.iter().map(|(bucket, of_bucket)| (*bucket, of_bucket.sum)).collect()
     }
@@ -109,11 +152,11 @@ impl BucketTotals {
     }
 
     fn read(&self) -> RwLockReadGuard<'_, TotalsByBucket> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner)
+        self.stored.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, TotalsByBucket> {
-        self.0.write().unwrap_or_else(PoisonError::into_inner)
+        self.stored.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -171,5 +214,42 @@ impl IndexChange {
             (true, false) => IndexChange::Ends,
             (true, true) | (false, false) => IndexChange::Stays,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::PartitionKey;
+
+    #[test]
+    fn expired_values_are_left_out_of_their_bucket_and_shard_until_they_are_deleted() {
+        let [partition, other] =
+            [1, 2].map(|id| Partition::new(BucketId([id; 32]), PartitionKey::new("p").unwrap()));
+        let values =
+            |count| CountersDelta { entries: count, conflicts: 0, values: count, bytes: 100 * count };
+        let totals = BucketTotals::default();
+        let commit = |partition, count| {
+            let delta = PartitionDelta {
+                counters: values(count),
+                stored_bytes: 100 * count,
+                ..PartitionDelta::default()
+            };
+            totals.committed([(partition, delta, IndexChange::Stays)].into_iter());
+        };
+        let expired =
+            |count: i64| ExpiredTotals::from([((partition.bucket, partition.shard()), values(-count))]);
+        let shown = |total: BucketTotal| (total.counters.entries, total.stored_bytes);
+        commit(&partition, 10);
+        commit(&other, 10);
+        totals.hide(&expired(6));
+        assert_eq!(shown(totals.of(partition.bucket)), (4, 400));
+        assert_eq!(shown(totals.of_shards(partition.bucket, |shard| shard == partition.shard())), (4, 400));
+        assert_eq!(shown(totals.of(other.bucket)), (10, 1000));
+        totals.unhide(&expired(2));
+        commit(&partition, -2);
+        assert_eq!(shown(totals.of(partition.bucket)), (4, 400));
+        totals.unhide(&expired(5));
+        assert_eq!(shown(totals.of(partition.bucket)), (8, 800), "never more than what is stored");
     }
 }

@@ -9,6 +9,7 @@ use actix_web::HttpResponse;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
+use troupe_actors::causality::Expiry;
 use troupe_actors::control::Control;
 use troupe_actors::ids::{NodeId, ShardIndex};
 use troupe_actors::replication::poll::core::{Effect, Event, PollCore};
@@ -89,15 +90,23 @@ impl Subscribed {
     }
 }
 
+/// What one read of a poll found.
+pub(super) enum PollRead {
+    /// The answer.
+    Changed(HttpResponse),
+    /// Nothing new. The poll reads again at this expiry, even if the replicas delete the value later.
+    Unchanged(Option<Expiry>),
+}
+
 /// Returns the first response that `read` makes, or 304 when the timeout passes or the node stops. The grant is checked
 /// before each read.
 pub(super) async fn wait_for_changes(
     mut terms: PollTerms,
-    mut read: impl AsyncFnMut() -> Result<Option<HttpResponse>, ApiError>,
+    mut read: impl AsyncFnMut() -> Result<PollRead, ApiError>,
 ) -> Result<HttpResponse, ApiError> {
     let mut deadline = std::pin::pin!(tokio::time::sleep(terms.timeout));
     let (mut poll, mut effect) = PollCore::start();
-    let (mut subscribed, mut response) = (None::<Subscribed>, None);
+    let (mut subscribed, mut response, mut expiry) = (None::<Subscribed>, None, None);
     loop {
         let event = match (effect, &mut subscribed) {
             (Effect::Subscribe, _) | (Effect::Wait, None) => {
@@ -108,13 +117,17 @@ pub(super) async fn wait_for_changes(
             }
             (Effect::Read, _) => {
                 terms.grant.check(&terms.control)?;
-                response = read().await?;
+                match read().await? {
+                    PollRead::Changed(changes) => response = Some(changes),
+                    PollRead::Unchanged(next) => expiry = next,
+                }
                 Event::ReadDone { has_changes: response.is_some() }
             }
             (Effect::Wait, Some(subscribed)) => tokio::select! {
                 biased;
                 event = subscribed.next_event(&terms.control, terms.watched.shard()) => event,
                 () = &mut deadline => Event::TimeIsUp,
+                () = until(expiry, &terms.replicas) => Event::Signalled,
                 () = terms.stopping.wait() => Event::TimeIsUp,
             },
             (Effect::AnswerChanges | Effect::AnswerNotModified, _) => {
@@ -124,6 +137,13 @@ pub(super) async fn wait_for_changes(
         // Effects run one at a time, so the core always has a next one.
         effect = poll.step(event).unwrap_or(Effect::Wait);
     }
+}
+
+/// Waits until the cluster's time has reached `expiry`; for ever without one.
+async fn until(expiry: Option<Expiry>, replicas: &Replicas) {
+    let Some(expiry) = expiry else { return std::future::pending().await };
+    let left_ms = expiry.moment().0.saturating_sub(replicas.time().now().0);
+    tokio::time::sleep(Duration::from_millis(left_ms)).await;
 }
 
 #[cfg(test)]

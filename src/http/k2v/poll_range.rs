@@ -7,7 +7,7 @@
 use super::item_json::push_item;
 use super::listing::Listing;
 use super::pages::{PageEnd, Pages, json_response_from, next_page};
-use super::poll::{PollTerms, poll_timeout, wait_for_changes};
+use super::poll::{PollRead, PollTerms, poll_timeout, wait_for_changes};
 use super::request::{null_is_false, parse, range_query};
 use super::service::{Admitted, Outcome, Service};
 use crate::http::error::ApiError;
@@ -41,7 +41,8 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
                 with_etags,
                 has_items: false,
             };
-            respond_if_changed(pages, seen.is_none(), &memory).await
+            let response = respond_if_changed(pages, seen.is_none(), &memory).await?;
+            Ok(response.map_or(PollRead::Unchanged(None), PollRead::Changed))
         };
         wait_for_changes(terms, read).await
     })

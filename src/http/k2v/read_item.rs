@@ -4,6 +4,7 @@ use super::ItemVersion;
 use super::accept::Accept;
 use super::expiry::{EXPIRES_HEADER, expires_header};
 use super::item_json::push_values;
+use super::poll::PollRead;
 use super::service::{Admitted, JSON, Outcome, Service};
 use crate::budget::Share;
 use crate::budget::limits::UNCOUNTED_BYTES_MAX;
@@ -55,14 +56,18 @@ impl RequestedItem {
     }
 
     /// Reads the item, and makes its response if it `is_wanted`.
-    pub(super) async fn read_if(
-        &self,
-        is_wanted: impl Fn(&Item<'_>) -> bool,
-    ) -> Result<Option<HttpResponse>, ApiError> {
-        let render =
-            |item: &Item<'_>| is_wanted(item).then(|| answer(&self.key, item, self.accept, &self.tokens));
-        let (response, share) = self.read(render).await?;
-        Ok(response.map(|response| settle_any(response, share)))
+    pub(super) async fn read_if(&self, is_wanted: impl Fn(&Item<'_>) -> bool) -> Result<PollRead, ApiError> {
+        let render = |item: &Item<'_>| {
+            if is_wanted(item) {
+                PollRead::Changed(answer(&self.key, item, self.accept, &self.tokens))
+            } else {
+                PollRead::Unchanged(item.next_expiry())
+            }
+        };
+        Ok(match self.read(render).await? {
+            (PollRead::Changed(response), share) => PollRead::Changed(settle_any(response, share)),
+            (unchanged @ PollRead::Unchanged(_), _) => unchanged,
+        })
     }
 
     async fn read<T>(&self, render: impl Fn(&Item<'_>) -> T) -> Result<(T, Option<Share>), ApiError> {

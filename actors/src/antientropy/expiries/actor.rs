@@ -6,7 +6,7 @@ use crate::clock::{WallMs, monotonic_now};
 use crate::ids::NodeId;
 use crate::limits::EXPIRY_PAUSE_FACTOR;
 use crate::shard::Shards;
-use crate::store::{Store, StoreError};
+use crate::store::Store;
 use actix::ArbiterHandle;
 use arc_swap::ArcSwap;
 use futures_util::future::join_all;
@@ -67,6 +67,7 @@ impl Expirer {
             if let Some(error) = failure.as_ref().filter(|_| !is_failing) {
                 log::warn!("expired values stay hidden but are not deleted yet: {error}");
             }
+            shards.stores().iter().for_each(|store| store.digests().buckets().unhide_all());
             is_failing = failure.is_some();
             if !is_failing {
                 self.update(|progress| progress.lag_ms = 0);
@@ -80,11 +81,17 @@ impl Expirer {
     /// One pass over one store. Returns the last error, if there was any.
     async fn pass(&self, shards: &Shards, store: &Arc<dyn Store>, upto: WallMs) -> Result<(), String> {
         let (mut pass, mut outcome) = (ExpiryPass::new(upto), Ok(()));
+        let (mut counting, totals) = (pass.clone(), store.digests().buckets());
         loop {
+            let Some(page) = next_page(&mut pass, &**store)? else { return outcome };
+            // Counting is much faster than deleting. So it runs ahead, and quotas do not wait for the deletion.
+            counting.extend_to(shards.time().now());
+            while let Some(due) = next_page(&mut counting, &**store)? {
+                totals.hide(&due.totals);
+                tokio::task::yield_now().await;
+            }
+            totals.unhide(&page.totals);
             let began = monotonic_now();
-            let Some(page) = next_page(&mut pass, &**store).map_err(|error| error.to_string())? else {
-                return outcome;
-            };
             let lag_ms = shards.time().read().deletes_upto.0.saturating_sub(page.oldest.moment().0);
             self.update(|progress| progress.lag_ms = lag_ms);
             let steps = page.rows.into_iter().map(|(shard, rows)| async move {
@@ -111,6 +118,6 @@ impl Expirer {
     }
 }
 
-fn next_page(pass: &mut ExpiryPass, store: &dyn Store) -> Result<Option<DuePage>, StoreError> {
-    pass.next_page(&store.snapshot()?)
+fn next_page(pass: &mut ExpiryPass, store: &dyn Store) -> Result<Option<DuePage>, String> {
+    store.snapshot().and_then(|snapshot| pass.next_page(&snapshot)).map_err(|error| error.to_string())
 }

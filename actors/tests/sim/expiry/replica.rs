@@ -5,6 +5,7 @@ use super::{Broken, COUNTED};
 use crate::random::Random;
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
+use troupe_actors::antientropy::expiries::ExpiryPass;
 use troupe_actors::causality::Item;
 use troupe_actors::clock::WallMs;
 use troupe_actors::cluster_time::{ClockCore, ClusterTime};
@@ -17,7 +18,7 @@ use troupe_actors::store::counters::PartitionCounters;
 use troupe_actors::store::lane::Fence;
 use troupe_actors::store::memory::MemoryStore;
 use troupe_actors::store::range::KeyRange;
-use troupe_actors::store::{Epoch, Snapshot};
+use troupe_actors::store::{Epoch, Snapshot, Store};
 
 /// The partition of all items.
 pub(super) static PARTITION: LazyLock<Partition> =
@@ -108,6 +109,19 @@ impl Replica {
             PartitionCounters::of(&item)
         };
         let counted = (0..ITEMS).map(count).fold(PartitionCounters::default(), PartitionCounters::and);
-        if listed == counted { Ok(()) } else { Err((COUNTED, format!("{listed:?} instead of {counted:?}"))) }
+        let (mut counting, totals) = (ExpiryPass::new(now), self.store.digests().buckets());
+        while let Some(due) = counting.next_page(&snapshot).expect("the store is intact") {
+            totals.hide(&due.totals);
+        }
+        let total = totals.of(bucket).counters;
+        totals.unhide_all();
+        if [listed, total] == [counted; 2] {
+            Ok(())
+        } else {
+            Err((
+                COUNTED,
+                format!("{listed:?} in the index and {total:?} in the totals, instead of {counted:?}"),
+            ))
+        }
     }
 }
