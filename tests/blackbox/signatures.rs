@@ -251,6 +251,26 @@ fn a_presigned_url_opens_what_it_was_signed_for() {
 }
 
 #[test]
+fn the_holder_of_a_presigned_write_cannot_add_a_condition() {
+    let node = shared_node();
+    let client = node.client();
+    let pk = with_item(&client);
+    let put = || client.put_request(&pk, "sk", None, "by url");
+    for name in ["if-match", "if-none-match"] {
+        for write in [put(), client.request("DELETE", Some(&pk), &[("sort_key", "sk")])] {
+            let with_condition = client.credentials.presign(write).with(name, "*");
+            assert!(check(&client, &with_condition, 400, "InvalidRequest").contains("must be signed"));
+        }
+    }
+    assert!(client.read(&pk, "sk").holds(&[Some("value")]));
+    client
+        .exchange(&client.credentials.presign(read_request(&client, &pk)).with("if-none-match", "*"))
+        .expect(304);
+    client.exchange(&client.credentials.presign(put().with("if-match", "*"))).expect(204);
+    assert!(client.read(&pk, "sk").holds(&[Some("by url")]));
+}
+
+#[test]
 fn a_presigned_url_runs_out() {
     let node = shared_node();
     let client = node.client();

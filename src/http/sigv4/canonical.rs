@@ -40,9 +40,16 @@ impl CanonicalParts<'_> {
 /// without breaking the signature. `x-garage-*` headers may be omitted, as generic signers do: a causality token is
 /// sealed, so a relay can only remove it or substitute an older one of the same item. `x-amz-content-sha256` may be
 /// omitted too, because its value always ends the canonical request.
-pub(super) fn check_all_signed(headers: &Headers<'_>) -> Result<(), SigV4Error> {
-    let must_be_signed =
-        |name: &str| name == "host" || (name.starts_with("x-amz-") && name != "x-amz-content-sha256");
+///
+/// A presigned write must also sign its condition. Otherwise the holder of the URL could replace values that it has not
+/// seen, with `If-Match: *` or with the token of a 412.
+pub(super) fn check_all_signed(headers: &Headers<'_>, is_presigned_write: bool) -> Result<(), SigV4Error> {
+    let must_be_signed = |name: &str| match name {
+        "host" => true,
+        "if-match" | "if-none-match" => is_presigned_write,
+        "x-amz-content-sha256" => false,
+        _ => name.starts_with("x-amz-"),
+    };
     match headers.fields.iter().find(|field| !field.is_signed && must_be_signed(field.name)) {
         Some(field) => Err(SigV4Error::UnsignedHeader { name: field.name.to_owned() }),
         None => Ok(()),

@@ -141,7 +141,7 @@ fn verify<'a, H: HeaderSource + ?Sized, K: SignerKey>(
         signed_headers: &claim.signed_headers,
     };
     parts.write(&mut headers, &mut scratch.canonical)?;
-    check_all_signed(&headers)?;
+    check_all_signed(&headers, claim.expires_s.is_some() && matches!(head.method, "PUT" | "DELETE"))?;
 
     let key = lookup(key_id);
     let proof = Proof {
