@@ -8,7 +8,7 @@ pub(super) const SESSION_LIFETIME: Duration = Duration::from_hours(12);
 /// Bytes of the sign-in form, which strangers can send. At the limit: 413.
 pub(super) const LOGIN_BYTES_MAX: usize = 4 << 10;
 
-/// Bytes of any other form: the longest value that can be edited, percent-encoded. At the limit: 413.
+/// Bytes of any other form, such as a percent-encoded value. At the limit: 413.
 pub(super) const FORM_BYTES_MAX: usize = 1 << 20;
 
 /// Fields of one query string or form. No form has as many; further ones are ignored.
@@ -20,8 +20,9 @@ pub(super) const COOKIES_MAX: usize = 4;
 /// How long a browser may take to send a form. After that: 408.
 pub(super) const FORM_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The longest value that can be edited. Longer ones can be downloaded, replaced and deleted.
-pub(super) const EDIT_BYTES_MAX: usize = 128 << 10;
+/// Bytes of markup for an item's values and its editor together. A value that does not fit into the editor can be
+/// downloaded, replaced and deleted.
+pub(super) const EDITING_BYTES_MAX: usize = 80_000;
 
 /// Rows of one page of a list. A link leads to the next page.
 pub(super) const ROWS_MAX: usize = 50;
@@ -46,9 +47,6 @@ pub(super) const SNIPPETS_BYTES_MAX: usize = 12_000;
 
 /// Siblings on one page of an item. A link leads to the next page.
 pub(super) const SIBLINGS_MAX: usize = 24;
-
-/// Bytes of markup for a whole value: a mebibyte in hex fits. Beyond it, only the download is complete.
-pub(super) const WHOLE_BYTES_MAX: usize = 6 << 20;
 
 /// Levels by which JSON is indented. Deeper levels are not indented further.
 pub(super) const INDENT_LEVELS_MAX: usize = 16;

@@ -2,7 +2,7 @@
 //! hide the text around them, pass for another key, or make a page long.
 
 use super::limits::{CELL_BYTES_MAX, INDENT_LEVELS_MAX, LINE_BYTES_MAX};
-use maud::{Markup, PreEscaped, html};
+use maud::{Markup, PreEscaped, Render, html};
 use serde::de::IgnoredAny;
 use std::fmt::Write;
 
@@ -65,16 +65,22 @@ pub(super) fn preview(bytes: &[u8]) -> Markup {
     }
 }
 
-/// A value in about `bytes_max` bytes of markup, and whether it was cut.
-pub(super) fn value(bytes: &[u8], format: ValueFormat, bytes_max: usize) -> (Markup, bool) {
-    let mut out = Clipped { markup: String::new(), bytes_max, is_cut: false };
+/// A value from its byte `from` on, in about `bytes_max` bytes of markup. If it was cut, also the byte that comes next.
+pub(super) fn value(
+    bytes: &[u8],
+    format: ValueFormat,
+    from: usize,
+    bytes_max: usize,
+) -> (Markup, Option<usize>) {
+    let from = from.min(bytes.len());
+    let mut out = Clipped { at: from, ..Clipped::new(bytes_max) };
     match format {
-        ValueFormat::Text => out.bytes(bytes),
+        ValueFormat::Text => out.bytes(&bytes[from..]),
         ValueFormat::Json => out.json(str::from_utf8(bytes).unwrap_or_default()),
-        ValueFormat::Hex => out.hex(bytes),
+        ValueFormat::Hex => out.hex(&bytes[from..]),
     }
-    let is_cut = out.is_cut;
-    (out.finish(), is_cut)
+    let next = out.is_cut.then_some(out.at);
+    (out.finish(), next)
 }
 
 /// Whether a character draws nothing, looks like a space, or changes the direction of text.
@@ -90,7 +96,7 @@ pub(super) fn is_invisible(c: char) -> bool {
 }
 
 fn isolated(text: &str, bytes_max: usize) -> Markup {
-    let mut out = Clipped { markup: String::new(), bytes_max, is_cut: false };
+    let mut out = Clipped::new(bytes_max);
     let inner = text.len() - text.trim_start_matches(' ').len()..text.trim_end_matches(' ').len();
     for (at, c) in text.char_indices() {
         if !out.char(c, is_invisible(c) || !inner.contains(&at)) {
@@ -105,9 +111,15 @@ struct Clipped {
     markup: String,
     bytes_max: usize,
     is_cut: bool,
+    /// The first byte of the value that is not in the markup yet.
+    at: usize,
 }
 
 impl Clipped {
+    fn new(bytes_max: usize) -> Clipped {
+        Clipped { markup: String::new(), bytes_max, is_cut: false, at: 0 }
+    }
+
     fn has_room(&mut self) -> bool {
         self.is_cut |= self.markup.len() >= self.bytes_max;
         !self.is_cut
@@ -127,6 +139,7 @@ impl Clipped {
             '>' => self.markup.push_str("&gt;"),
             _ => self.markup.push(c),
         }
+        self.at += c.len_utf8();
         true
     }
 
@@ -148,34 +161,45 @@ impl Clipped {
                 return;
             }
             chunk.invalid().iter().for_each(|byte| self.mark(format_args!("\\x{byte:02x}")));
+            self.at += chunk.invalid().len();
         }
     }
 
     fn hex(&mut self, bytes: &[u8]) {
-        for (row, bytes) in bytes.chunks(16).enumerate() {
+        for bytes in bytes.chunks(16) {
             if !self.has_room() {
                 return;
             }
             let digits: String = bytes.iter().map(|byte| format!("{byte:02x} ")).collect();
             let ascii: String =
                 bytes.iter().map(|b| if b.is_ascii_graphic() { char::from(*b) } else { '.' }).collect();
-            self.text(&format!("{:06x}  {digits:48} {ascii}\n", row * 16));
+            format!("{:06x}  {digits:48} {ascii}\n", self.at).render_to(&mut self.markup);
+            self.at += bytes.len();
         }
     }
 
     /// Indents valid JSON. Its tokens are copied, so the order of fields and the digits of numbers stay as they are.
-    fn json(&mut self, mut rest: &str) {
-        let (mut depth, mut previous) = (0usize, "");
+    fn json(&mut self, json: &str) {
+        let (mut rest, mut depth, mut previous) = (json, 0usize, "");
         loop {
             rest = rest.trim_ascii_start();
             if rest.is_empty() || !self.has_room() {
                 return;
             }
+            let start = json.len() - rest.len();
             let token;
             (token, rest) = rest.split_at(token_length(rest));
             let (closes, follows_opening) = (matches!(token, "}" | "]"), matches!(previous, "{" | "["));
             depth = (depth + usize::from(follows_opening)).saturating_sub(usize::from(closes));
-            if closes != follows_opening || previous == "," {
+            let begins_line = closes != follows_opening || previous == ",";
+            previous = token;
+            // The tokens of earlier pages only set the depth.
+            let skipped = token.floor_char_boundary(self.at.saturating_sub(start));
+            if skipped == token.len() {
+                continue;
+            }
+            self.at = start + skipped;
+            if begins_line && skipped == 0 {
                 self.markup.push('\n');
                 self.markup.push_str(&"  ".repeat(depth.min(INDENT_LEVELS_MAX)));
             }
@@ -187,9 +211,8 @@ impl Clipped {
                 _ => ("<bdi class=l>", "</bdi>"),
             };
             self.markup.push_str(open);
-            self.text(token);
+            self.text(&token[skipped..]);
             self.markup.push_str(close);
-            previous = token;
         }
     }
 
@@ -240,24 +263,42 @@ mod tests {
     fn json_is_indented_and_keeps_its_order_and_its_digits() {
         let json = br#"{"z":[1.10,{},"a\"],\\"], "a":123456789012345678901234567890}"#;
         let expected = "{\n  \"z\": [\n    1.10,\n    {},\n    \"a\\\"],\\\\\"\n  ],\n  \"a\": 123456789012345678901234567890\n}";
-        assert_eq!(without_own_tags(&value(json, ValueFormat::of(json, ""), 1000).0), expected);
+        assert_eq!(without_own_tags(&value(json, ValueFormat::of(json, ""), 0, 1000).0), expected);
     }
 
     proptest! {
-           #[test]
-           fn no_value_becomes_markup_or_exceeds_its_limit(
-               text in "[<>&\"a\\\\\\x00\\x1b\u{202e}ع\\[\\]{}:, ]{0,200}",
-               tail in proptest::collection::vec(any::<u8>(), 0..8),
-           ) {
-               let json = serde_json::json!({ &text: [&text] }).to_string().into_bytes();
-               for bytes in [[text.as_bytes(), &tail].concat(), json] {
-                   let values = ["", "text", "json", "hex"].map(|asked| value(&bytes, ValueFormat::of(&bytes, asked), 240).0);
-                   for markup in values.into_iter().chain([cell(&text)]) {
-                       prop_assert!(markup.0.len() < 400);
-                       let forbidden = ['<', '\0', '\x1b', '\u{202e}'];
-    prop_assert!(!without_own_tags(&markup).contains(forbidden));
-                   }
-               }
-           }
-       }
+        #[test]
+        fn no_value_becomes_markup_or_exceeds_its_limit(
+            text in "[<>&\"a\\\\\\x00\\x1b\u{202e}ع\\[\\]{}:, ]{0,200}",
+            tail in proptest::collection::vec(any::<u8>(), 0..8),
+            from in 0..300_usize,
+        ) {
+            let json = serde_json::json!({ &text: [&text] }).to_string().into_bytes();
+            for bytes in [[text.as_bytes(), &tail].concat(), json] {
+                let page = |asked| value(&bytes, ValueFormat::of(&bytes, asked), from, 240).0;
+                for markup in ["", "text", "json", "hex"].map(page).into_iter().chain([cell(&text)]) {
+                    prop_assert!(markup.0.len() < 400);
+                    let forbidden = ['<', '\0', '\x1b', '\u{202e}'];
+                    prop_assert!(!without_own_tags(&markup).contains(forbidden));
+                }
+            }
+        }
+
+        #[test]
+        fn the_pages_of_a_value_show_all_of_it_once(text in "[<\"a\u{202e}ع,]{0,200}", tail: Vec<u8>) {
+            let json = serde_json::json!({ &text: [[1, 2], &text, {}] }).to_string().into_bytes();
+            let shown = |markup: &Markup| without_own_tags(markup).replace([' ', '\n', '…'], "");
+            for bytes in [[text.as_bytes(), &tail].concat(), json] {
+                for format in ["text", "json", "hex"].map(|asked| ValueFormat::of(&bytes, asked)) {
+                    let (mut pages, mut next) = (String::new(), Some(0));
+                    while let Some(from) = next {
+                        let page;
+                        (page, next) = value(&bytes, format, from, 60);
+                        pages += &shown(&page);
+                    }
+                    prop_assert_eq!(pages, shown(&value(&bytes, format, 0, usize::MAX).0));
+                }
+            }
+        }
+    }
 }

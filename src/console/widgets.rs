@@ -65,7 +65,7 @@ pub(super) fn sentence(message: &str) -> Markup {
     let mut chars = message.chars().take(LINE_BYTES_MAX);
     let text: String =
         chars.next().map(|first| first.to_ascii_uppercase()).into_iter().chain(chars).collect();
-    let part = |part: &str| stored_text::value(part.as_bytes(), ValueFormat::Text, LINE_BYTES_MAX).0;
+    let part = |part: &str| stored_text::value(part.as_bytes(), ValueFormat::Text, 0, LINE_BYTES_MAX).0;
     html! {
         @for (at, text) in text.split('`').enumerate() {
             @if at % 2 == 1 { code { (line(text)) } } @else { (part(text)) }

@@ -126,9 +126,20 @@ class Contents(unittest.TestCase):
         self.assertEqual(download.body, value)
         self.assertEqual(download.headers["content-type"], "application/octet-stream")
         self.assertEqual(download.headers["content-disposition"], 'attachment; filename="x--html.bin"')
-        last_row = f"{len(value) // 16 * 16:06x}  f6 f7"
-        self.assertNotIn(last_row, page.text)
-        self.assertIn(last_row, operator.get(page.link("Show all")).text)
+        path, shown = page.link("Show all"), b""
+        while path:
+            page = operator.get(path)
+            self.assertLessEqual(len(page.body), 100_000)
+            shown += bytes.fromhex("".join(re.findall(r"(?m)^[0-9a-f]{6}  (.{48})", page.text)))
+            path = page.link("Next")
+        self.assertEqual(shown, value)
+
+    def test_a_value_is_in_the_editor_whole_or_not_at_all(self):
+        for key, value, fits in [("long", "x" * 50_000, True), ("longer", "x" * 70_000, False), ("escaped", "<" * 20_000, False)]:
+            node.put("dev", [("edited", key, value.encode())])
+            editor = operator.get(operator.get(page_path("/item", bucket="dev", pk="edited", sk=key)).link("Edit"))
+            self.assertEqual(re.search(r"<textarea[^>]*>\n([^<]*)<", editor.text)[1], value if fits else "")
+            self.assertEqual("too long to be edited" in editor.text, not fits)
 
     def test_a_403_can_be_traced_to_its_reason(self):
         node.admin("CreateBucket", {"globalAlias": "private"})
@@ -206,6 +217,10 @@ class Contents(unittest.TestCase):
         pages += [page_path("/bucket", id=bucket), page_path("/key", id=crowded.key[0]), page_path("/browse", bucket="heavy")]
         pages += [page_path("/browse", bucket="heavy", pk=pk) for pk in ["siblings", "large", "keys", long]]
         pages += [page_path("/item", bucket="heavy", pk=pk, sk=sk) for pk, sk in [("siblings", "s"), ("large", "json"), (long, long)]]
+        crowded.put("heavy", [(long, "edited", b"x" * 40_000), ("large", "edited", b"x" * 54_000)])
+        for pk, sk in [("siblings", "s"), ("large", "json"), (long, long), (long, "edited"), ("large", "edited")]:
+            item = session.get(page_path("/item", bucket="heavy", pk=pk, sk=sk))
+            pages += [item.link("Show all"), f"{item.link('Show all')}&at=900000", item.link("Edit") or item.link("Merge from this")]
         print()
         for path in pages:
             with self.subTest(path[:60]):

@@ -12,7 +12,7 @@ use crate::console::fields::{Fields, url};
 use crate::console::format::{count, date, size, when};
 use crate::console::frame::{Page, Updates};
 use crate::console::limits::{
-    CELL_BYTES_MAX, EDIT_BYTES_MAX, LIST_BYTES_MAX, SIBLINGS_MAX, VALUES_BYTES_MAX, WHOLE_BYTES_MAX,
+    CELL_BYTES_MAX, EDITING_BYTES_MAX, LIST_BYTES_MAX, SIBLINGS_MAX, VALUES_BYTES_MAX,
 };
 use crate::console::stored_text::{self, ValueFormat};
 use crate::console::visit::{Done, Visit, failure, invalid};
@@ -21,7 +21,7 @@ use crate::http::operator::{ApiError, ItemView, ValueView};
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use actix_web::http::header::{CONTENT_DISPOSITION, CONTENT_SECURITY_POLICY};
-use maud::{Markup, html};
+use maud::{Markup, Render, html};
 use troupe_actors::ids::{Partition, PartitionKey, SortKey};
 
 /// The fields of the query that name an item.
@@ -33,15 +33,17 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<HttpResponse, CallFailure>
     let read = async || Ok(visit.items(READ_ITEMS)?.read(&partition, &sort_key).await?);
     let (item, seen) = read_when_changed(visit, (&partition, Some(sort_key.as_str())), read).await?;
     let is_editing = query.has("edit") && visit.may(&[WRITE_ITEMS]);
-    let body = html! {
-        @if is_editing { (editor_of(visit, &item)) }
-        div.sections id="values" data-live {
-            @if query.has("whole") { (value_card(visit, "Value", chosen(visit, &item, "whole")?, WHOLE_BYTES_MAX)) }
-            @else { (values(visit, &item)) }
-        }
-        (snippets::of_item(visit))
+    let values = if query.has("whole") {
+        value_card(visit, "Value", chosen(visit, &item, "whole")?, LIST_BYTES_MAX)
+    } else {
+        values(visit, &item)
     };
-    // The script does not wait for changes of a whole value: each round would send megabytes.
+    let body = html! {
+        @if is_editing { (editor_of(visit, &item, EDITING_BYTES_MAX.saturating_sub(values.0.len()))) }
+        div.sections id="values" data-live { (values) }
+        @if !is_editing { (snippets::of_item(visit)) }
+    };
+    // A page of one value names it by its content, so it cannot follow a change.
     let updates = if query.has("whole") { Updates::Never } else { Updates::OnChange(seen) };
     let page = Page {
         section: "Browse",
@@ -60,7 +62,7 @@ pub(super) fn new_page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
     let form = html! {
         @if !query.has("pk") { (field("Partition key", "pk", "", "")) }
         (field("Sort key", "sk", "", ""))
-        (editor_fields(&ValueView { bytes: None, expires: None }))
+        (editor_fields(&ValueView { bytes: None, expires: None }, 0))
         p.hint { "If the item exists, its value is kept, and yours becomes a sibling." }
         div.buttons { button.primary { "Save" } }
     };
@@ -162,8 +164,13 @@ fn value_card(visit: &Visit<'_>, title: &str, value: &ValueView, bytes_max: usiz
         return html! { section.card.value { div.heading { h2 { (title) } } p { (badge(Tone::Bad, "deleted")) } } };
     };
     let (id, format) = (value_id(value), ValueFormat::of(bytes, visit.query.text("as")));
-    let (content, is_cut) = stored_text::value(bytes, format, bytes_max);
-    let link = |path, name| visit.query.url(path, ITEM, &[(name, &id), ("as", visit.query.text("as"))]);
+    let (query, is_whole) = (&visit.query, visit.query.has("whole"));
+    let from = query.text("at").parse().ok().filter(|from| is_whole && *from < bytes.len()).unwrap_or(0);
+    let (content, next) = stored_text::value(bytes, format, from, bytes_max);
+    let link = |path, name| query.url(path, ITEM, &[(name, &id), ("as", query.text("as"))]);
+    let page_link = |at: usize| format!("{}&at={at}", link("/item", "whole"));
+    let position =
+        format!("Bytes {} to {}", count(from as u64 + 1), count(next.unwrap_or(bytes.len()) as u64));
     html! {
         section.card.value {
             div.heading {
@@ -174,19 +181,22 @@ fn value_card(visit: &Visit<'_>, title: &str, value: &ValueView, bytes_max: usiz
             div.buttons {
                 @if visit.may(&[WRITE_ITEMS]) { a.button href=(link("/item", "edit")) { @if title == "Value" { "Edit" } @else { "Merge from this" } } }
                 a.button href=(link("/item/download", "value")) { "Download" }
-                @if is_cut && bytes_max < WHOLE_BYTES_MAX { a.button href=(link("/item", "whole")) { "Show all" } }
+                @if next.is_some() && !is_whole { a.button href=(link("/item", "whole")) { "Show all" } }
             }
+            @if is_whole { (pager(&position, (from > 0).then(|| ("First", page_link(0))), next.map(page_link))) }
         }
     }
 }
 
-fn editor_of(visit: &Visit<'_>, item: &ItemView) -> Markup {
+fn editor_of(visit: &Visit<'_>, item: &ItemView, bytes_max: usize) -> Markup {
+    // The form and the link that cancels it both name the item.
+    let bytes_max = bytes_max.saturating_sub(2 * visit.query.url("/item", ITEM, &[]).len());
     let blank = ValueView { bytes: None, expires: None };
     let value = chosen(visit, item, "edit");
     let form = html! {
         input type="hidden" name="token" value=(item.token);
         @if value.is_err() && visit.query.text("edit") != "new" { p.note.warning { "The item has changed. Its present values are below." } }
-        (editor_fields(value.unwrap_or(&blank)))
+        (editor_fields(value.unwrap_or(&blank), bytes_max))
         div.buttons {
             button.primary { @if item.values.len() > 1 { "Replace all " (item.values.len()) " siblings" } @else { "Save" } }
             a.button href=(visit.query.url("/item", ITEM, &[])) { "Cancel" }
@@ -198,12 +208,16 @@ fn editor_of(visit: &Visit<'_>, item: &ItemView) -> Markup {
     )
 }
 
-fn editor_fields(value: &ValueView) -> Markup {
+/// The editor is empty if the value takes more than `bytes_max` bytes of markup.
+fn editor_fields(value: &ValueView, bytes_max: usize) -> Markup {
     let bytes = value.bytes.as_deref().unwrap_or_default();
-    let is_too_long = bytes.len() > EDIT_BYTES_MAX;
-    let (text, is_hex) = editable(if is_too_long { &[] } else { bytes });
+    let edited =
+        (bytes.len() <= bytes_max).then(|| editable(bytes)).map(|(text, is_hex)| (text.render(), is_hex));
+    let edited = edited.filter(|(text, _)| text.0.len() <= bytes_max);
+    let is_too_long = edited.is_none();
+    let (text, is_hex) = edited.unwrap_or_default();
     html! {
-        @if is_too_long { p.note.warning { "A value of more than " (size(EDIT_BYTES_MAX as u64)) " cannot be edited here. What you type replaces it." } }
+        @if is_too_long { p.note.warning { "This value is too long to be edited here. What you type replaces it." } }
         // A browser drops the first line end of a text area.
         label { "Value" textarea name="value" rows="8" dir="auto" spellcheck="false" { "\n" (text) } }
         div.pair {
