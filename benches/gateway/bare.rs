@@ -1,37 +1,21 @@
 //! The yardstick: an actix-web server that does nothing but answer.
 
+use crate::server::{Process, Server, until};
 use actix_web::web::{Bytes, Payload};
 use actix_web::{App, HttpRequest, HttpResponse, HttpServer};
 use futures_util::StreamExt;
-use std::net::SocketAddr;
 use std::path::Path;
-use std::process::{Child, Command};
-
-/// A bare server in a process of its own.
-pub(crate) struct Bare {
-    pub(crate) address: SocketAddr,
-    process: Child,
-}
-
-impl Drop for Bare {
-    fn drop(&mut self) {
-        self.process.kill().expect("the bare server is running");
-        self.process.wait().expect("the bare server ends");
-    }
-}
+use std::process::Command;
 
 /// Starts this program again as the bare server, with as many workers as the node has.
-pub(crate) fn start(folder: &Path) -> Bare {
+pub(crate) fn start(folder: &Path) -> Server {
     let port_file = folder.join("bare-port");
     let program = std::env::current_exe().expect("this program has a path");
-    let process =
-        Command::new(program).arg("--bare-server").arg(&port_file).spawn().expect("the bare server starts");
-    loop {
-        match std::fs::read_to_string(&port_file).ok().and_then(|text| text.parse().ok()) {
-            Some(address) => return Bare { address, process },
-            None => std::thread::sleep(std::time::Duration::from_millis(5)),
-        }
-    }
+    let process = Process::start(Command::new(program).arg("--bare-server").arg(&port_file));
+    let address = until("the bare server listens", || {
+        std::fs::read_to_string(&port_file).map_err(|error| error.to_string())
+    });
+    Server { address: address.parse().expect("the file holds an address"), processes: vec![process] }
 }
 
 /// Serves until it is killed; writes its address to `port_file` once it listens.

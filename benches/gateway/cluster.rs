@@ -1,17 +1,15 @@
 //! Several durable nodes that form one store with three replicas of everything; the load goes to the first of them.
 
-use crate::node::Node;
-use std::net::{SocketAddr, TcpListener};
+use crate::node::{Node, command};
+use crate::server::{Process, Server, free_address, until};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Command, Stdio};
+use std::time::Instant;
 
 const BUCKET: &str = "bench";
 const REPLICATION_FACTOR: usize = 3;
 const RPC_SECRET: &str = "a59f1c0be2d34857f1e20b3c6d798a4bc5d6e7f8091a2b3c4d5e6f7a8b9cadbe";
-
-/// How long anything may take on the way to a cluster that serves.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 struct Member {
     config: PathBuf,
@@ -28,31 +26,28 @@ pub(crate) fn start(program: &Path, nodes: usize, folder: &Path) -> Node {
     let peers: Vec<String> =
         members.iter().map(|member| format!("\"{}@{}\"", member.id, member.rpc)).collect();
     members.iter_mut().for_each(|member| write_config(member, &peers.join(", ")));
-    let mut processes: Vec<Child> = members.iter().map(|member| serve(program, &member.config)).collect();
+    let processes = members.iter().map(|member| serve(program, &member.config)).collect();
     let first = &members[0].config;
     for (at, member) in members.iter().enumerate() {
         until(&format!("node {at} is linked"), || {
             let assigned = ["layout", "assign", "-z", &format!("zone{at}"), "-c", "10G", &member.id];
-            try_troupe(program, first, &assigned)
+            command(program, first, &assigned)
         });
     }
-    until("the layout is applied", || try_troupe(program, first, &["layout", "apply", "--version", "1"]));
+    until("the layout is applied", || command(program, first, &["layout", "apply", "--version", "1"]));
     troupe(program, first, &["bucket", "create", BUCKET]);
     let (key_id, secret) = (format!("GK{}", "7".repeat(24)), "8".repeat(64));
     troupe(program, first, &["key", "import", "--yes", "-n", "bench", &key_id, &secret]);
     let allow = ["bucket", "allow", "--read", "--write", BUCKET, "--key", &key_id];
     // Nodes that have just met may not know yet that they can ask each other.
-    until("the key may read and write", || try_troupe(program, first, &allow));
-    let process = Some(processes.remove(0));
+    until("the key may read and write", || command(program, first, &allow));
     Node {
-        address: members[0].k2v,
+        server: Server { address: members[0].k2v, processes },
         key_id,
         secret,
         region: "garage".to_owned(),
         bucket: BUCKET.to_owned(),
         ready_after: begun.elapsed(),
-        process,
-        others: processes,
     }
 }
 
@@ -78,36 +73,11 @@ fn write_config(member: &mut Member, peers: &str) {
     std::fs::write(config, text).expect("the configuration can be written");
 }
 
-fn serve(program: &Path, config: &Path) -> Child {
-    Command::new(program)
-        .arg("-c")
-        .arg(config)
-        .arg("server")
-        .stdout(Stdio::null())
-        .spawn()
-        .expect("troupe starts")
+fn serve(program: &Path, config: &Path) -> Process {
+    Process::start(Command::new(program).arg("-c").arg(config).arg("server").stdout(Stdio::null()))
 }
 
 /// Runs a command of the program, and gives what it prints.
 fn troupe(program: &Path, config: &Path, arguments: &[&str]) -> String {
-    try_troupe(program, config, arguments).unwrap_or_else(|said| panic!("{arguments:?}: {said}"))
-}
-
-fn try_troupe(program: &Path, config: &Path, arguments: &[&str]) -> Result<String, String> {
-    let output = Command::new(program).arg("-c").arg(config).args(arguments).output().expect("troupe starts");
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
-}
-
-fn until(what: &str, mut look: impl FnMut() -> Result<String, String>) {
-    let deadline = Instant::now() + PATIENCE;
-    while let Err(said) = look() {
-        assert!(Instant::now() < deadline, "not yet: {what}: {said}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
-}
-
-fn free_address() -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    listener.local_addr().expect("it is bound")
+    command(program, config, arguments).unwrap_or_else(|said| panic!("{arguments:?}: {said}"))
 }

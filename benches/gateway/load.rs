@@ -1,14 +1,23 @@
 //! A load generator that costs little: one thread, ready-made requests, one request in flight per connection.
 
+use crate::response::{Protocol, header};
 use std::cell::{Cell, RefCell};
+use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+/// More than the longest response.
+const BUFFER_BYTES: usize = 128 << 10;
+const STORING_CONNECTIONS: usize = 16;
+/// Storing ends with its last request, long before this.
+const STORING_SECONDS_MAX: f64 = 86_400.0;
+
 #[derive(Clone, Copy)]
 pub(crate) struct Load {
+    pub(crate) protocol: Protocol,
     pub(crate) connections: usize,
     pub(crate) seconds: f64,
     pub(crate) warm_up_seconds: f64,
@@ -19,7 +28,7 @@ pub(crate) struct Load {
 /// How the connections go through the requests.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Order {
-    /// Each request is sent once.
+    /// Each request is sent once. The measurement ends early if they run out.
     Once,
     /// Round and round.
     Repeated,
@@ -27,8 +36,9 @@ pub(crate) enum Order {
     Chained,
 }
 
-#[derive(Clone)]
 pub(crate) struct Measured {
+    /// All requests, including those of the warm-up.
+    pub(crate) requests: usize,
     pub(crate) per_second: f64,
     pub(crate) p50_ms: f64,
     pub(crate) p99_ms: f64,
@@ -36,34 +46,25 @@ pub(crate) struct Measured {
 }
 
 struct Shared {
-    next: Cell<usize>,
+    load: Load,
+    requests: Vec<Vec<u8>>,
+    order: Order,
+    sent: Cell<usize>,
     begin: Instant,
     end: Instant,
-    body_bytes_min: usize,
     latencies: RefCell<Vec<u32>>,
 }
 
 impl Load {
-    /// Sends the requests, and measures what is answered after the warm-up.
-    pub(crate) fn run(&self, address: SocketAddr, requests: &Rc<Vec<Vec<u8>>>, order: Order) -> Measured {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    /// Sends the requests, and measures what is answered after the warm-up. Panics if a request fails.
+    pub(crate) fn run(self, address: SocketAddr, requests: Vec<Vec<u8>>, order: Order) -> Measured {
         let begin = Instant::now() + Duration::from_secs_f64(self.warm_up_seconds);
         let end = begin + Duration::from_secs_f64(self.seconds);
-        let shared = Rc::new(Shared {
-            next: Cell::new(0),
-            begin,
-            end,
-            body_bytes_min: self.body_bytes_min,
-            latencies: RefCell::default(),
-        });
-        let local = tokio::task::LocalSet::new();
-        local.block_on(&runtime, async {
-            let tasks: Vec<_> = (0..self.connections)
-                .map(|number| {
-                    let (shared, requests) = (Rc::clone(&shared), Rc::clone(requests));
-                    tokio::task::spawn_local(connection(address, number, requests, order, shared))
-                })
-                .collect();
+        let (sent, latencies) = Default::default();
+        let shared = Rc::new(Shared { load: self, requests, order, sent, begin, end, latencies });
+        tokio::task::LocalSet::new().block_on(&runtime(), async {
+            let start = |number| tokio::task::spawn_local(connection(address, number, Rc::clone(&shared)));
+            let tasks: Vec<_> = (0..self.connections).map(start).collect();
             for task in tasks {
                 task.await.expect("a connection works");
             }
@@ -76,6 +77,7 @@ impl Load {
             latencies.get(place).map_or(f64::NAN, |&micros| f64::from(micros) / 1000.0)
         };
         Measured {
+            requests: shared.sent.get(),
             per_second: latencies.len() as f64 / elapsed,
             p50_ms: at(0.5),
             p99_ms: at(0.99),
@@ -84,33 +86,77 @@ impl Load {
     }
 }
 
-async fn connection(
-    address: SocketAddr,
-    number: usize,
-    requests: Rc<Vec<Vec<u8>>>,
-    order: Order,
-    shared: Rc<Shared>,
-) {
+/// Sends each request once, without measuring.
+pub(crate) fn send_all(address: SocketAddr, protocol: Protocol, requests: Vec<Vec<u8>>) {
+    let (connections, seconds) = (STORING_CONNECTIONS, STORING_SECONDS_MAX);
+    let load = Load { protocol, connections, seconds, warm_up_seconds: 0.0, body_bytes_min: 0 };
+    load.run(address, requests, Order::Once);
+}
+
+/// Sends one request on a new connection, and returns the head and the body of its response.
+pub(crate) fn ask(address: SocketAddr, protocol: Protocol, request: &[u8]) -> io::Result<(String, String)> {
+    runtime().block_on(async {
+        let (mut stream, mut buffer) = (TcpStream::connect(address).await?, Vec::new());
+        stream.write_all(request).await?;
+        loop {
+            receive(&mut stream, &mut buffer).await?;
+            if let Some(response) = protocol.parse(&buffer) {
+                return Ok((response.head.to_owned(), String::from_utf8_lossy(response.body).into_owned()));
+            }
+        }
+    })
+}
+
+/// The head of the response to one HTTP request.
+pub(crate) fn head_of(address: SocketAddr, request: &[u8]) -> String {
+    ask(address, Protocol::Http, request).expect("the server answers").0
+}
+
+/// A header of the response to one HTTP request.
+pub(crate) fn header_of(address: SocketAddr, request: &[u8], name: &str) -> String {
+    let head = head_of(address, request);
+    header(&head, name).unwrap_or_else(|| panic!("the response has no {name}: {head}")).to_owned()
+}
+
+/// The median, or NaN if there are no values.
+pub(crate) fn median(values: impl Iterator<Item = f64>) -> f64 {
+    let mut values: Vec<f64> = values.collect();
+    values.sort_by(f64::total_cmp);
+    match values.len() {
+        0 => f64::NAN,
+        count => (values[(count - 1) / 2] + values[count / 2]) / 2.0,
+    }
+}
+
+async fn connection(address: SocketAddr, number: usize, shared: Rc<Shared>) {
+    let Shared { load, requests, order, .. } = &*shared;
     let mut stream = TcpStream::connect(address).await.expect("the server accepts");
     stream.set_nodelay(true).expect("TCP_NODELAY");
-    let mut buffer = vec![0; 64 << 10];
-    let mut chained = (order == Order::Chained).then(|| requests[number].clone());
+    let mut buffer = Vec::with_capacity(BUFFER_BYTES);
+    let mut chained = (*order == Order::Chained).then(|| requests[number].clone());
     loop {
-        let n = shared.next.get();
-        shared.next.set(n + 1);
-        let started = Instant::now();
-        if started >= shared.end || (order == Order::Once && n >= requests.len()) {
+        let (n, started) = (shared.sent.get(), Instant::now());
+        if started >= shared.end || (*order == Order::Once && n >= requests.len()) {
             return;
         }
-        stream
-            .write_all(chained.as_ref().unwrap_or(&requests[n % requests.len()]))
-            .await
-            .expect("the server reads");
-        let (head, body_bytes) = answer(&mut stream, &mut buffer).await;
-        assert!(head.starts_with("HTTP/1.1 20"), "request {n} was answered: {head}");
-        assert!(body_bytes >= shared.body_bytes_min, "request {n} was answered with {body_bytes} bytes");
+        shared.sent.set(n + 1);
+        let request = chained.as_ref().unwrap_or(&requests[n % requests.len()]);
+        stream.write_all(request).await.expect("the server reads");
+        buffer.clear();
+        let response = loop {
+            receive(&mut stream, &mut buffer).await.expect("the server answers");
+            if let Some(response) = load.protocol.parse(&buffer) {
+                break response;
+            }
+        };
+        assert!(
+            response.is_success && response.body.len() >= load.body_bytes_min,
+            "request {n} to {address} was answered: {}{}",
+            response.head,
+            String::from_utf8_lossy(response.body),
+        );
         if let Some(request) = &mut chained {
-            let (name, etag) = (b"if-match: ", header(&head, "etag: "));
+            let (name, etag) = (b"if-match: ", header(response.head, "etag").expect("a write has an ETag"));
             let at = memchr::memmem::find(request, name).expect("a condition") + name.len();
             request[at..at + etag.len()].copy_from_slice(etag.as_bytes());
         }
@@ -122,58 +168,13 @@ async fn connection(
     }
 }
 
-/// Reads one whole answer; returns its head and the length of its body.
-async fn answer(stream: &mut TcpStream, buffer: &mut [u8]) -> (String, usize) {
-    let mut filled = 0;
-    let head_length = loop {
-        let read = stream.read(&mut buffer[filled..]).await.expect("the server answers");
-        assert!(read > 0, "the server hung up: {}", String::from_utf8_lossy(&buffer[..filled]));
-        filled += read;
-        if let Some(at) = memchr::memmem::find(&buffer[..filled], b"\r\n\r\n") {
-            break at + 4;
-        }
-    };
-    let length: usize = match memchr::memmem::find(&buffer[..head_length], b"content-length: ") {
-        Some(at) => {
-            let digits = buffer[at + 16..head_length].split(|byte| *byte == b'\r').next().unwrap_or_default();
-            std::str::from_utf8(digits)
-                .ok()
-                .and_then(|text| text.parse().ok())
-                .expect("content-length is a number")
-        }
-        None => 0,
-    };
-    let mut left = (head_length + length).saturating_sub(filled);
-    while left > 0 {
-        let room = left.min(buffer.len() - head_length);
-        let read = stream.read(&mut buffer[head_length..head_length + room]).await.expect("the body arrives");
-        assert!(read > 0, "the server hung up in the middle of a body");
-        left -= read;
+async fn receive(stream: &mut TcpStream, buffer: &mut Vec<u8>) -> io::Result<()> {
+    match stream.read_buf(buffer).await? {
+        0 => Err(io::ErrorKind::UnexpectedEof.into()),
+        _ => Ok(()),
     }
-    (String::from_utf8_lossy(&buffer[..head_length.min(400)]).into_owned(), length)
 }
 
-/// Sends one request, and returns the head of its response.
-pub(crate) fn head_of(address: SocketAddr, request: &[u8]) -> String {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    runtime.block_on(async {
-        let mut stream = TcpStream::connect(address).await.expect("the server accepts");
-        stream.write_all(request).await.expect("the server reads");
-        answer(&mut stream, &mut vec![0; 64 << 10]).await.0
-    })
-}
-
-/// The causality token in the response to a request.
-pub(crate) fn token_of(address: SocketAddr, request: &[u8]) -> String {
-    header(&head_of(address, request), "x-garage-causality-token: ").to_owned()
-}
-
-/// The ETag in the response to a request.
-pub(crate) fn etag_of(address: SocketAddr, request: &[u8]) -> String {
-    header(&head_of(address, request), "etag: ").to_owned()
-}
-
-/// The value after `name`, which is in lower case, as the node sends it.
-fn header<'h>(head: &'h str, name: &str) -> &'h str {
-    head.lines().find_map(|line| line.strip_prefix(name)).expect("the response has the header")
+fn runtime() -> tokio::runtime::Runtime {
+    tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime")
 }

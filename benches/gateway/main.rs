@@ -1,64 +1,105 @@
 //! The gateway's speed beside a bare actix-web server that answers the same bytes, in one run.
 //!
 //! `cargo bench --bench gateway` starts a durable node (fsync on) in a temporary folder and a bare server, drives both
-//! in turn over loopback with the same load generator, and prints the table of `docs/performance.md`. Rounds
-//! alternate between the two, so that a machine whose speed drifts shifts both.
+//! in turn over loopback with the same load generator, and prints the tables of `docs/performance.md`.
 //!
 //! `-- --help` says what else it measures.
 
 mod bare;
 mod cluster;
+mod contestant;
+mod debian;
 mod deletions;
 mod disk;
+mod etcd;
 mod footprint;
+mod idle;
+mod k2v;
 mod load;
 mod node;
 mod polls;
-mod requests;
+mod redis;
+mod response;
+mod server;
 mod sign;
+mod table;
+mod workload;
 
-use clap::Parser;
-use clap::builder::PossibleValuesParser;
-use load::{Load, Measured, Order};
-use requests::Workload;
-use std::net::SocketAddr;
+use clap::builder::{PossibleValue, PossibleValuesParser, RangedU64ValueParser};
+use clap::{Parser, ValueEnum};
+use contestant::{Api, Contestant};
+use load::Load;
+use node::Node;
+use response::Protocol;
+use server::Server;
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
-use std::rc::Rc;
+use std::time::Duration;
+use workload::{BATCH, CONNECTIONS, Workload};
 
-const CONNECTIONS: usize = 64;
+/// The name of `--against` in the tables.
+const OTHER_BUILD: &str = "other build";
 
-/// The bare server stores nothing: its speed shows in this many seconds.
-const BARE_SECONDS_MAX: f64 = 5.0;
+/// A measurement is preceded by this share of its length as a warm-up, up to a limit.
+const WARM_UP_SHARE: f64 = 0.2;
+const WARM_UP_SECONDS_MAX: f64 = 0.5;
 
-/// Measures a node beside a bare server that answers the same bytes, and prints a table.
+/// Measures Troupe beside a bare server that answers the same bytes, and prints tables.
+///
+/// Values have 256 bytes, writes are synced, and 64 connections go to one node. Each round measures every server once,
+/// and begins with another one. Figures are medians of the rounds, and ratios are medians of the ratios within a round.
 #[derive(Parser)]
 #[command(bin_name = "cargo bench --bench gateway --")]
 struct Options {
     /// Seconds of one measurement
-    #[arg(long, default_value_t = 4.0)]
+    #[arg(long, default_value_t = 2.0)]
     seconds: f64,
-    /// Measurements of each workload, of which the median is shown
-    #[arg(long, value_name = "COUNT", default_value_t = NonZeroUsize::new(3).expect("three"))]
+    /// Measurements of each workload on each server
+    #[arg(long, value_name = "COUNT", default_value = "3")]
     rounds: NonZeroUsize,
-    /// Only these, e.g. `read,insert`; `none` prints what the stored items take
+    /// Only these, e.g. `read,insert`
     #[arg(long, value_name = "WORKLOADS", value_delimiter = ',', value_parser = workloads())]
     only: Option<Vec<String>>,
-    /// Drive another build's `troupe` in the same rounds, with `--cluster` as many nodes of it, and show what this one makes of its speed
+    /// Measure this `troupe` instead of the one that cargo built
+    #[arg(long, value_name = "PATH", default_value = env!("CARGO_BIN_EXE_troupe"), hide_default_value = true)]
+    program: PathBuf,
+    /// Also measure this `troupe`, with as many nodes; it runs conditional writes only if it knows them
     #[arg(long, value_name = "PATH")]
     against: Option<PathBuf>,
-    /// Drive the first of this many nodes on this machine, three replicas of everything, beside a node by itself
+    /// Also measure etcd, with as many members, and without `--cluster` Redis; as root, install them with apt-get if
+    /// they are missing
+    #[arg(long = "others", conflicts_with_all = ["is_running", "stored"])]
+    has_others: bool,
+    /// Start this many nodes, with three replicas of everything; if nothing else is compared, also measure a single node
     #[arg(long, value_name = "NODES")]
     cluster: Option<NonZeroUsize>,
-    /// Drive a node that runs already, named by `K2V_ENDPOINT` and the other variables of `k2v-cli`, beside a node by itself
+    /// Measure a node that runs already, named by `K2V_ENDPOINT` and the other variables of `k2v-cli`; if nothing else is
+    /// compared, also measure a single node
     #[arg(long = "running", conflicts_with = "cluster")]
     is_running: bool,
-    /// Store this many items before anything is measured, and print what memory and disk they take
-    #[arg(long, value_name = "ITEMS", default_value_t = 0)]
-    stored: usize,
-    /// Deleted items in the queue of the workload `deletions`
+    /// Also print the processor time of each workload by the name of the thread
+    #[arg(long = "threads")]
+    shows_threads: bool,
+    /// Store this many items with random keys first, and also measure a store that starts empty
+    #[arg(long, value_name = "ITEMS")]
+    stored: Option<usize>,
+    /// Partitions that reads and writes are spread over; ranges read a tenth as many
+    #[arg(long, value_name = "COUNT", default_value_t = 1000)]
+    #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(10..))]
+    partitions: usize,
+    /// Items that `footprint` stores
+    #[arg(long, value_name = "ITEMS", default_value = "800000")]
+    items: NonZeroUsize,
+    /// Seconds without load before `idle` and `footprint` measure, and that `idle` watches; the default outlasts the
+    /// wait for a checkpoint
+    #[arg(long = "rest", value_name = "SECONDS", default_value_t = 12.0)]
+    rest_seconds: f64,
+    /// Deleted items in the queue of `deletions`
     #[arg(long, value_name = "ITEMS", default_value_t = 200_000)]
     deleted: usize,
+    /// Do not measure the disk's own speed first
+    #[arg(long = "no-disk-probe")]
+    skips_disk_probe: bool,
     /// Be the bare server, and write its port here
     #[arg(long, value_name = "FILE", hide = true)]
     bare_server: Option<PathBuf>,
@@ -71,15 +112,42 @@ impl Options {
     fn includes(&self, workload: &str) -> bool {
         self.only.as_ref().is_none_or(|only| only.iter().any(|name| name == workload))
     }
+
+    fn is_single(&self) -> bool {
+        !self.is_running && self.cluster.is_none()
+    }
+
+    fn rest(&self) -> Duration {
+        Duration::from_secs_f64(self.rest_seconds)
+    }
+
+    /// The load of one measurement over HTTP.
+    fn load(&self) -> Load {
+        Load {
+            protocol: Protocol::Http,
+            connections: CONNECTIONS,
+            seconds: self.seconds,
+            warm_up_seconds: (self.seconds * WARM_UP_SHARE).min(WARM_UP_SECONDS_MAX),
+            body_bytes_min: 0,
+        }
+    }
 }
 
 fn workloads() -> PossibleValuesParser {
-    Workload::ALL
-        .iter()
-        .map(|workload| workload.name())
-        .chain(["poll", deletions::NAME, "none"])
-        .collect::<Vec<_>>()
-        .into()
+    let with_own_table = [
+        (idle::NAME, "Processor time and memory of each server before it gets any load"),
+        (deletions::NAME, "`limit=1` behind a long run of deleted items"),
+        (polls::NAME, "Memory of waiting polls on a single node; with a cluster, only if named"),
+        (
+            footprint::NAME,
+            "Memory and disk of a single node with 30-byte keys in 3,000 partitions, also after a compaction; \
+             with a cluster, only if named",
+        ),
+    ];
+    let rows = Workload::value_variants().iter().filter_map(Workload::to_possible_value);
+    PossibleValuesParser::new(
+        rows.chain(with_own_table.map(|(name, help)| PossibleValue::new(name).help(help))),
+    )
 }
 
 fn main() {
@@ -87,121 +155,71 @@ fn main() {
     if let Some(port_file) = &options.bare_server {
         return bare::serve(port_file);
     }
+    // The folder outlives every server, also when a panic unwinds.
     let folder = tempfile::tempdir().expect("a temporary folder");
-    disk::probe(folder.path()).expect("the disk can be written to");
-    let single = || node::start(Path::new(node::OWN), &folder.path().join("node"));
-    let node = match options.cluster {
-        _ if options.is_running => node::running(),
-        Some(nodes) => cluster::start(Path::new(node::OWN), nodes.get(), &folder.path().join("cluster")),
-        None => single(),
+    if !options.skips_disk_probe {
+        disk::probe(folder.path()).expect("the disk can be written to");
+    }
+    compare(&options, folder.path());
+    let includes = |name| options.includes(name) && (options.is_single() || options.only.is_some());
+    if includes(polls::NAME) {
+        polls::print(&options, folder.path());
+    }
+    if includes(footprint::NAME) {
+        footprint::print(&options, folder.path());
+    }
+}
+
+/// Starts all contestants, and prints the tables that they share.
+fn compare(options: &Options, folder: &Path) {
+    let start = |program: &Path, name: &str| match options.cluster {
+        Some(nodes) => cluster::start(program, nodes.get(), &folder.join(name)),
+        None => node::start(program, &folder.join(name)),
     };
-    let is_single = !options.is_running && options.cluster.is_none();
-    let of_other = folder.path().join("other");
-    let other = match (&options.against, options.cluster) {
-        (Some(troupe), Some(nodes)) => Some(cluster::start(troupe, nodes.get(), &of_other)),
-        (Some(troupe), None) => Some(node::start(troupe, &of_other)),
-        (None, _) => (!is_single).then(single),
-    };
-    let bare = bare::start(folder.path());
+    let own = if options.is_running { node::running() } else { start(&options.program, "own") };
     if !options.is_running {
-        println!("An empty folder serves after {:.0} ms.\n", node.ready_after.as_secs_f64() * 1000.0);
+        println!("An empty folder serves after {:.0} ms.\n", own.ready_after.as_secs_f64() * 1000.0);
     }
-    for node in std::iter::once(&node).chain(&other) {
-        let load = Load { connections: 16, seconds: 3600.0, warm_up_seconds: 0.0, body_bytes_min: 0 };
-        load.run(node.address, &Rc::new(requests::filling(node, options.stored)), Order::Once);
-    }
-    if options.stored > 0 && is_single {
-        println!("With {} items stored:", options.stored);
-        footprint::print("this build", &node, &folder.path().join("node"));
-        other.iter().for_each(|other| footprint::print("the other", other, &of_other));
-        println!();
-    }
-    let against = if other.is_some() {
-        (" of the other | its p50 ms | its p99 ms |", "---|---|---|")
-    } else {
-        ("", "")
-    };
-    println!(
-        "| workload | Troupe, fsync on | bare actix-web | share | p50 ms | p99 ms | p99.9 ms |{}",
-        against.0
-    );
-    println!("|---|---|---|---|---|---|---|{}", against.1);
-    for workload in Workload::ALL {
-        // Another build may refuse conditions.
-        let is_left_out = options.against.is_some()
-            && options.only.is_none()
-            && matches!(workload, Workload::Create | Workload::Replace);
-        if options.includes(workload.name()) && !is_left_out {
-            row(workload, &options, &node, other.as_ref(), bare.address);
+    let mut nodes: Vec<(&str, Node)> = Vec::new();
+    nodes.extend(options.against.iter().map(|program| (OTHER_BUILD, start(program, "other"))));
+    if let Some(items) = options.stored {
+        for node in std::iter::once(&own).chain(nodes.iter().map(|(_, node)| node)) {
+            k2v::store(node, (0..items.div_ceil(BATCH)).map(|n| workload::filling(options.partitions, n)));
+            node.server.await_quiet(options.rest_seconds);
         }
+        nodes.push(("empty store", start(&options.program, "empty")));
     }
-    if options.includes("poll") && is_single {
-        // A node that served nothing else has no freed memory to wait in.
-        let fresh = node::start(Path::new(node::OWN), &folder.path().join("fresh"));
-        store(Workload::Read, &fresh);
-        let polls = 1000;
-        let bytes = polls::memory_of_waiting_polls(&fresh, polls);
-        println!("| {polls} waiting polls | {:.1} KiB each | | | | | |", bytes / 1024.0);
+    if nodes.is_empty() && !options.has_others && !options.is_single() {
+        nodes.push(("single node", node::start(&options.program, &folder.join("single"))));
     }
+    let others = if options.has_others { start_others(options, folder) } else { Vec::new() };
+    let bare = bare::start(folder);
+
+    let mut contestants = vec![
+        Contestant::of_node("Troupe", &own),
+        Contestant { name: "bare actix-web", server: &bare, api: Api::Bare(&own) },
+    ];
+    contestants.extend(nodes.iter().map(|(name, node)| Contestant::of_node(name, node)));
+    contestants.extend(others.iter().map(|(name, api, server)| Contestant { name, server, api: *api }));
+    if options.includes(idle::NAME) {
+        idle::print(options, &contestants);
+    }
+    table::print(options, &contestants);
     if options.includes(deletions::NAME) {
-        deletions::print(&options, &node);
+        deletions::print(options, &own);
     }
 }
 
-/// Stores what a workload reads.
-fn store(workload: Workload, node: &node::Node) {
-    let load = Load { connections: 1, seconds: 60.0, warm_up_seconds: 0.0, body_bytes_min: 0 };
-    load.run(node.address, &Rc::new(requests::stored(workload, node)), Order::Once);
-}
-
-fn row(
-    workload: Workload,
-    options: &Options,
-    node: &node::Node,
-    other: Option<&node::Node>,
-    bare: SocketAddr,
-) {
-    let nodes = std::iter::once(node).chain(other);
-    nodes.clone().for_each(|node| store(workload, node));
-    let mut troupe_runs = vec![Vec::new(); nodes.clone().count()];
-    let mut bare_runs = Vec::new();
-    for round in 0..options.rounds.get() {
-        let load = Load {
-            connections: CONNECTIONS,
-            seconds: options.seconds,
-            warm_up_seconds: 0.5,
-            body_bytes_min: workload.body_bytes_min(),
-        };
-        for (node, runs) in nodes.clone().zip(&mut troupe_runs) {
-            let requests = Rc::new(requests::render(workload, node, round, options.seconds));
-            runs.push(load.run(node.address, &requests, workload.order()));
-            // The bare server stores nothing: it may be asked the same thing twice.
-            let load = Load { seconds: options.seconds.min(BARE_SECONDS_MAX), ..load };
-            bare_runs.push(load.run(bare, &requests, Order::Repeated));
-        }
+/// Starts those of etcd and Redis that are installed or can be.
+fn start_others(options: &Options, folder: &Path) -> Vec<(&'static str, Api<'static>, Server)> {
+    let mut others = Vec::new();
+    if debian::provide(etcd::PACKAGE, etcd::PROGRAM) {
+        let members = options.cluster.map_or(1, NonZeroUsize::get);
+        others.push(("etcd", Api::Etcd, etcd::start(members, &folder.join("etcd"))));
     }
-    let mut medians = troupe_runs.into_iter().map(median);
-    let troupe = medians.next().expect("this build's node was measured");
-    let bare = median(bare_runs);
-    let unit = workload.items_per_request();
-    let against = medians.next().map_or_else(String::new, |other| {
-        let share = 100.0 * troupe.per_second / other.per_second;
-        format!(" {share:.0} % | {:.2} | {:.2} |", other.p50_ms, other.p99_ms)
-    });
-    println!(
-        "| {} | {:.0} {}/s | {:.0} requests/s | {:.0} % | {:.2} | {:.2} | {:.2} |{against}",
-        workload.name(),
-        troupe.per_second * unit as f64,
-        workload.unit(),
-        bare.per_second,
-        100.0 * troupe.per_second / bare.per_second,
-        troupe.p50_ms,
-        troupe.p99_ms,
-        troupe.p999_ms,
-    );
-}
-
-fn median(mut runs: Vec<Measured>) -> Measured {
-    runs.sort_by(|a, b| a.per_second.total_cmp(&b.per_second));
-    runs.swap_remove(runs.len() / 2)
+    // Redis acknowledges a write before its replicas have it, so its cluster is no comparison.
+    if options.is_single() && debian::provide(redis::PACKAGE, redis::PROGRAM) {
+        others.push(("Redis", Api::Redis, redis::start(&folder.join("redis"))));
+    }
+    others
 }

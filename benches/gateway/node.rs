@@ -1,61 +1,34 @@
 //! A durable node in a process of its own.
 
+use crate::server::{Process, Server};
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 pub(crate) struct Node {
-    pub(crate) address: SocketAddr,
+    /// With the other nodes of its cluster.
+    pub(crate) server: Server,
     pub(crate) key_id: String,
     pub(crate) secret: String,
     pub(crate) region: String,
     pub(crate) bucket: String,
     /// From the start of the process to the last line that says how to use it.
     pub(crate) ready_after: Duration,
-    /// `None` if it ran before.
-    pub(crate) process: Option<Child>,
-    /// The other nodes of its cluster.
-    pub(crate) others: Vec<Child>,
 }
-
-impl Node {
-    /// The bytes of memory that belong to the process alone; the store's map is the kernel's page cache.
-    pub(crate) fn anonymous_bytes(&self) -> f64 {
-        let process = self.process.as_ref().expect("the node was started here");
-        let status = std::fs::read_to_string(format!("/proc/{}/status", process.id())).expect("Linux");
-        let line = status.lines().find(|line| line.starts_with("RssAnon:")).expect("RssAnon");
-        let kib: f64 = line.split_whitespace().nth(1).and_then(|text| text.parse().ok()).expect("KiB");
-        kib * 1024.0
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        for process in self.process.iter_mut().chain(&mut self.others) {
-            process.kill().expect("the node is running");
-            process.wait().expect("the node ends");
-        }
-    }
-}
-
-/// The `troupe` that this benchmark was built with.
-pub(crate) const OWN: &str = env!("CARGO_BIN_EXE_troupe");
 
 /// A node that runs already, and that the variables of `k2v-cli` name.
 pub(crate) fn running() -> Node {
     let take = |name: &str| std::env::var(name).unwrap_or_else(|_| panic!("{name} is not set"));
     Node {
-        address: address_of(&take("K2V_ENDPOINT")),
+        server: Server { address: address_of(&take("K2V_ENDPOINT")), processes: Vec::new() },
         key_id: take("AWS_ACCESS_KEY_ID"),
         secret: take("AWS_SECRET_ACCESS_KEY"),
         region: take("AWS_REGION"),
         bucket: take("K2V_BUCKET"),
         ready_after: Duration::ZERO,
-        process: None,
-        others: Vec::new(),
     }
 }
 
@@ -67,22 +40,22 @@ fn address_of(endpoint: &str) -> SocketAddr {
 /// Starts `troupe dev` in `folder` and reads what it prints.
 pub(crate) fn start(troupe: &Path, folder: &Path) -> Node {
     let begun = Instant::now();
-    let mut process = Command::new(troupe)
-        .args([
-            "dev",
-            "--k2v-addr",
-            "127.0.0.1:0",
-            "--admin-addr",
-            "127.0.0.1:0",
-            "--rpc-addr",
-            "127.0.0.1:0",
-            "--dir",
-        ])
-        .arg(folder)
-        .stdout(Stdio::piped())
-        .spawn()
-        .expect("troupe starts");
-    let lines = BufReader::new(process.stdout.take().expect("stdout is a pipe")).lines();
+    let mut process = Process::start(
+        Command::new(troupe)
+            .args([
+                "dev",
+                "--k2v-addr",
+                "127.0.0.1:0",
+                "--admin-addr",
+                "127.0.0.1:0",
+                "--rpc-addr",
+                "127.0.0.1:0",
+                "--dir",
+            ])
+            .arg(folder)
+            .stdout(Stdio::piped()),
+    );
+    let lines = BufReader::new(process.0.stdout.take().expect("stdout is a pipe")).lines();
     let mut exports = BTreeMap::new();
     for line in lines.map_while(Result::ok) {
         if let Some((name, value)) = line.strip_prefix("export ").and_then(|pair| pair.split_once('=')) {
@@ -95,13 +68,18 @@ pub(crate) fn start(troupe: &Path, folder: &Path) -> Node {
     let take =
         |name: &str| exports.get(name).cloned().unwrap_or_else(|| panic!("troupe dev printed no {name}"));
     Node {
-        address: address_of(&take("K2V_ENDPOINT")),
+        server: Server { address: address_of(&take("K2V_ENDPOINT")), processes: vec![process] },
         key_id: take("AWS_ACCESS_KEY_ID"),
         secret: take("AWS_SECRET_ACCESS_KEY"),
         region: take("AWS_REGION"),
         bucket: take("K2V_BUCKET"),
         ready_after: begun.elapsed(),
-        process: Some(process),
-        others: Vec::new(),
     }
+}
+
+/// Runs a command of `troupe` for the node of this configuration. Returns what it prints, or its error.
+pub(crate) fn command(troupe: &Path, config: &Path, arguments: &[&str]) -> Result<String, String> {
+    let output = Command::new(troupe).arg("-c").arg(config).args(arguments).output().expect("troupe starts");
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
 }

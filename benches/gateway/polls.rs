@@ -1,32 +1,38 @@
 //! What waiting costs.
 
-use crate::load::token_of;
-use crate::node::Node;
-use crate::requests;
-use std::io::ErrorKind;
+use crate::workload::Workload;
+use crate::{Options, k2v, node};
+use std::io::{ErrorKind, Read, Write};
+use std::net::TcpStream;
+use std::path::Path;
 use std::time::Duration;
-use tokio::io::AsyncWriteExt;
-use tokio::net::TcpStream;
 
-/// What one waiting poll costs the node, its connection included. The item that is polled must be stored.
-pub(crate) fn memory_of_waiting_polls(node: &Node, polls: usize) -> f64 {
-    let token = token_of(node.address, &requests::read_of_polled(node));
-    let request = requests::poll(node, &token);
-    let before = node.anonymous_bytes();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    runtime.block_on(async {
-        let mut open = Vec::new();
-        for _ in 0..polls {
-            let mut stream = TcpStream::connect(node.address).await.expect("the node accepts");
-            stream.write_all(&request).await.expect("the node reads");
-            open.push(stream);
-        }
-        tokio::time::sleep(Duration::from_secs(2)).await;
-        let bytes = (node.anonymous_bytes() - before) / polls as f64;
-        for stream in open {
-            let read = stream.try_read(&mut [0]);
-            assert!(read.is_err_and(|error| error.kind() == ErrorKind::WouldBlock), "a poll does not wait");
-        }
-        bytes
-    })
+/// The name for `--only`.
+pub(crate) const NAME: &str = "poll";
+
+const POLLS: usize = 1000;
+/// Longer than the node takes to accept all polls.
+const ACCEPTED: Duration = Duration::from_secs(2);
+
+/// Prints the memory of one waiting poll, its connection included.
+pub(crate) fn print(options: &Options, folder: &Path) {
+    // A node that served nothing else has no freed memory to wait in.
+    let node = node::start(&options.program, &folder.join("polls"));
+    k2v::store(&node, Workload::Read.stored(1).into_iter());
+    let request = k2v::Client::new(&node).poll(&Workload::Read.stored_key(0, 0));
+    let before = node.server.anonymous_bytes();
+    let open = |_| {
+        let mut stream = TcpStream::connect(node.server.address).expect("the node accepts");
+        stream.write_all(&request).expect("the node reads");
+        stream
+    };
+    let streams: Vec<TcpStream> = (0..POLLS).map(open).collect();
+    std::thread::sleep(ACCEPTED.min(options.rest()));
+    let bytes = (node.server.anonymous_bytes() - before) / POLLS as f64;
+    for mut stream in streams {
+        stream.set_nonblocking(true).expect("the connection is open");
+        let read = stream.read(&mut [0]);
+        assert!(read.is_err_and(|error| error.kind() == ErrorKind::WouldBlock), "a poll does not wait");
+    }
+    println!("{POLLS} waiting polls take {:.1} KiB each.\n", bytes / 1024.0);
 }

@@ -56,8 +56,10 @@ impl Drop for Registration {
 }
 
 impl Beats {
-    /// Makes the current thread's event loop send heartbeats until it ends.
+    /// Makes the current thread's event loop send heartbeats until it ends. On Linux, `top -H` and profilers then show
+    /// the thread under `name`; the actor runtime gives all of them the same one.
     pub(crate) fn watch_this_thread(&self, name: &'static str) {
+        let _ = std::fs::write("/proc/thread-self/comm", name);
         let count = Arc::new(AtomicU64::new(0));
         let part = {
             let mut registered = self.lock();

@@ -1,0 +1,62 @@
+//! A single Redis that syncs every write before it answers.
+
+use crate::load::ask;
+use crate::response::Protocol;
+use crate::server::{Process, Server, free_address, until};
+use crate::workload::{BATCH, Key, Operation, VALUE};
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+pub(crate) const PACKAGE: &str = "redis-server";
+pub(crate) const PROGRAM: &str = "redis-server";
+
+/// Starts Redis in `folder`. It never rewrites its log: that would take processor time from the next contestant.
+pub(crate) fn start(folder: &Path) -> Server {
+    std::fs::create_dir_all(folder).expect("the folder can be made");
+    let address = free_address();
+    let process = Process::start(
+        Command::new(PROGRAM)
+            .args(["--bind", &address.ip().to_string(), "--port", &address.port().to_string()])
+            .args(["--appendonly", "yes", "--appendfsync", "always"])
+            .args(["--save", "", "--auto-aof-rewrite-percentage", "0"])
+            .current_dir(folder)
+            .stdout(Stdio::null()),
+    );
+    let ping = command("PING", []);
+    until("Redis answers", || ask(address, Protocol::Resp, &ping).map_err(|error| error.to_string()));
+    Server { address, processes: vec![process] }
+}
+
+/// Items are plain keys, which have no order. Only those that ranges read are members of a sorted set.
+pub(crate) fn request(operation: &Operation) -> Vec<u8> {
+    let name = |key: &Key| format!("{}/{}", key.partition, key.sort).into_bytes();
+    let item = |key: &Key| [name(key), VALUE.to_vec()];
+    match operation {
+        Operation::Read(key) => command("GET", [name(key)]),
+        Operation::Insert(key) => command("SET", item(key)),
+        Operation::Create(key) => command("SET", [name(key), VALUE.to_vec(), "NX".into()]),
+        Operation::Batch(keys) => command("MSET", keys.iter().flat_map(item)),
+        Operation::SortedBatch(keys) => {
+            let members = keys.iter().flat_map(|key| ["0".into(), [key.sort.as_bytes(), &VALUE].concat()]);
+            command("ZADD", std::iter::once(keys[0].partition.clone().into_bytes()).chain(members))
+        }
+        Operation::Range(Key { partition, sort }) => {
+            let words = [partition, &format!("[{sort}"), "+", "LIMIT", "0", &BATCH.to_string()];
+            command("ZRANGEBYLEX", words.map(Vec::from))
+        }
+        Operation::Replace(_) | Operation::PollItem(_) | Operation::PollRange(_) => {
+            unreachable!("Redis runs only the compared workloads")
+        }
+    }
+}
+
+fn command(name: &str, arguments: impl IntoIterator<Item = Vec<u8>>) -> Vec<u8> {
+    let words: Vec<Vec<u8>> = std::iter::once(name.into()).chain(arguments).collect();
+    let mut request = format!("*{}\r\n", words.len()).into_bytes();
+    for word in words {
+        request.extend(format!("${}\r\n", word.len()).bytes());
+        request.extend(word);
+        request.extend(b"\r\n");
+    }
+    request
+}

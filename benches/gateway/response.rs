@@ -1,0 +1,71 @@
+//! Finds the end of a response, with as little parsing as possible.
+
+use memchr::memmem;
+
+#[derive(Clone, Copy)]
+pub(crate) enum Protocol {
+    Http,
+    /// Redis' protocol.
+    Resp,
+}
+
+pub(crate) struct Response<'b> {
+    /// HTTP's status line and headers, or the first line of RESP.
+    pub(crate) head: &'b str,
+    /// A chunked body includes its framing.
+    pub(crate) body: &'b [u8],
+    pub(crate) is_success: bool,
+}
+
+impl Protocol {
+    /// `None` until `bytes` hold the whole response.
+    pub(crate) fn parse(self, bytes: &[u8]) -> Option<Response<'_>> {
+        match self {
+            Protocol::Http => http(bytes),
+            Protocol::Resp => resp(bytes),
+        }
+    }
+}
+
+/// The value of a header. `name` is in lower case.
+pub(crate) fn header<'h>(head: &'h str, name: &str) -> Option<&'h str> {
+    head.lines().find_map(|line| {
+        let (start, rest) = line.split_at_checked(name.len())?;
+        rest.strip_prefix(": ").filter(|_| start.eq_ignore_ascii_case(name))
+    })
+}
+
+fn http(bytes: &[u8]) -> Option<Response<'_>> {
+    let (head, body) = split_after(bytes, b"\r\n\r\n")?;
+    let is_success = head.starts_with("HTTP/1.1 20");
+    let is_whole = head.starts_with("HTTP/1.1 204")
+        || match header(head, "content-length") {
+            Some(length) => body.len() >= length.parse::<usize>().expect("content-length is a number"),
+            // The chunks are JSON, which has no empty line.
+            None => header(head, "transfer-encoding").is_none() || body.ends_with(b"\r\n\r\n"),
+        };
+    is_whole.then_some(Response { head, body, is_success })
+}
+
+fn resp(bytes: &[u8]) -> Option<Response<'_>> {
+    after_value(bytes)?;
+    let (head, body) = split_after(bytes, b"\r\n")?;
+    // `$-1` is the answer to a read of a missing key, and to a refused `SET NX`.
+    Some(Response { head, body, is_success: !head.starts_with('-') && !head.starts_with("$-1") })
+}
+
+/// The bytes after the first RESP value.
+fn after_value(bytes: &[u8]) -> Option<&[u8]> {
+    let (line, rest) = split_after(bytes, b"\r\n")?;
+    let (kind, count) = line.trim_end().split_at(1);
+    match (kind, count.parse::<usize>()) {
+        ("$", Ok(length)) => rest.get(length + 2..),
+        ("*", Ok(values)) => (0..values).try_fold(rest, |rest, _| after_value(rest)),
+        _ => Some(rest),
+    }
+}
+
+fn split_after<'b>(bytes: &'b [u8], end: &[u8]) -> Option<(&'b str, &'b [u8])> {
+    let (text, rest) = bytes.split_at(memmem::find(bytes, end)? + end.len());
+    Some((std::str::from_utf8(text).expect("a head is text"), rest))
+}
