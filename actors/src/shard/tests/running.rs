@@ -146,14 +146,14 @@ fn a_disk_that_hangs_holds_a_bounded_number_of_bytes_of_one_item() {
 
 /// Floods the shard of one partition, then writes to another shard. Returns how many writes of the flood the lane had
 /// seen when the other write was answered, and when the flood's first write was.
-fn flood(count: usize, value: &[u8]) -> (usize, usize) {
-    System::new().block_on(async {
+fn flood(count: usize, value: Vec<u8>) -> (usize, usize) {
+    let client = async move {
         let (shards, mut batches) = start(ShardLimits::default());
         let flooded = index();
         let (mut of_other, mut seen) = (write_to("other", "k", b"v"), 0);
         assert_ne!(of_other.partition.shard(), flooded);
         let mut answers: Vec<_> =
-            (0..count).map(|n| enqueue(&shards, write_to("p", &n.to_string(), value))).collect();
+            (0..count).map(|n| enqueue(&shards, write_to("p", &n.to_string(), &value))).collect();
         of_other.value = Value::Tombstone;
         let mut other = enqueue(&shards, of_other);
         let (mut at_other, mut at_first) = (None, None);
@@ -170,13 +170,15 @@ fn flood(count: usize, value: &[u8]) -> (usize, usize) {
             }
         }
         (at_other.unwrap().unwrap(), at_first.unwrap().unwrap())
-    })
+    };
+    // As a task, the client takes turns with the others. The runtime polls its main future only after dozens of turns.
+    System::new().block_on(async { actix_rt::spawn(client).await.unwrap() })
 }
 
 /// Regression: an actix mailbox is drained before anything else on the thread runs, so both waited for the whole flood.
 #[test]
 fn a_flooded_shard_handles_its_commits_and_yields_to_other_shards() {
-    let (at_other, at_first) = flood(2_000, b"v");
+    let (at_other, at_first) = flood(2_000, b"v".to_vec());
     assert!(at_other <= HOPS_MAX * SHARD_YIELD_MESSAGES, "the other shard waited for {at_other} writes");
     assert!(
         at_first <= HOPS_MAX * SHARD_YIELD_MESSAGES,
@@ -186,7 +188,7 @@ fn a_flooded_shard_handles_its_commits_and_yields_to_other_shards() {
 
 #[test]
 fn a_shard_that_is_flooded_with_large_values_yields_sooner() {
-    let (at_other, at_first) = flood(30, &[7; MIB]);
+    let (at_other, at_first) = flood(30, vec![7; MIB]);
     assert!(at_other <= HOPS_MAX, "the other shard waited for {at_other} MiB");
     assert!(at_first <= HOPS_MAX, "the first commit was handled after {at_first} MiB");
 }
