@@ -78,8 +78,7 @@ impl Requester {
 
     /// Empty for the whole bucket; `None` without the permission.
     fn prefix(&self, key: &AccessKey, bucket: BucketId, access: Access) -> Option<String> {
-        let (permissions, prefixes, policy) =
-            (key.permissions(bucket), key.prefixes(bucket), self.policy.as_deref());
+        let ((permissions, prefixes), policy) = (key.grant(bucket)?, self.policy.as_deref());
         let (is_allowed, prefix) = match access {
             Access::Read => (permissions.read && policy.is_none_or(|policy| policy.read), &prefixes.read),
             Access::Write => (permissions.write && policy.is_none_or(|policy| policy.write), &prefixes.write),
@@ -129,7 +128,10 @@ impl Grant {
         let bucket = control.resolve_bucket(name, key).filter(is_delegated);
         let prefix = requester.authorise(key, bucket, access)?;
         let bucket = bucket.ok_or(ApiError::Forbidden { needed: access })?.id;
-        let read_prefix = requester.prefix(key, bucket, Access::Read);
+        let read_prefix = match access {
+            Access::Read => Some(prefix.clone()),
+            Access::Write => requester.prefix(key, bucket, Access::Read),
+        };
         Ok(Grant::of(requester.clone(), bucket, access, prefix, read_prefix))
     }
 

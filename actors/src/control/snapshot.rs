@@ -105,7 +105,12 @@ impl AccessKey {
     /// The prefixes to which its permissions on `bucket` are restricted.
     pub fn prefixes(&self, bucket: BucketId) -> &Prefixes {
         const NONE: &Prefixes = &Prefixes { read: None, write: None };
-        self.permissions.get(&bucket).map_or(NONE, |(_, prefixes)| prefixes)
+        self.grant(bucket).map_or(NONE, |(_, prefixes)| prefixes)
+    }
+
+    /// [`AccessKey::permissions`] and [`AccessKey::prefixes`] in one lookup; `None` without a permission.
+    pub fn grant(&self, bucket: BucketId) -> Option<&(Permissions, Prefixes)> {
+        self.permissions.get(&bucket)
     }
 
     /// The buckets on which it has a permission, in no particular order.

@@ -47,10 +47,12 @@ pub(crate) fn escapes_are_complete(text: &[u8]) -> bool {
         .all(|at| text.get(at + 1..at + 3).is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit)))
 }
 
-/// Decodes 64 hex digits.
+/// Decodes 64 hex digits. The crate `hex` branches on each digit, which the processor cannot predict for a hash.
 pub(super) fn hex_32(digits: &[u8]) -> Option<[u8; 32]> {
-    let mut bytes = [0; 32];
-    hex::decode_to_slice(digits, &mut bytes).ok().map(|()| bytes)
+    let digits: &[u8; 64] = digits.try_into().ok()?;
+    let value = |digit: u8| (digit & 0xf) + 9 * (digit >> 6);
+    let are_digits = digits.iter().fold(true, |all, digit| all & digit.is_ascii_hexdigit());
+    are_digits.then(|| std::array::from_fn(|at| value(digits[2 * at]) << 4 | value(digits[2 * at + 1])))
 }
 
 /// Appends 32 bytes as lower-case hex.
@@ -101,5 +103,10 @@ mod tests {
         assert_eq!(hex_32(&text.to_ascii_uppercase()), Some(bytes));
         assert_eq!(hex_32(&text[1..]), None);
         assert_eq!(hex_32(b""), None);
+        for (byte, at) in (0..=u8::MAX).flat_map(|byte| [(byte, 0), (byte, 63)]) {
+            let mut text = text.clone();
+            text[at] = byte;
+            assert_eq!(hex_32(&text).map(Vec::from), hex::decode(&text).ok());
+        }
     }
 }

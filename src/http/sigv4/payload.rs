@@ -3,9 +3,12 @@
 use super::encode::hex_32;
 use super::error::SigV4Error;
 use sha2::{Digest, Sha256};
-use subtle::ConstantTimeEq;
+use std::sync::LazyLock;
 
 pub(super) const UNSIGNED_PAYLOAD: &[u8] = b"UNSIGNED-PAYLOAD";
+
+/// The hash that every request without a body states.
+static EMPTY_SHA256: LazyLock<[u8; 32]> = LazyLock::new(|| Sha256::digest([]).into());
 
 /// The check that remains once the body has arrived. The body must not be parsed before it passes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,8 +27,9 @@ impl PayloadCheck {
     /// [`SigV4Error::PayloadMismatch`] if it is not the body that was signed.
     pub fn check(&self, body: &[u8]) -> Result<(), SigV4Error> {
         let Self::Sha256(signed) = self else { return Ok(()) };
-        let actual: [u8; 32] = Sha256::digest(body).into();
-        if bool::from(actual.ct_eq(signed)) { Ok(()) } else { Err(SigV4Error::PayloadMismatch) }
+        // The sender knows both hashes, so the comparison need not take constant time.
+        let actual = if body.is_empty() { *EMPTY_SHA256 } else { Sha256::digest(body).into() };
+        if actual == *signed { Ok(()) } else { Err(SigV4Error::PayloadMismatch) }
     }
 
     /// Parses the value of `x-amz-content-sha256`. Also returns its text for the canonical request.

@@ -25,7 +25,9 @@ impl Proof<'_> {
     pub(super) fn holds_for(&self, payload_hash: &[u8], buffer: &mut Vec<u8>) -> bool {
         let canonical = self.canonical.clone().chain_update(payload_hash).finalize().into();
         write_string_to_sign(buffer, &self.date, self.region, SERVICE, &canonical);
-        bool::from(self.key.clone().sign(buffer).ct_eq(&self.signature))
+        // Words, because the comparison of each element passes an optimisation barrier.
+        let words = |bytes: [u8; 32]| [0, 1, 2, 3].map(|at| u64::from_ne_bytes(bytes.as_chunks().0[at]));
+        bool::from(words(self.key.clone().sign(buffer)).ct_eq(&words(self.signature)))
     }
 }
 
