@@ -74,7 +74,14 @@ fn write_config(member: &mut Member, peers: &str) {
 }
 
 fn serve(program: &Path, config: &Path) -> Process {
-    Process::start(Command::new(program).arg("-c").arg(config).arg("server").stdout(Stdio::null()))
+    Process::start(
+        Command::new(program)
+            .arg("-c")
+            .arg(config)
+            .arg("server")
+            .env("RUST_LOG", "error")
+            .stdout(Stdio::null()),
+    )
 }
 
 /// Runs a command of the program, and gives what it prints.

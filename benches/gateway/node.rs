@@ -53,6 +53,7 @@ pub(crate) fn start(troupe: &Path, folder: &Path) -> Node {
                 "--dir",
             ])
             .arg(folder)
+            .env("RUST_LOG", "error")
             .stdout(Stdio::piped()),
     );
     let lines = BufReader::new(process.0.stdout.take().expect("stdout is a pipe")).lines();
