@@ -1,83 +1,127 @@
-//! Checks that the operations on one item are those of a compare-and-swap register. The search is not ours: it is the
-//! algorithm of Wing, Gong and Lowe ("Testing for linearizability", 2017) in the crate `todc-utils`.
+//! Checks that the operations on one item are those of a compare-and-swap register. The search for an order is not ours:
+//! it is stateright's `LinearizabilityTester`.
 //!
 //! A write with an unknown outcome may take effect at any later time, or never. Every value that took effect was read:
 //! by the writer that replaced it, or by the read after the race. So such a write is left out if nobody read its value,
 //! and otherwise counts as a success that has not returned yet.
+//!
+//! The tester backtracks, which takes exponential time with ten racers. But no value is written twice, so a value can only
+//! be replaced after all operations that saw it. With that rule every valid step leads on to an order if there is one,
+//! and a search that has to take a step back has failed. The rule can reject orders, and never admits one.
 
 use super::record::{Operation, Step};
+use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
+use std::cell::Cell;
 use std::collections::BTreeMap;
-use todc_utils::linearizability::WGLChecker;
-use todc_utils::linearizability::history::{Action, History};
-use todc_utils::specifications::Specification;
 
 /// `None` is the absent item.
-type RegisterValue = Option<String>;
+type RegisterValue<'a> = Option<&'a str>;
 
-#[derive(Clone, Debug)]
-enum RegisterOperation {
-    Read(RegisterValue),
-    Swap { expected: RegisterValue, new: String },
-    Refusal { expected: RegisterValue, found: RegisterValue },
+#[derive(Clone, Copy, Debug)]
+enum RegisterOperation<'a> {
+    Read(RegisterValue<'a>),
+    Swap { expected: RegisterValue<'a>, new: &'a str },
+    Refusal { expected: RegisterValue<'a>, found: RegisterValue<'a> },
 }
 
-struct Register;
+#[derive(Clone)]
+struct Register<'a> {
+    value: RegisterValue<'a>,
+    /// The reads and refusals that have seen `value` so far.
+    seen: usize,
+    /// How many see each value in the whole history.
+    observers: &'a BTreeMap<RegisterValue<'a>, usize>,
+    /// The valid steps that the whole search may still take.
+    steps_left: &'a Cell<usize>,
+}
 
-impl Specification for Register {
-    type State = RegisterValue;
-    type Operation = RegisterOperation;
+impl<'a> SequentialSpec for Register<'a> {
+    type Op = RegisterOperation<'a>;
+    /// Whether the operation could have had its recorded result.
+    type Ret = bool;
 
-    fn init() -> RegisterValue {
-        None
-    }
-
-    fn apply(operation: &RegisterOperation, state: &RegisterValue) -> (bool, RegisterValue) {
-        match operation {
-            RegisterOperation::Read(value) => (value == state, state.clone()),
-            RegisterOperation::Swap { expected, new } => (expected == state, Some(new.clone())),
-            RegisterOperation::Refusal { expected, found } => {
-                (expected != state && found == state, state.clone())
+    fn invoke(&mut self, operation: &RegisterOperation<'a>) -> bool {
+        let is_valid = match *operation {
+            RegisterOperation::Read(value) => value == self.value,
+            RegisterOperation::Refusal { expected, found } => expected != self.value && found == self.value,
+            RegisterOperation::Swap { expected, .. } => {
+                expected == self.value && self.seen == self.observers.get(&expected).copied().unwrap_or(0)
             }
+        };
+        if !is_valid || self.steps_left.get() == 0 {
+            return false;
         }
+        self.steps_left.set(self.steps_left.get() - 1);
+        (self.value, self.seen) = match *operation {
+            RegisterOperation::Swap { new, .. } => (Some(new), 0),
+            RegisterOperation::Read(_) | RegisterOperation::Refusal { .. } => (self.value, self.seen + 1),
+        };
+        true
     }
 }
 
 /// Whether the history of one item is linearizable, and each of its ETags names one value.
 pub(super) fn is_linearizable(history: &[&Operation]) -> bool {
-    let mut values: BTreeMap<&str, RegisterValue> = BTreeMap::new();
+    let Some(operations) = register_operations(history) else { return false };
+    let (mut observers, mut events) = (BTreeMap::new(), Vec::new());
+    for (number, (began_us, ended_us, operation)) in operations.iter().enumerate() {
+        if let RegisterOperation::Read(value) | RegisterOperation::Refusal { found: value, .. } = operation {
+            *observers.entry(*value).or_default() += 1;
+        }
+        // Within one microsecond calls come first, so that the operations count as concurrent.
+        events.extend([(*began_us, false, number), (*ended_us, true, number)]);
+    }
+    events.sort_unstable();
+    let steps_left = Cell::new(operations.len());
+    let register = Register { value: None, seen: 0, observers: &observers, steps_left: &steps_left };
+    let mut tester = LinearizabilityTester::new(register);
+    // The tester's threads, each with the operation that it runs.
+    let mut threads: Vec<Option<usize>> = vec![None; operations.len()];
+    for (_, is_return, number) in events {
+        let running = is_return.then_some(number);
+        let thread = threads.iter().position(|other| *other == running).expect("a call precedes its return");
+        threads[thread] = (!is_return).then_some(number);
+        let recorded = match is_return {
+            true => tester.on_return(thread, true),
+            false => tester.on_invoke(thread, operations[number].2),
+        };
+        recorded.expect("a thread runs one operation at a time");
+    }
+    tester.is_consistent()
+}
+
+/// The operations with their beginning and end. `None` if an ETag names two values, or one that nobody read or wrote.
+fn register_operations<'a>(history: &[&'a Operation]) -> Option<Vec<(u64, u64, RegisterOperation<'a>)>> {
+    let mut values: BTreeMap<&str, RegisterValue<'a>> = BTreeMap::new();
     for operation in history {
         let (etag, value) = match &operation.step {
-            Step::Read { value, etag } => (etag, value.clone()),
-            Step::Written { value, etag, .. } => (etag, Some(value.clone())),
+            Step::Read { value, etag } => (etag, value.as_deref()),
+            Step::Written { value, etag, .. } => (etag, Some(value.as_str())),
             Step::Refused { .. } | Step::Unknown { .. } => continue,
         };
-        if *values.entry(etag).or_insert(value.clone()) != value {
-            return false;
+        if *values.entry(etag).or_insert(value) != value {
+            return None;
         }
     }
-    let mut events = Vec::new();
-    for (process, Operation { began_us, ended_us, step, .. }) in history.iter().enumerate() {
-        let (operation, ended_us) = match step.clone() {
-            Step::Read { value, .. } => (RegisterOperation::Read(value), *ended_us),
+    let mut operations = Vec::new();
+    for Operation { began_us, ended_us, step, .. } in history.iter().copied() {
+        let (operation, ended_us) = match step {
+            Step::Read { value, .. } => (RegisterOperation::Read(value.as_deref()), *ended_us),
             Step::Written { expected, value, .. } => {
-                (RegisterOperation::Swap { expected, new: value }, *ended_us)
+                (RegisterOperation::Swap { expected: expected.as_deref(), new: value }, *ended_us)
             }
             Step::Refused { expected, found_etag } => {
-                let Some(found) = values.get(found_etag.as_str()).cloned() else { return false };
-                (RegisterOperation::Refusal { expected, found }, *ended_us)
+                let found = *values.get(found_etag.as_str())?;
+                (RegisterOperation::Refusal { expected: expected.as_deref(), found }, *ended_us)
             }
-            Step::Unknown { expected, value } if values.values().flatten().any(|read| *read == value) => {
-                (RegisterOperation::Swap { expected, new: value }, u64::MAX)
+            Step::Unknown { expected, value } if values.values().flatten().any(|read| read == value) => {
+                (RegisterOperation::Swap { expected: expected.as_deref(), new: value }, u64::MAX)
             }
             Step::Unknown { .. } => continue,
         };
-        events.push((*began_us, process, Action::Call(operation.clone())));
-        events.push((ended_us, process, Action::Response(operation)));
+        operations.push((*began_us, ended_us, operation));
     }
-    // Within one microsecond calls come first, so that the operations count as concurrent.
-    events.sort_by_key(|(at_us, _, action)| (*at_us, matches!(action, Action::Response(_))));
-    let actions: Vec<_> = events.into_iter().map(|(_, process, action)| (process, action)).collect();
-    actions.is_empty() || WGLChecker::<Register>::is_linearizable(History::from_actions(actions))
+    Some(operations)
 }
 
 #[cfg(test)]
@@ -85,7 +129,7 @@ mod tests {
     use super::*;
 
     /// In these histories a value is its own ETag, and the empty text is the absent item.
-    fn value(text: &str) -> RegisterValue {
+    fn value(text: &str) -> Option<String> {
         Some(text.to_owned()).filter(|text| !text.is_empty())
     }
 
@@ -140,6 +184,19 @@ mod tests {
         assert!(accepts([(1, 2, unknown("", "a")), (3, 4, written("", "b")), (5, 6, read("b"))]));
         assert!(!accepts([(1, 2, unknown("", "a")), (3, 4, written("", "b")), (5, 6, read("a"))]));
         assert!(!accepts([(1, 2, unknown("", "a")), (3, 4, read("a")), (5, 6, read(""))]));
+    }
+
+    #[test]
+    fn many_concurrent_reads_do_not_make_the_search_exponential() {
+        let history = |last: &str| {
+            std::array::from_fn::<_, 42, _>(|number| match number {
+                0 => (1, 5, written("", "a")),
+                41 => (6, 7, read(last)),
+                _ => (2, 4, read(["", "a"][number % 2])),
+            })
+        };
+        assert!(accepts(history("a")));
+        assert!(!accepts(history("")));
     }
 
     #[test]
