@@ -24,6 +24,7 @@ pub mod identity;
 mod index;
 mod known_peers;
 mod lanes;
+mod last_time;
 mod metrics;
 mod new_cluster;
 mod operator;
@@ -58,6 +59,7 @@ use data_loss::{DataLossWatch, ShardsOfNode};
 use disk::Disk;
 use entropy::AntiEntropy;
 use lanes::Lanes;
+use last_time::TimeSaver;
 use operator::OperatorService;
 use rpc::Rpc;
 use servers::{K2vPort, UnopenedPort};
@@ -117,6 +119,7 @@ pub struct Node {
     prober: Prober,
     /// The tasks that monitor the disk and detect duplicates of this node.
     watches: [JoinHandle<()>; 2],
+    time_saver: TimeSaver,
     failed: mpsc::UnboundedReceiver<NodeError>,
     beats: Beats,
     certificates: Certificates,
@@ -172,6 +175,7 @@ impl Node {
             log::warn!("{warning}");
         }
         let (shards, shard_arbiters) = start_shards(config, id, &rpc.peers(), &lanes, &beats)?;
+        last_time::resume(dir, &shards);
         let (membership_service, inbox) = membership::inbox();
         membership_service.report_clocks_to(shards.time().clone());
         let membership = rpc.start_membership(id, inbox);
@@ -197,6 +201,8 @@ impl Node {
         let (incarnation, delay) = (status.incarnation.clone(), config.requests.tombstone_delay);
         let entropy =
             AntiEntropy::start(entropy_inbox, of_node.clone(), rpc.peers(), incarnation, delay, &beats)?;
+
+        let time_saver = TimeSaver::start(dir.clone(), shards.time().clone());
 
         let (is_leaving, metrics) = (Arc::new(AtomicBool::new(false)), Arc::new(CallMetrics::default()));
         let (stores, peering) = (lanes.stores.clone(), rpc.peering());
@@ -287,6 +293,7 @@ impl Node {
             k2v_port: K2vPort::new(UnopenedPort { server, gate, line, is_open, failures }),
             prober,
             watches: [watching, outlived],
+            time_saver,
             failed,
             beats,
             certificates,
@@ -365,6 +372,7 @@ impl Node {
             k2v,
             mut k2v_port,
             watches,
+            time_saver,
             mut failed,
             shards,
             is_leaving,
@@ -383,6 +391,7 @@ impl Node {
         data_loss.stop();
         rpc.stop().await;
         entropy.stop().await;
+        time_saver.stop().await;
         // Once the shards have responded, all their writes are in the lanes' queues and they mint no more dots.
         lanes.drain().await;
         drop(shards);

@@ -712,12 +712,23 @@ pub const EXPIRY_STEP_BYTES: u64 = 4 << 20;
 /// half of a lane's time.
 pub const EXPIRY_PAUSE_FACTOR: u32 = 1;
 
+/// While expired values may not be deleted, how often they are counted anew. Until then, one that a client has overwritten
+/// is left out of its bucket's totals twice.
+pub const EXPIRY_RECOUNT_MS: u64 = 60_000;
+
 /// A wall clock that moves by more than this against the monotonic clock has jumped. Time servers correct a running
 /// clock by less.
 pub const CLOCK_JUMP_MS_MIN: u64 = 1000;
 
 /// How long a node distrusts its wall clock after a jump, unless an operator confirms it. Values expire late meanwhile.
 pub const CLOCK_DISTRUST_MS: u64 = 60 * 60 * 1000;
+
+/// How often a node saves the time that it trusts.
+pub const CLOCK_SAVE_INTERVAL_MS: u64 = 60_000;
+
+/// A node without peers trusts its clock at a start if it is at most this far ahead of the saved time, as after a reboot.
+/// Otherwise it deletes by the saved time for [`CLOCK_DISTRUST_MS`], unless an operator confirms the clock.
+pub const CLOCK_START_GAP_MS_MAX: u64 = 5 * 60_000;
 
 /// A peer's clock that seems to have fallen back by more than this is taken for a delayed message at first.
 pub const PEER_CLOCK_DELAY_MS_MAX: u64 = 100;

@@ -236,6 +236,8 @@ mutations! {
     DeletedByOwnClock,
     /// A node trusts its wall clock right after a jump.
     ClockJumpTrusted,
+    /// A node without peers trusts its wall clock at a start, however far it is ahead of the saved time.
+    ClockTrustedAtStart,
     /// A listing shows an expired value until its row is rewritten.
     ExpiredValueListed,
     /// The index counts an expired value until its row is rewritten.

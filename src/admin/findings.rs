@@ -171,6 +171,12 @@ pub(crate) enum Finding {
         /// `ahead` or `back`.
         side: &'static str,
     },
+    /// This node has no peers, and started long after it last ran. Holds the minutes in between.
+    #[error(
+        "by its clock, this node was stopped for {0} minutes: for an hour, values that expire are hidden but deleted late, \
+         and range polls learn of them late. If the clock is right, confirm it with `troupe repair trust-clock`"
+    )]
+    ClockUnconfirmed(u64),
     /// This node's disk is nearly full. Holds the available bytes.
     #[error(
         "the disk of this node has {} available, less than {DISK_AVAILABLE_PERCENT_MIN} %: free space on it or add a \
@@ -232,7 +238,7 @@ fn of(node: &Option<NodeLabel>) -> String {
 }
 
 /// Every kind of finding, by its name in the metrics. Each has a series, so alerts can rely on it.
-const KINDS: [(&str, Severity); 23] = [
+const KINDS: [(&str, Severity); 24] = [
     ("duplicate", Severity::Critical),
     ("not_served", Severity::Critical),
     ("cut_off", Severity::Critical),
@@ -256,6 +262,7 @@ const KINDS: [(&str, Severity); 23] = [
     ("key_expires", Severity::Warning),
     ("no_role", Severity::Notice),
     ("clock_jumped", Severity::Notice),
+    ("clock_unconfirmed", Severity::Notice),
 ];
 
 impl Finding {
@@ -285,6 +292,7 @@ impl Finding {
             Finding::KeyExpires(_) => 20,
             Finding::NoRole(_) => 21,
             Finding::ClockJumped { .. } => 22,
+            Finding::ClockUnconfirmed(_) => 23,
         }]
     }
 
@@ -295,6 +303,7 @@ impl Finding {
             Finding::DataLoss(_) => Finding::DataLoss(String::new()),
             Finding::ClockOff { node, side, .. } => Finding::ClockOff { node, seconds: 0, side },
             Finding::ClockJumped { side, .. } => Finding::ClockJumped { seconds: 0, side },
+            Finding::ClockUnconfirmed(_) => Finding::ClockUnconfirmed(0),
             Finding::NodeAway { node, .. } => Finding::NodeAway { node, state: "", under_way: None },
             Finding::DiskLow(_) => Finding::DiskLow(0),
             other => other,
@@ -360,6 +369,7 @@ pub(crate) async fn all(admin: &Admin) -> Vec<Finding> {
         seconds: jump_ms.unsigned_abs() / 1000,
         side: if jump_ms > 0 { "ahead" } else { "back" },
     }));
+    findings.extend(admin.view.clock_start_gap_ms().map(|ms| Finding::ClockUnconfirmed(ms / 60_000)));
     let snapshot = admin.control.snapshot();
     findings.extend(of_peers(admin, &snapshot));
     findings.extend(admin.view.data_loss_warning().map(Finding::DataLoss));

@@ -119,6 +119,9 @@ pub trait NodeView: Send + Sync + 'static {
     /// How far this node's wall clock has jumped ahead, or back if negative, as long as the node distrusts it.
     fn clock_jump_ms(&self) -> Option<i64>;
 
+    /// How long after its last run this node has started, as long as that holds back the deletion of expired values.
+    fn clock_start_gap_ms(&self) -> Option<u64>;
+
     /// Starts, pauses or cancels a repair of this node's rows. The error is human-readable.
     fn launch_repair(&self, repair: RepairType) -> Result<(), String>;
 

@@ -48,7 +48,7 @@ enum Repair {
     },
     /// Let this node take part in reads again after a data loss, although it was not compared with all other replicas
     LostData,
-    /// Confirm that the clock is right after it has jumped, so that values expire by it at once
+    /// Confirm that the clock is right after a jump or a long stop, so that values expire by it at once
     TrustClock,
 }
 

@@ -246,6 +246,10 @@ impl NodeView for StoreView {
         self.shards.time().read().jump_ms
     }
 
+    fn clock_start_gap_ms(&self) -> Option<u64> {
+        self.shards.time().read().start_gap_ms
+    }
+
     fn launch_repair(&self, repair: RepairType) -> Result<(), String> {
         match repair {
             RepairType::Tables => self.entropy.compare_now(CompareNow::All),

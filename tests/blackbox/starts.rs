@@ -51,7 +51,7 @@ fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 fn is_written_by_the_node(path: &Path) -> bool {
-    let is_of_the_node = |name: &str| ["incarnation", "peers"].contains(&name);
+    let is_of_the_node = |name: &str| ["incarnation", "last-time", "peers"].contains(&name);
     path.extension().is_some_and(|extension| extension == "mdb")
         || path.file_stem().is_some_and(|name| name.to_str().is_some_and(is_of_the_node))
 }

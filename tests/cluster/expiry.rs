@@ -1,7 +1,7 @@
 //! Values expire by the cluster's time: a clock that jumps destroys none of them.
 
 use crate::clocks::faketime;
-use crate::cluster::{Cluster, wait_until};
+use crate::cluster::{BUCKET, Cluster, wait_until};
 use crate::harness::{Client, Home, Item, Response};
 use serde_json::json;
 use std::path::PathBuf;
@@ -16,6 +16,7 @@ const BEHIND: &str = "-13m";
 struct Clocked {
     cluster: Cluster,
     clocks: Home,
+    library: PathBuf,
 }
 
 impl Clocked {
@@ -25,20 +26,22 @@ impl Clocked {
             println!("skipped: expiry: libfaketime is not installed (Debian's package libfaketime)");
             return None;
         };
-        let mut clocked = Clocked { cluster: Cluster::start(nodes), clocks: Home::new() };
-        for at in 0..nodes {
-            let file = clocked.set(at, "+0");
-            let environment = [
-                ("LD_PRELOAD", library.to_str().unwrap()),
-                ("FAKETIME_TIMESTAMP_FILE", file.to_str().unwrap()),
-                ("FAKETIME_CACHE_DURATION", "1"),
-                ("DONT_FAKE_MONOTONIC", "1"),
-            ];
-            clocked.cluster.stop(at);
-            clocked.cluster.start_node_under(at, &environment);
-        }
+        let mut clocked = Clocked { cluster: Cluster::start(nodes), clocks: Home::new(), library };
+        (0..nodes).for_each(|at| clocked.restart(at, "+0"));
         (0..nodes).for_each(|at| clocked.cluster.wait_until_served(at));
         Some(clocked)
+    }
+
+    fn restart(&mut self, at: usize, offset: &str) {
+        self.cluster.stop(at);
+        let file = self.set(at, offset);
+        let environment = [
+            ("LD_PRELOAD", self.library.to_str().unwrap()),
+            ("FAKETIME_TIMESTAMP_FILE", file.to_str().unwrap()),
+            ("FAKETIME_CACHE_DURATION", "1"),
+            ("DONT_FAKE_MONOTONIC", "1"),
+        ];
+        self.cluster.start_node_under(at, &environment);
     }
 
     fn set(&self, at: usize, offset: &str) -> PathBuf {
@@ -58,6 +61,14 @@ impl Clocked {
 
     fn trust(&self, at: usize) {
         self.cluster.command(at, &["repair", "trust-clock", "--yes"]);
+    }
+
+    fn wait_until_counted(&self, items: u64) {
+        wait_until("the bucket's totals follow", || {
+            let info = self.cluster.admin(0).get("/v2/GetBucketInfo", &[("globalAlias", BUCKET)]);
+            let info = info.expect(200).json();
+            if info["objects"] == items { Ok(()) } else { Err(info.to_string()) }
+        });
     }
 
     fn wait_until_deleted(&self, at: usize, items: u64) {
@@ -120,6 +131,33 @@ fn a_single_node_deletes_nothing_after_a_jump_until_an_operator_confirms_it() {
     clocked.trust(0);
     wait_until_shown(&client, false);
     clocked.wait_until_deleted(0, 2);
+}
+
+#[test]
+fn a_single_node_that_starts_with_a_clock_far_ahead_hides_values_and_deletes_none() {
+    let Some(mut clocked) = Clocked::start(1) else { return };
+    let restart = |clocked: &mut Clocked, offset| {
+        clocked.restart(0, offset);
+        clocked.cluster.wait_until_served(0);
+        clocked.cluster.client(0)
+    };
+    put(&clocked.cluster.client(0), "live", "ttl", TTL_S);
+
+    // A second start does not take the time of the first one for right.
+    for _ in 0..2 {
+        let client = restart(&mut clocked, AHEAD);
+        let status = clocked.cluster.command(0, &["status"]);
+        assert!(status.contains("this node was stopped for"), "{status}");
+        wait_until_shown(&client, false);
+        // A pass has run when the totals, and with them quotas, leave the value out.
+        clocked.wait_until_counted(0);
+    }
+    wait_until_shown(&restart(&mut clocked, "+0"), true);
+    clocked.wait_until_counted(1);
+
+    restart(&mut clocked, AHEAD);
+    clocked.trust(0);
+    clocked.wait_until_deleted(0, 1);
 }
 
 #[test]

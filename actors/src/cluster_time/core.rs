@@ -6,7 +6,8 @@
 use crate::clock::WallMs;
 use crate::ids::NodeId;
 use crate::limits::{
-    CLOCK_DISTRUST_MS, CLOCK_JUMP_MS_MIN, PEER_CLOCK_DELAY_MS_MAX, PEER_CLOCK_SETBACK_MS, WALL_MS_MAX,
+    CLOCK_DISTRUST_MS, CLOCK_JUMP_MS_MIN, CLOCK_START_GAP_MS_MAX, PEER_CLOCK_DELAY_MS_MAX,
+    PEER_CLOCK_SETBACK_MS, WALL_MS_MAX,
 };
 use crate::mutation::{Mutation, is_on};
 use std::collections::BTreeMap;
@@ -32,6 +33,17 @@ pub struct ClusterTime {
     pub deletes_upto: WallMs,
     /// How far this node's wall clock has jumped ahead (or back, if negative), as long as the jump is distrusted.
     pub jump_ms: Option<i64>,
+    /// How far `deletes_upto` is held back because this node has no peers, and started long after it last ran.
+    pub start_gap_ms: Option<u64>,
+}
+
+/// What a node remembers of the time across a stop.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SavedTime {
+    /// The latest [`ClusterTime::deletes_upto`].
+    pub deletes_upto: WallMs,
+    /// How long the node has run since a start made it doubt its clock; zero if it has no such doubt.
+    pub doubted_ms: u64,
 }
 
 /// What a node knows of the clocks of its cluster.
@@ -41,6 +53,9 @@ pub struct ClockCore {
     trusted: i64,
     /// The offset that it has jumped to, and the monotonic time since which it has been there.
     jump: Option<(i64, u64)>,
+    /// The offset that continues the time of the previous run, and the monotonic time until which it counts. `None`
+    /// unless the wall clock was far ahead of that at the start.
+    resumed: Option<(i64, u64)>,
     /// The other nodes whose clocks count; `None` until one has reported its clock.
     peers: BTreeMap<NodeId, Option<PeerClock>>,
 }
@@ -56,6 +71,8 @@ struct PeerClock {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClockEstimate {
     trusted: i64,
+    /// The latest offset by which values may be deleted.
+    resumed: Option<i64>,
     /// The offsets of the peers that have reported, ascending.
     peers: Vec<i64>,
     /// How many clocks are a majority of all nodes, this one included.
@@ -65,7 +82,29 @@ pub struct ClockEstimate {
 impl ClockCore {
     /// A node by itself. It has nothing to compare its wall clock with, and so trusts it.
     pub fn new(now: ClockReading) -> ClockCore {
-        ClockCore { trusted: offset(now.wall, now), jump: None, peers: BTreeMap::new() }
+        ClockCore { trusted: offset(now.wall, now), jump: None, resumed: None, peers: BTreeMap::new() }
+    }
+
+    /// The node has just started, and has read what [`ClockCore::to_save`] returned in its previous run.
+    ///
+    /// A clock far ahead of that means a long stop or a wrong clock. So a node without peers hides values by its clock,
+    /// but deletes them as if it had never stopped, until it has run for [`CLOCK_DISTRUST_MS`] in all.
+    pub fn resume(&mut self, now: ClockReading, saved: SavedTime) {
+        let is_far_ahead = now.wall.0.saturating_sub(saved.deletes_upto.0) > CLOCK_START_GAP_MS_MAX;
+        if is_far_ahead && !is_on(Mutation::ClockTrustedAtStart) {
+            let until_ms = now.monotonic_ms + CLOCK_DISTRUST_MS.saturating_sub(saved.doubted_ms);
+            self.resumed = Some((offset(saved.deletes_upto, now), until_ms));
+        }
+    }
+
+    /// What the next run needs; `None` while the time is unknown.
+    pub fn to_save(&self, now: ClockReading) -> Option<SavedTime> {
+        let ClusterTime { deletes_upto, start_gap_ms, .. } = self.estimate().at(now);
+        let doubt = self.resumed.filter(|_| start_gap_ms.is_some());
+        let left_ms =
+            doubt.map_or(CLOCK_DISTRUST_MS, |(_, until_ms)| until_ms.saturating_sub(now.monotonic_ms));
+        (deletes_upto > WallMs(0))
+            .then_some(SavedTime { deletes_upto, doubted_ms: CLOCK_DISTRUST_MS.saturating_sub(left_ms) })
     }
 
     /// Names the other nodes whose clocks count.
@@ -81,13 +120,14 @@ impl ClockCore {
         if is_jump(self.trusted, own) && now.monotonic_ms.saturating_sub(since_ms) < CLOCK_DISTRUST_MS {
             self.jump = Some((own, since_ms));
         } else {
-            self.trust(now);
+            (self.trusted, self.jump) = (own, None);
         }
+        self.resumed.take_if(|(_, until_ms)| *until_ms <= now.monotonic_ms);
     }
 
     /// Takes this node's wall clock as right, whether or not it has jumped.
     pub fn trust(&mut self, now: ClockReading) {
-        (self.trusted, self.jump) = (offset(now.wall, now), None);
+        (self.trusted, self.jump, self.resumed) = (offset(now.wall, now), None, None);
     }
 
     /// A peer's message, sent at `wall` by the peer's clock, has arrived.
@@ -113,7 +153,9 @@ impl ClockCore {
         let mut peers: Vec<i64> = self.peers.values().flatten().map(|peer| peer.offset).collect();
         peers.sort_unstable();
         let nodes = self.peers.len() + 1;
-        ClockEstimate { trusted: self.trusted, peers, majority: nodes / 2 + 1 }
+        // In a cluster, a majority of the clocks must agree anyway.
+        let resumed = self.resumed.filter(|_| self.peers.is_empty()).map(|(offset, _)| offset);
+        ClockEstimate { trusted: self.trusted, resumed, peers, majority: nodes / 2 + 1 }
     }
 }
 
@@ -127,13 +169,16 @@ impl ClockEstimate {
         let (early, late) = (own.min(other), own.max(other));
         let time = |offset: i64| WallMs(now.monotonic_ms.saturating_add_signed(offset));
         let known = self.peers.len() + 1;
+        let resumed = self.resumed.filter(|resumed| *resumed < early);
         let agreed = known.checked_sub(self.majority).map(|rank| self.ranked(rank, early).min(early));
+        let agreed = resumed.or(agreed);
         let unless = |mutation, right: WallMs| if is_on(mutation) { time(early) } else { right };
         ClusterTime {
             now: unless(Mutation::HiddenByOwnClock, time(self.ranked((known - 1) / 2, early))),
             ttl_start: unless(Mutation::TtlFromOwnClock, time(self.ranked(known / 2, late))),
             deletes_upto: unless(Mutation::DeletedByOwnClock, agreed.map_or(WallMs(0), time)),
             jump_ms,
+            start_gap_ms: resumed.map(|resumed| early.abs_diff(resumed)),
         }
     }
 

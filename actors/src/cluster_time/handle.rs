@@ -1,6 +1,6 @@
 //! The shell of a [`ClockCore`]: it reads this machine's clocks, and publishes the estimate to all threads.
 
-use super::core::{ClockCore, ClockEstimate, ClockReading, ClusterTime};
+use super::core::{ClockCore, ClockEstimate, ClockReading, ClusterTime, SavedTime};
 use crate::clock::{WallMs, monotonic_now, wall_now};
 use crate::ids::NodeId;
 use arc_swap::ArcSwap;
@@ -37,6 +37,16 @@ impl ClusterClock {
     /// The cluster's time for each purpose.
     pub fn read(&self) -> ClusterTime {
         self.shared.estimate.load().at(read(self.shared.started))
+    }
+
+    /// See [`ClockCore::resume`].
+    pub fn resume(&self, saved: SavedTime) {
+        self.change(|core, now| core.resume(now, saved));
+    }
+
+    /// See [`ClockCore::to_save`].
+    pub fn to_save(&self) -> Option<SavedTime> {
+        self.shared.core.lock().unwrap_or_else(PoisonError::into_inner).to_save(read(self.shared.started))
     }
 
     /// See [`ClockCore::set_peers`].

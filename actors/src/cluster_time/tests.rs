@@ -1,7 +1,7 @@
 use super::*;
 use crate::clock::WallMs;
 use crate::ids::NodeId;
-use crate::limits::{CLOCK_DISTRUST_MS, PEER_CLOCK_SETBACK_MS};
+use crate::limits::{CLOCK_DISTRUST_MS, CLOCK_START_GAP_MS_MAX, PEER_CLOCK_SETBACK_MS};
 use proptest::prelude::*;
 
 /// The true time when the monotonic clock shows zero.
@@ -32,6 +32,37 @@ fn errors(core: &ClockCore, now: ClockReading) -> [i64; 3] {
     let time = core.estimate().at(now);
     [time.now, time.ttl_start, time.deletes_upto]
         .map(|time| time.0.cast_signed() - (START + now.monotonic_ms).cast_signed())
+}
+
+#[test]
+fn a_single_node_that_starts_far_ahead_deletes_by_its_last_time_for_an_hour_or_until_it_is_confirmed() {
+    let started = |ahead: i64, peers: &[Option<i64>]| {
+        let mut core = node(ahead, peers);
+        core.resume(reading(0, ahead), SavedTime { deletes_upto: WallMs(START), doubted_ms: 0 });
+        core
+    };
+    let reboot = CLOCK_START_GAP_MS_MAX.cast_signed();
+    assert_eq!(errors(&started(reboot, &[]), reading(500, reboot)), [reboot; 3]);
+    assert_eq!(errors(&started(DAY, &[Some(DAY), None]), reading(500, DAY)), [DAY; 3], "a peer agrees");
+
+    let mut core = started(DAY, &[]);
+    let almost = reading(CLOCK_DISTRUST_MS - 1, DAY);
+    core.tick(almost);
+    assert_eq!(errors(&core, almost), [DAY, DAY, 0]);
+    assert_eq!(core.estimate().at(almost).start_gap_ms, Some(DAY.cast_unsigned()));
+    assert_eq!(errors(&core, reading(500, -DAY)), [-DAY, DAY, -DAY], "never later than its clock");
+
+    let mut restarted = node(DAY, &[]);
+    restarted.resume(reading(0, DAY), core.to_save(almost).unwrap());
+    assert!(restarted.estimate().at(reading(0, DAY)).start_gap_ms.is_some());
+    restarted.tick(reading(1, DAY));
+    assert_eq!(errors(&restarted, reading(1, DAY)), [DAY; 3], "the hour does not begin anew");
+
+    let mut confirmed = core.clone();
+    confirmed.trust(almost);
+    assert_eq!(errors(&confirmed, almost), [DAY; 3]);
+    core.tick(reading(CLOCK_DISTRUST_MS, DAY));
+    assert_eq!(errors(&core, reading(CLOCK_DISTRUST_MS, DAY)), [DAY; 3]);
 }
 
 #[test]

@@ -116,6 +116,7 @@ pub(crate) fn breaks(mutation: Mutation) -> &'static [&'static str] {
         | Mutation::TtlFromOwnClock
         | Mutation::DeletedByOwnClock
         | Mutation::ClockJumpTrusted
+        | Mutation::ClockTrustedAtStart
         | Mutation::ExpiredValueListed
         | Mutation::DueValuesCounted
         | Mutation::ScheduleRowKept

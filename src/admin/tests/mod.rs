@@ -189,6 +189,10 @@ impl NodeView for FixedView {
         None
     }
 
+    fn clock_start_gap_ms(&self) -> Option<u64> {
+        None
+    }
+
     fn launch_repair(&self, repair: RepairType) -> Result<(), String> {
         matches!(repair, RepairType::Scrub(_)).then_some(()).ok_or_else(|| "nothing to pause".to_owned())
     }

@@ -3,8 +3,9 @@
 use super::{DuePage, ExpiryPass};
 use crate::antientropy::CurrentLayout;
 use crate::clock::{WallMs, monotonic_now};
+use crate::cluster_time::ClusterTime;
 use crate::ids::NodeId;
-use crate::limits::EXPIRY_PAUSE_FACTOR;
+use crate::limits::{EXPIRY_PAUSE_FACTOR, EXPIRY_RECOUNT_MS};
 use crate::shard::Shards;
 use crate::store::Store;
 use actix::ArbiterHandle;
@@ -59,15 +60,23 @@ impl Expirer {
 
     async fn run(self, shards: Shards) {
         let second = || shards.time().read().deletes_upto.0 / 1000;
-        let mut is_failing = false;
+        let new_counts = || (vec![ExpiryPass::new(WallMs(0)); shards.stores().len()], monotonic_now());
+        let ((mut counts, mut counted_since), mut is_failing) = (new_counts(), false);
         loop {
-            let upto = shards.time().read().deletes_upto;
-            let passes = shards.stores().iter().map(|store| self.pass(&shards, store, upto));
+            let ClusterTime { now, deletes_upto: upto, .. } = shards.time().read();
+            // While deletion is held back, expired values pile up. Each pass then continues the count of the one before.
+            let is_held_back = now.0.saturating_sub(upto.0) >= 1000;
+            let age = monotonic_now().saturating_duration_since(counted_since);
+            if !is_held_back || is_failing || age >= Duration::from_millis(EXPIRY_RECOUNT_MS) {
+                shards.stores().iter().for_each(|store| store.digests().buckets().unhide_all());
+                (counts, counted_since) = new_counts();
+            }
+            let passes = shards.stores().iter().zip(&mut counts);
+            let passes = passes.map(|(store, counting)| self.pass(&shards, store, upto, counting));
             let failure = join_all(passes).await.into_iter().find_map(Result::err);
             if let Some(error) = failure.as_ref().filter(|_| !is_failing) {
                 log::warn!("expired values stay hidden but are not deleted yet: {error}");
             }
-            shards.stores().iter().for_each(|store| store.digests().buckets().unhide_all());
             is_failing = failure.is_some();
             if !is_failing {
                 self.update(|progress| progress.lag_ms = 0);
@@ -78,18 +87,25 @@ impl Expirer {
         }
     }
 
-    /// One pass over one store. Returns the last error, if there was any.
-    async fn pass(&self, shards: &Shards, store: &Arc<dyn Store>, upto: WallMs) -> Result<(), String> {
+    /// One pass over one store, whose totals leave out the rows that `counting` has passed. Returns the last error, if
+    /// there was any.
+    async fn pass(
+        &self,
+        shards: &Shards,
+        store: &Arc<dyn Store>,
+        upto: WallMs,
+        counting: &mut ExpiryPass,
+    ) -> Result<(), String> {
         let (mut pass, mut outcome) = (ExpiryPass::new(upto), Ok(()));
-        let (mut counting, totals) = (pass.clone(), store.digests().buckets());
+        let totals = store.digests().buckets();
         loop {
-            let Some(page) = next_page(&mut pass, &**store)? else { return outcome };
             // Counting is much faster than deleting. So it runs ahead, and quotas do not wait for the deletion.
-            counting.extend_to(shards.time().now());
-            while let Some(due) = next_page(&mut counting, &**store)? {
+            counting.extend_to(shards.time().now().max(upto));
+            while let Some(due) = next_page(counting, &**store)? {
                 totals.hide(&due.totals);
                 tokio::task::yield_now().await;
             }
+            let Some(page) = next_page(&mut pass, &**store)? else { return outcome };
             totals.unhide(&page.totals);
             let began = monotonic_now();
             let lag_ms = shards.time().read().deletes_upto.0.saturating_sub(page.oldest.moment().0);

@@ -55,6 +55,10 @@ impl Clocks {
         self.ahead_ms + (elapsed_ms - self.set_at_ms).cast_signed() * self.drift_percent / 100
     }
 
+    pub(super) fn is_right(&self, elapsed_ms: u64) -> bool {
+        self.ahead_ms(elapsed_ms).unsigned_abs() <= ERROR_MS_MAX
+    }
+
     pub(super) fn read(&self, elapsed_ms: u64) -> ClockReading {
         ClockReading {
             wall: WallMs((START_MS + elapsed_ms).saturating_add_signed(self.ahead_ms(elapsed_ms))),

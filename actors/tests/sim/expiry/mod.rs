@@ -24,12 +24,13 @@ type Broken = (&'static str, String);
 const SEEDS: [u64; 2] = [300, 10];
 
 /// Each mutation, with the promise that it must break.
-const MUTATIONS: [(Mutation, &str); 8] = [
+const MUTATIONS: [(Mutation, &str); 9] = [
     (Mutation::HiddenByOwnClock, NEVER_EARLY),
     (Mutation::HiddenByOwnClock, NEVER_LATE),
     (Mutation::TtlFromOwnClock, NEVER_EARLY),
     (Mutation::DeletedByOwnClock, NEVER_EARLY),
     (Mutation::ClockJumpTrusted, NEVER_EARLY),
+    (Mutation::ClockTrustedAtStart, NEVER_EARLY),
     (Mutation::ExpiredValueListed, NEVER_LATE),
     (Mutation::DueValuesCounted, COUNTED),
     (Mutation::ScheduleRowKept, COUNTED),

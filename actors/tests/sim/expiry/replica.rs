@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 use troupe_actors::antientropy::expiries::ExpiryPass;
 use troupe_actors::causality::Item;
 use troupe_actors::clock::WallMs;
-use troupe_actors::cluster_time::{ClockCore, ClusterTime};
+use troupe_actors::cluster_time::{ClockCore, ClusterTime, SavedTime};
 use troupe_actors::ids::{BucketId, ItemKey, NodeId, Partition, PartitionKey, SortKey};
 use troupe_actors::replication::item_read::state::ReplicaItem;
 use troupe_actors::replication::local_replica::index_page;
@@ -38,6 +38,8 @@ pub(super) fn node_id(at: usize) -> NodeId {
 pub(super) struct Replica {
     pub(super) store: MemoryStore,
     pub(super) clocks: Clocks,
+    /// The time that the node has saved last.
+    pub(super) saved: SavedTime,
     pub(super) process: Process,
 }
 
@@ -49,6 +51,8 @@ pub(super) struct Process {
     pub(super) time: ClockCore,
     /// The peers whose gossip has arrived.
     pub(super) heard: BTreeSet<usize>,
+    /// Whether the wall clock was wrong at the start.
+    pub(super) started_wrong: bool,
     /// The lane refuses every batch with this fence.
     pub(super) refused: Option<Fence>,
 }
@@ -66,7 +70,7 @@ impl Process {
         let (limits, fence) = (ShardLimits::default(), Fence::first(1));
         let shard = ShardCore::open(shard, node_id(at), meta, epoch, limits, fence, random.seed());
         time.set_peers((0..nodes).filter(|peer| *peer != at).map(node_id));
-        Process { epoch, shard, time, heard: BTreeSet::new(), refused: None }
+        Process { epoch, shard, time, heard: BTreeSet::new(), started_wrong: false, refused: None }
     }
 }
 
@@ -74,12 +78,15 @@ impl Replica {
     pub(super) fn new(at: usize, nodes: usize, random: &mut Random) -> Replica {
         let (store, clocks) = (MemoryStore::new(Epoch(1)), Clocks::right(random));
         let process = Process::start(at, nodes, &store, ClockCore::new(clocks.read(0)), random);
-        Replica { store, clocks, process }
+        let saved = SavedTime { deletes_upto: clocks.read(0).wall, doubted_ms: 0 };
+        Replica { store, saved, clocks, process }
     }
 
     pub(super) fn restart(&mut self, at: usize, nodes: usize, elapsed_ms: u64, random: &mut Random) {
-        let time = ClockCore::new(self.clocks.read(elapsed_ms));
+        let mut time = ClockCore::new(self.clocks.read(elapsed_ms));
+        time.resume(self.clocks.read(elapsed_ms), self.saved);
         self.process = Process::start(at, nodes, &self.store, time, random);
+        self.process.started_wrong = !self.clocks.is_right(elapsed_ms);
     }
 
     pub(super) fn time(&self, elapsed_ms: u64) -> ClusterTime {

@@ -9,6 +9,7 @@ use std::sync::LazyLock;
 use troupe_actors::antientropy::expiries::ExpiryPass;
 use troupe_actors::causality::{Context, Expiry, Item, Value};
 use troupe_actors::clock::WallMs;
+use troupe_actors::limits::CLOCK_START_GAP_MS_MAX;
 use troupe_actors::replication::item_read::state::ReplicaItem;
 use troupe_actors::replication::range_read::core::{ItemFilter, ItemsReader, SourcePage};
 use troupe_actors::replication::range_read::cursor::{PageBudget, PageLimits, Selection};
@@ -147,8 +148,8 @@ impl World {
         self.elapsed_ms() < FAULTS_MS && self.random.percent(percent)
     }
 
-    /// A node by itself can notice only a jump, and only while it runs. So its clock does not drift, no operator
-    /// confirms a wrong time, and it restarts only with a right clock.
+    /// A node by itself can notice only a jump, and at a start only a large one. So its clock does not drift, no
+    /// operator confirms a wrong time, and it restarts only with a clock that is right or far ahead.
     fn fault(&mut self) {
         let (elapsed_ms, nodes, random) = (self.elapsed_ms(), self.replicas.len(), &mut self.random);
         let culprit = &mut self.replicas[CULPRIT];
@@ -156,11 +157,12 @@ impl World {
             culprit.clocks.correct(random);
             return culprit.process.time.trust(culprit.clocks.read(elapsed_ms));
         }
+        let is_far_ahead = culprit.clocks.ahead_ms(elapsed_ms) > CLOCK_START_GAP_MS_MAX.cast_signed();
         match random.below(6) {
             0 | 1 => culprit.clocks.jump(random),
             2 if nodes > 1 => culprit.clocks.drift(elapsed_ms, random),
             3 if nodes > 1 => culprit.process.time.trust(culprit.clocks.read(elapsed_ms)),
-            4 if nodes > 1 || culprit.clocks.ahead_ms(elapsed_ms).unsigned_abs() <= ERROR_MS_MAX => {
+            3 | 4 if nodes > 1 || is_far_ahead || culprit.clocks.is_right(elapsed_ms) => {
                 let at = if random.percent(50) { CULPRIT } else { random.below(nodes) };
                 self.replicas[at].restart(at, nodes, elapsed_ms, random);
             }
@@ -179,6 +181,10 @@ impl World {
         }
         let replica = &mut self.replicas[at];
         replica.process.time.tick(replica.clocks.read(elapsed_ms));
+        if self.random.percent(20) {
+            replica.saved =
+                replica.process.time.to_save(replica.clocks.read(elapsed_ms)).unwrap_or(replica.saved);
+        }
         // A pass may lag.
         if !self.fails(40) {
             self.delete_expired(at);
@@ -225,6 +231,13 @@ impl World {
         let (gateway, item) = (self.random.below(self.replicas.len()), self.random.below(ITEMS));
         // A node serves once it is in contact with a majority.
         if self.replicas[gateway].process.heard.len() < self.replicas.len() / 2 {
+            return Ok(());
+        }
+        // A node by itself that has started with a wrong clock hides by it. Its commits show that it deletes nothing.
+        if let [only] = &self.replicas[..]
+            && only.process.started_wrong
+            && !only.clocks.is_right(self.elapsed_ms())
+        {
             return Ok(());
         }
         let time = self.replicas[gateway].time(self.elapsed_ms());
