@@ -559,14 +559,17 @@ pub const ENTROPY_ITEMS_PER_S: u64 = 20_000;
 /// Queued anti-entropy requests of other replicas. Beyond it: refused as busy, and retried later.
 pub const ENTROPY_INBOX_MAX: usize = 256;
 
-/// Anti-entropy ticks between two progress reports: one second.
-pub const ENTROPY_PROGRESS_TICKS: u64 = 20;
+/// Milliseconds between two progress reports of anti-entropy.
+pub const ENTROPY_PROGRESS_MS: u64 = 1000;
 
 /// Rows that one transaction deletes from a shard that is being removed.
 pub const ENTROPY_REMOVED_ROWS: usize = 256;
 
 /// Milliseconds between two anti-entropy ticks.
 pub const ENTROPY_TICK_MS: u64 = 50;
+
+/// The same while nothing is due and the layout is not changing. A new link, layout or operator's request waits this long.
+pub const ENTROPY_IDLE_TICK_MS: u64 = 500;
 
 /// The same while rounds are running: most rounds take less time than a normal tick.
 pub const ENTROPY_BUSY_TICK_MS: u64 = 10;

@@ -18,7 +18,7 @@ use troupe_actors::layout::Layout;
 use troupe_actors::membership::{MembershipService, Message};
 use troupe_actors::shard::{PollError, Shards, Transition};
 
-/// How often the layout is checked for changes to this node's shards and peers.
+/// The shortest time between two checks of this node's shards and peers. A layout change takes many small steps.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How often a node that lost data checks whether it has joined the cluster.
@@ -105,9 +105,8 @@ impl DataLossWatch {
 
 /// Forwards layout changes to the incarnation actor, and its verdict to the control plane.
 async fn forward_changes(shards: ShardsOfNode, incarnation: IncarnationHandle, mut forwarded: Forwarded) {
-    let mut interval = tokio::time::interval(CHECK_INTERVAL);
+    let (mut layouts, mut statuses) = (shards.control.layout_changes(), incarnation.status_changes());
     loop {
-        interval.tick().await;
         let now = Forwarded::of(&shards, &incarnation, Some(&forwarded));
         if now.held != forwarded.held {
             incarnation.set_replicas(shards.other_replicas()).await;
@@ -116,6 +115,12 @@ async fn forward_changes(shards: ShardsOfNode, incarnation: IncarnationHandle, m
             shards.control.set_data_intact(now.remembers).await;
         }
         forwarded = now;
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        // Neither channel closes: the handles that are held here keep their senders.
+        tokio::select! {
+            _ = layouts.changed() => {}
+            _ = statuses.changed() => {}
+        }
     }
 }
 

@@ -17,11 +17,15 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::sync::watch;
+use tokio::time::{MissedTickBehavior, interval, sleep};
 use troupe_actors::clock::monotonic_now;
 
-/// The interval between the heartbeats of a thread.
-const BEAT: Duration = Duration::from_millis(250);
+/// How often the start of the threads is checked.
+const STARTUP_CHECK_INTERVAL: Duration = Duration::from_millis(25);
+
+/// Heartbeats of a thread per timeout of the manager.
+const BEATS_PER_TIMEOUT: u32 = 8;
 
 /// A thread may be silent for the manager's timeout divided by this. The manager then receives nothing for the other
 /// half before it acts.
@@ -41,6 +45,8 @@ pub(crate) struct Beats(Arc<Mutex<Registered>>);
 struct Registered {
     next: u64,
     parts: BTreeMap<WatchedThread, Arc<AtomicU64>>,
+    /// The time between two heartbeats. Without a watchdog it stays `None`, and each thread sends only its first one.
+    pause: watch::Sender<Option<Duration>>,
 }
 
 /// Unregisters its thread when the thread ends.
@@ -61,21 +67,22 @@ impl Beats {
     pub(crate) fn watch_this_thread(&self, name: &'static str) {
         let _ = std::fs::write("/proc/thread-self/comm", name);
         let count = Arc::new(AtomicU64::new(0));
-        let part = {
+        let (part, mut pause) = {
             let mut registered = self.lock();
             registered.next += 1;
             let part = WatchedThread { number: registered.next, name };
             registered.parts.insert(part.clone(), Arc::clone(&count));
-            part
+            (part, registered.pause.subscribe())
         };
         let registration = Registration { beats: self.clone(), part };
         actix_rt::spawn(async move {
             let _registration = registration;
-            let mut interval = interval(BEAT);
-            interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
             loop {
-                interval.tick().await;
                 count.fetch_add(1, Ordering::Relaxed);
+                let Ok(Some(pause)) = pause.wait_for(Option::is_some).await.map(|pause| *pause) else {
+                    return;
+                };
+                sleep(pause).await;
             }
         });
     }
@@ -99,12 +106,13 @@ impl Beats {
 /// Notifies the manager when all threads are up, and then pings it at its interval while every thread makes progress.
 /// Runs forever.
 pub(crate) async fn run(beats: Beats, notify: Arc<Notify>) {
-    let mut startup_checks = interval(BEAT / 10);
+    let mut startup_checks = interval(STARTUP_CHECK_INTERVAL);
     while !beats.are_all_up() {
         startup_checks.tick().await;
     }
     notify.ready();
     let Some(watchdog) = notify.watchdog else { return };
+    beats.lock().pause.send_replace(Some(watchdog / BEATS_PER_TIMEOUT));
     let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let mut core = WatchdogCore::new(millis(watchdog / STALL_DIVISOR));
     let started = monotonic_now();
@@ -157,7 +165,7 @@ mod tests {
         let manager = UnixDatagram::bind(&path).unwrap();
         manager.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
         let beats = Beats::default();
-        let notify = Notify::at(&path.into_os_string(), Some(4 * BEAT)).unwrap();
+        let notify = Notify::at(&path.into_os_string(), Some(Duration::from_secs(1))).unwrap();
         let notify = Arc::new(notify);
         let watching = std::thread::spawn({
             let (beats, notify) = (beats.clone(), Arc::clone(&notify));

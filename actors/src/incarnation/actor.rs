@@ -17,6 +17,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 
 const FILE: &str = "incarnation";
 
@@ -100,13 +101,25 @@ impl OpenedIncarnation {
     pub fn start(self, inbox: IncarnationInbox, parts: IncarnationParts) -> IncarnationHandle {
         let IncarnationInbox { mut events, sender } = inbox;
         let status = Arc::new(ArcSwap::from_pointee(status(&self.core)));
-        let published = Arc::clone(&status);
+        let status_changed = watch::Sender::default();
+        let handle = IncarnationHandle {
+            status: Arc::clone(&status),
+            status_changed: status_changed.clone(),
+            events: sender,
+        };
         IncarnationActor::create(|context| {
             context.add_stream(poll_fn(move |waker| events.poll_recv(waker)));
             context.run_interval(TICK, IncarnationActor::tick);
-            IncarnationActor { core: self.core, home: self.home, parts, status: published, recovery: None }
+            IncarnationActor {
+                core: self.core,
+                home: self.home,
+                parts,
+                status,
+                status_changed,
+                recovery: None,
+            }
         });
-        IncarnationHandle { status, events: sender }
+        handle
     }
 }
 
@@ -116,6 +129,7 @@ struct IncarnationActor {
     home: PathBuf,
     parts: IncarnationParts,
     status: Arc<ArcSwap<IncarnationStatus>>,
+    status_changed: watch::Sender<()>,
     /// The task that waits for the shards to recover.
     recovery: Option<SpawnHandle>,
 }
@@ -177,6 +191,7 @@ impl IncarnationActor {
         let now = status(&self.core);
         if **self.status.load() != now {
             self.status.store(Arc::new(now));
+            self.status_changed.send_replace(());
         }
     }
 

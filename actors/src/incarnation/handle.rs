@@ -7,7 +7,7 @@ use arc_swap::ArcSwap;
 use futures_util::future::BoxFuture;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 /// A snapshot of what the incarnation actor knows.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -25,6 +25,7 @@ pub struct IncarnationStatus {
 #[derive(Clone, Debug)]
 pub struct IncarnationHandle {
     pub(super) status: Arc<ArcSwap<IncarnationStatus>>,
+    pub(super) status_changed: watch::Sender<()>,
     pub(super) events: mpsc::Sender<Event>,
 }
 
@@ -32,6 +33,11 @@ impl IncarnationHandle {
     /// The current status.
     pub fn status(&self) -> Arc<IncarnationStatus> {
         self.status.load_full()
+    }
+
+    /// Subscribes to changes of the status.
+    pub fn status_changes(&self) -> watch::Receiver<()> {
+        self.status_changed.subscribe()
     }
 
     /// Whether this node counts towards the quorum of a read.

@@ -263,6 +263,11 @@ impl Roster {
         dials
     }
 
+    /// Whether no other node and no address is known.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.targets.is_empty() && self.peers.is_empty()
+    }
+
     /// Records that `peer` answered at the address of `dial`. Returns whether the link is needed.
     pub(crate) fn found(&mut self, dial: &Dial, peer: NodeId) -> bool {
         if let Some(target) = self.targets.get_mut(&dial.addr) {

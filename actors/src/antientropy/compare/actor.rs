@@ -14,7 +14,7 @@ use crate::antientropy::stored::StoredReplica;
 use crate::clock::monotonic_now;
 use crate::ids::{NodeId, ShardIndex};
 use crate::layout::{Layout, LayoutUse, ShardSet};
-use crate::limits::{ENTROPY_BUSY_TICK_MS, ENTROPY_PROGRESS_TICKS, ENTROPY_TICK_MS};
+use crate::limits::{ENTROPY_BUSY_TICK_MS, ENTROPY_IDLE_TICK_MS, ENTROPY_PROGRESS_MS, ENTROPY_TICK_MS};
 use crate::shard::{Shards, States};
 use crate::store::{Snapshot, StoreError};
 use crate::transport::{Link, Peers, Subsystem};
@@ -93,7 +93,6 @@ impl Entropy {
                 results,
                 links: BTreeSet::new(),
                 layout: None,
-                ticks: 0,
                 last_tick_ms: 0,
                 progress: published,
                 rate: Rate::default(),
@@ -142,7 +141,6 @@ struct EntropyActor {
     links: BTreeSet<NodeId>,
     /// The layout that the core received last. A weak reference, because a strong one would keep its version live.
     layout: Option<LayoutUse>,
-    ticks: u64,
     /// When the core received its last [`Event::Tick`].
     last_tick_ms: u64,
     progress: Arc<ArcSwap<EntropyProgress>>,
@@ -158,7 +156,7 @@ impl Actor for EntropyActor {
     type Context = Context<Self>;
 
     fn started(&mut self, context: &mut Context<Self>) {
-        context.run_interval(Duration::from_millis(ENTROPY_TICK_MS), EntropyActor::tick);
+        context.run_later(Duration::from_millis(ENTROPY_TICK_MS), EntropyActor::tick);
     }
 }
 
@@ -168,7 +166,11 @@ impl StreamHandler<IncomingRequest> for EntropyActor {
             IncomingRequest::Asked { from, question, answer } => {
                 let request = self.requests.next();
                 self.responders.insert(request, answer);
-                self.step(Event::Asked { request, from, question });
+                self.step(Event::Asked { request, from, question: *question });
+            }
+            IncomingRequest::Linked(peer) => {
+                self.links.insert(peer);
+                self.step(Event::Link { peer, is_up: true });
             }
         }
     }
@@ -225,13 +227,12 @@ impl EntropyActor {
         self.step(Event::Tick);
     }
 
-    fn tick(&mut self, _: &mut Context<Self>) {
+    fn tick(&mut self, context: &mut Context<Self>) {
         self.check_layout();
         self.check_links();
         self.check_operator_requests();
         self.tick_core();
-        self.ticks += 1;
-        if self.ticks.is_multiple_of(ENTROPY_PROGRESS_TICKS) {
+        if self.last_tick_ms >= self.progress.load().now_ms + ENTROPY_PROGRESS_MS {
             let progress = Arc::new(self.core.progress(self.now_ms()));
             let before = self.progress.swap(Arc::clone(&progress));
             progress.lines_since(&before).iter().for_each(|line| log::info!("{line}"));
@@ -240,6 +241,11 @@ impl EntropyActor {
             // Drop the requests of peers that disconnected or timed out.
             self.responders.retain(|_, answer| !answer.is_closed());
         }
+        let layout = (self.parts.layout)();
+        let is_settled = layout.is_assigned() && layout.live_versions().count() == 1;
+        let is_idle = is_settled && self.core.is_idle_until(self.last_tick_ms + ENTROPY_IDLE_TICK_MS);
+        let pause_ms = if is_idle { ENTROPY_IDLE_TICK_MS } else { ENTROPY_TICK_MS };
+        context.run_later(Duration::from_millis(pause_ms), EntropyActor::tick);
     }
 
     fn check_layout(&mut self) {

@@ -141,6 +141,15 @@ impl EntropyCore {
         }
     }
 
+    /// Whether no [`Event::Tick`] up to `until_ms` would have an effect, unless another event comes first.
+    pub fn is_idle_until(&self, until_ms: u64) -> bool {
+        let Rounds { running, asks, .. } = &self.rounds;
+        running.is_empty()
+            && asks.is_empty()
+            && self.rounds.waiting() == 0
+            && until_ms < self.schedule.quiet_until_ms()
+    }
+
     /// What anti-entropy is doing for the shard.
     pub fn task(&self, shard: ShardIndex) -> ShardTask {
         self.shards.get(&shard).map_or(ShardTask::NotHeld, |shard| shard.catch_up.task())

@@ -44,7 +44,7 @@ impl From<Result<(), WriteError>> for MergeOutcome {
 /// The inputs of [`super::EntropyCore`].
 #[derive(Debug)]
 pub enum Event {
-    /// Sent every [`crate::limits::ENTROPY_TICK_MS`].
+    /// Sent every [`crate::limits::ENTROPY_TICK_MS`], or more rarely while the core is idle.
     Tick,
     /// The live layout versions changed.
     Layout(EntropyView),

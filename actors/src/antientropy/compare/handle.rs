@@ -16,7 +16,9 @@ use tokio::sync::{mpsc, oneshot};
 /// Messages from other threads.
 pub(super) enum IncomingRequest {
     /// A peer's request, with the channel for its response.
-    Asked { from: NodeId, question: EntropyRequest, answer: oneshot::Sender<EntropyResponse> },
+    Asked { from: NodeId, question: Box<EntropyRequest>, answer: oneshot::Sender<EntropyResponse> },
+    /// A link has come up, perhaps so soon after a break that no tick has seen it down.
+    Linked(NodeId),
 }
 
 /// A handle to the anti-entropy actor. Cheap to clone.
@@ -28,7 +30,7 @@ pub struct Entropy {
 }
 
 impl Entropy {
-    /// The counters, at most a second old.
+    /// The counters, about a second old.
     pub fn progress(&self) -> Arc<EntropyProgress> {
         self.progress.load_full()
     }
@@ -73,7 +75,7 @@ impl PeerService for EntropyService {
     fn serve(&self, from: NodeId, body: Bytes) -> BoxFuture<'static, Result<Bytes, Refusal>> {
         let inputs = self.inputs.clone();
         Box::pin(async move {
-            let question = EntropyRequest::decode(&body).map_err(|_| Refusal::Malformed)?;
+            let question = Box::new(EntropyRequest::decode(&body).map_err(|_| Refusal::Malformed)?);
             let (answer, answered) = oneshot::channel();
             inputs.try_send(IncomingRequest::Asked { from, question, answer }).map_err(|_| Refusal::Busy)?;
             // The sender is dropped when the actor stops.
@@ -86,8 +88,11 @@ impl PeerService for EntropyService {
         // The protocol has no one-way messages.
     }
 
-    fn link(&self, _: NodeId, _: bool) {
-        // The actor reads the link table at each tick, so that it cannot miss a change.
+    fn link(&self, peer: NodeId, is_up: bool) {
+        // The actor also reads the link table at each tick, so a full queue costs only time.
+        if is_up {
+            let _ = self.inputs.try_send(IncomingRequest::Linked(peer));
+        }
     }
 }
 

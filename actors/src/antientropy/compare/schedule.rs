@@ -112,6 +112,11 @@ impl Schedule {
         due.into_iter().map(ordered).collect()
     }
 
+    /// No comparison is due before this time.
+    pub(super) fn quiet_until_ms(&self) -> u64 {
+        self.quiet_until_ms
+    }
+
     /// Records whether a digest request to `peer` is outstanding.
     pub(super) fn asked(&mut self, peer: NodeId, is_asked: bool) {
         self.peers.entry(peer).or_default().is_asked = is_asked;

@@ -26,8 +26,10 @@ pub(super) async fn run(handshake: Handshake, proven: Receiver<ProvenConnection>
     let mut tick = tokio::time::interval(Duration::from_millis(LINK_TICK_MS));
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     while !hub.is_stopping() {
+        // Whatever adds the first peer or address also wants a dial.
+        let has_peers = !hub.roster().is_empty();
         tokio::select! {
-            _ = tick.tick() => {}
+            _ = tick.tick(), if has_peers => {}
             () = hub.dial_wanted() => {}
             // An error means that the transport was dropped.
             changed = stopping.changed() => if changed.is_err() { break },
