@@ -1,14 +1,17 @@
-//! Fills the pages that a run of ascending keys creates in the middle of the tree.
+//! Chooses where LMDB splits a page: at the end for a run of ascending keys, and in the middle for keys without order.
 //!
 //! LMDB splits a full page in the middle, unless the new row is the page's last one: then the page stays full. The end
-//! of a partition nearly always shares its page with the beginning of the next, so appending to it would leave every
-//! page half empty for good. The rows behind such a run are therefore taken off the page while the run is written.
+//! of a partition nearly always shares its page with the beginning of the next, so appending to it would leave many
+//! pages partly empty for good. The rows behind such a run are therefore taken off the page while the run is written.
 //!
 //! ```text
 //! a page of six rows     a1 a2 a3 b1
 //! appended as they come  a1 a2 a3 a4 | a5 a6 a7 a8 | a9 aA b1
 //! with b1 taken out      a1 a2 a3 a4 a5 | a6 a7 a8 a9 aA b1
 //! ```
+//!
+//! A key without order that happens to be its page's last one has the opposite problem: it would begin a page that stays
+//! nearly empty for long. So it is written before the row that precedes it.
 //!
 //! LMDB does not say which page a row is on, but in a read transaction its address does. That only chooses the order of
 //! the operations: a wrong guess costs space, and never changes what the transaction stores.
@@ -66,6 +69,8 @@ struct Run<'t, 'r> {
     bytes: usize,
     /// If the run extends a partition: the bytes of that partition on the page, which earlier runs probably appended.
     earlier_bytes: usize,
+    /// Whether it lies within a partition, and at the end of a page.
+    is_last_by_chance: bool,
     state: RunState<'t>,
 }
 
@@ -87,12 +92,20 @@ impl<'t> Pages<'t> {
         let next = self.items.get_greater_than_or_equal_to(self.before, row.key)?;
         let Some((next_key, _)) = next.filter(|(key, _)| *key != row.key) else { return Ok(None) };
         let partition = hash_of(row.key);
-        let earlier_bytes = if hash_of(next_key) == partition {
-            0
+        let (earlier_bytes, is_last_by_chance) = if hash_of(next_key) == partition {
+            let previous = self.items.get_lower_than(self.before, next_key)?;
+            (0, previous.is_some_and(|(key, _)| !self.share_a_page(key, next_key)))
         } else {
-            self.bytes_before(next_key, |key| hash_of(key) == partition)?
+            (self.bytes_before(next_key, |key| hash_of(key) == partition)?, false)
         };
-        Ok(Some(Run { last_key: row.key, next_key, bytes: 0, earlier_bytes, state: RunState::Short }))
+        Ok(Some(Run {
+            last_key: row.key,
+            next_key,
+            bytes: 0,
+            earlier_bytes,
+            is_last_by_chance,
+            state: RunState::Short,
+        }))
     }
 
     /// How a run stands that is inserted before the stored row `next_key`.
@@ -168,7 +181,15 @@ impl<'t, 'r> Run<'t, 'r> {
         {
             self.state = RunState::Last(take_out(pages, txn, self.next_key, last_key)?);
         }
-        pages.items.put(txn, key, value)
+        let mut taken = Vec::new();
+        if matches!(self.state, RunState::Short)
+            && self.is_last_by_chance
+            && let Some(previous) = pages.items.get_lower_than(txn, key)?.map(|(key, _)| key.to_vec())
+        {
+            taken = take_out(pages, txn, &previous, &previous)?;
+        }
+        pages.items.put(txn, key, value)?;
+        taken.iter().try_for_each(|(key, value)| pages.items.put(txn, key, value))
     }
 
     fn put_back(self, items: &RowTable<'static>, txn: &mut RwTxn<'_>) -> heed::Result<()> {
@@ -210,7 +231,7 @@ mod tests {
     use crate::store::{Epoch, LaneId};
     use proptest::collection::vec;
     use proptest::prelude::*;
-    use std::collections::BTreeMap;
+    use std::collections::{BTreeMap, BTreeSet};
     use std::ops::Bound;
 
     type Change = (Vec<u8>, Option<Vec<u8>>);
@@ -249,6 +270,22 @@ mod tests {
             // Full pages take 341 bytes for each row, and half-full ones twice as many.
             assert!(bytes_per_row < 430, "{bytes_per_row} bytes a row, {rows_at_once} rows at once");
         }
+    }
+
+    #[test]
+    fn keys_without_order_split_their_pages_in_the_middle() {
+        let dir = tempfile::tempdir().unwrap();
+        let tree = open(&dir);
+        let scrambled =
+            |number: u32| (0..3).fold(number, |bits, _| (bits ^ bits >> 16).wrapping_mul(0x045d_9f3b));
+        for first in (0..30_000).step_by(300) {
+            let keys: BTreeSet<_> = (first..first + 300).map(|number| key(0, scrambled(number))).collect();
+            apply(&tree, &keys.into_iter().map(|key| (key, Some(vec![1; 286]))).collect::<Vec<_>>());
+        }
+        let stats = tree.stats().unwrap();
+        let bytes_per_row = stats.used_bytes / stats.items;
+        // Left to itself, LMDB takes about 507.
+        assert!(bytes_per_row < 498, "{bytes_per_row} bytes a row");
     }
 
     /// Consecutive keys that are all written with one length, or all removed.
