@@ -190,6 +190,9 @@ impl<'a> Item<'a> {
     /// The live values as a reader sees them, without duplicates. Of equal values, the one that lasts longest stands for
     /// all.
     pub fn values(&self) -> Vec<&Value<'a>> {
+        if self.sibling_count() <= 1 {
+            return self.siblings().map(|(_, value)| value).collect();
+        }
         let mut values: Vec<&Value<'a>> = Vec::new();
         let mut places = BTreeMap::new();
         for (_, value) in self.siblings() {

@@ -5,13 +5,12 @@ use super::parameters::Consistency;
 use super::progress::{LayoutsInUse, NodeProgress, ProgressByNode, Skipped, Tracker};
 use super::version::LayoutVersion;
 use crate::ids::{NodeId, ShardIndex};
-use crate::limits::SHARD_COUNT;
 use crate::mutation::{Mutation, is_on};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 
 /// The replicas of a shard in one layout version, and how many of them reads and writes need.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ReplicaSet {
     /// The replicas, ordered by id.
     pub nodes: Arc<[NodeId]>,
@@ -65,11 +64,19 @@ struct Routes {
 }
 
 /// The replica sets of every shard, derived from the live versions and the version that is read.
+///
+/// Shards with the same replicas share one entry. Most clusters have few different ones, which then stay in the cache.
 #[derive(Debug)]
 struct ReplicaSets {
-    writes: Vec<Box<[ReplicaSet]>>,
-    /// The sets that are read.
-    reads: Vec<ReplicaSet>,
+    /// By shard: an index into `distinct`.
+    places: Vec<u16>,
+    distinct: Vec<ShardSets>,
+}
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+struct ShardSets {
+    writes: Box<[ReplicaSet]>,
+    read: ReplicaSet,
 }
 
 /// A weak reference that detects whether a layout is still held.
@@ -158,13 +165,13 @@ impl Layout {
     /// The replica sets that each need a write quorum before a write to `shard` is acknowledged: one per live version,
     /// the oldest first, without consecutive duplicates. Empty before the first version.
     pub fn write_sets(&self, shard: ShardIndex) -> &[ReplicaSet] {
-        &self.shared.sets.writes[shard.index()]
+        &self.shared.sets.of_shard(shard).writes
     }
 
     /// The replica set whose read quorum holds every acknowledged write to `shard`. Its quorum is unreachable before
     /// the first version.
     pub fn read_set(&self, shard: ShardIndex) -> &ReplicaSet {
-        &self.shared.sets.reads[shard.index()]
+        &self.shared.sets.of_shard(shard).read
     }
 
     /// The sets of `shard` other than [`Layout::read_set`]. Read repair also writes to these. An incomplete version has
@@ -244,7 +251,7 @@ impl Layout {
 
     /// Whether shards have owners at all.
     pub fn is_assigned(&self) -> bool {
-        !self.shared.sets.writes[0].is_empty()
+        !self.write_sets(ShardIndex::FIRST).is_empty()
     }
 
     /// Every node with a role in a live version.
@@ -343,12 +350,19 @@ impl Layout {
 
 impl ReplicaSets {
     fn of(live: &LiveVersions) -> ReplicaSets {
-        let writes = ShardIndex::all().map(|shard| sets_of(live, shard)).collect();
-        let read_set = |shard: ShardIndex| {
-            let version = &live.versions[live.read_by];
-            ReplicaSet::new(version.replicas(shard), version.version.parameters.consistency)
+        let (version, mut known, mut distinct) = (&live.versions[live.read_by], BTreeMap::new(), Vec::new());
+        let place = |shard: ShardIndex| {
+            let read = ReplicaSet::new(version.replicas(shard), version.version.parameters.consistency);
+            *known.entry(ShardSets { writes: sets_of(live, shard), read }).or_insert_with_key(|sets| {
+                distinct.push(sets.clone());
+                (distinct.len() - 1) as u16
+            })
         };
-        ReplicaSets { writes, reads: ShardIndex::all().map(read_set).collect() }
+        ReplicaSets { places: ShardIndex::all().map(place).collect(), distinct }
+    }
+
+    fn of_shard(&self, shard: ShardIndex) -> &ShardSets {
+        &self.distinct[usize::from(self.places[shard.index()])]
     }
 }
 
@@ -359,5 +373,3 @@ fn sets_of(live: &LiveVersions, shard: ShardIndex) -> Box<[ReplicaSet]> {
     sets.dedup();
     sets.into()
 }
-
-const _: () = assert!(SHARD_COUNT > 0, "`is_assigned` looks at the first shard");

@@ -6,11 +6,12 @@
 //! for each shard would cost a wake-up for each message.
 
 use super::batch_sender::BatchSender;
+use super::in_flight::free_if_empty;
 use super::lookup::BatchLookup;
 use super::mailbox::{
     ChangesRequest, Mailbox, PeerAnswered, RunQueue, ShardInput, ShardRequest, SubscribeRequest,
 };
-use super::published::PublishedShard;
+use super::published::Publisher;
 use super::reply::ReplyTo;
 use super::row_check::{RowCheckResult, RowChecker};
 use super::{
@@ -124,7 +125,7 @@ pub(super) struct ShardActor {
     paused: Option<Box<ShardRequest>>,
     /// Bytes of the new states that this turn has produced.
     turn_bytes: usize,
-    published: Arc<PublishedShard>,
+    publisher: Publisher,
     requests: BTreeMap<RequestId, PendingReply>,
     next_request: RequestId,
     polls: BTreeMap<PollId, Arc<Notify>>,
@@ -160,7 +161,7 @@ impl ShardActor {
         core: ShardCore,
         services: ShardServices,
         sender: Rc<BatchSender>,
-        published: Arc<PublishedShard>,
+        publisher: Publisher,
         mailbox: Arc<Mailbox>,
     ) -> ShardActor {
         ShardActor {
@@ -171,7 +172,7 @@ impl ShardActor {
             mailbox,
             paused: None,
             turn_bytes: 0,
-            published,
+            publisher,
             requests: BTreeMap::new(),
             next_request: RequestId(0),
             polls: BTreeMap::new(),
@@ -207,7 +208,7 @@ impl ShardActor {
             ShardInput::RowsChecked(result) => self.rows_checked(*result),
             ShardInput::Request(request)
                 if request.relies_on_rows()
-                    && self.services.row_checker.is_due(self.shard, &self.published) =>
+                    && self.services.row_checker.is_due(self.shard, self.publisher.shared()) =>
             {
                 self.verify_rows_first(request);
             }
@@ -323,7 +324,7 @@ impl ShardActor {
     fn step(&mut self, event: Event) {
         let answered_by = if let Event::PeerAnswered { peer, .. } = event { Some(peer) } else { None };
         let effects = self.core.step(event);
-        self.published.publish(&self.core);
+        self.publisher.publish(&self.core);
         for effect in effects {
             self.run(effect, answered_by);
         }
@@ -338,6 +339,7 @@ impl ShardActor {
             }
             Effect::Answer { request, outcome } => {
                 if let Some(PendingReply { answer, timing, receipts }) = self.requests.remove(&request) {
+                    free_if_empty(&mut self.requests);
                     if let Some((timing, peer)) = timing.zip(answered_by) {
                         timing.decided_by(peer);
                     }
@@ -396,7 +398,7 @@ impl ShardActor {
     fn rows_checked(&mut self, result: RowCheckResult) {
         match result {
             RowCheckResult::Verified => {
-                self.published.set_verified();
+                self.publisher.shared().set_verified();
                 if let Some(request) = self.paused.take() {
                     self.handle_request(*request);
                 }

@@ -5,7 +5,7 @@ use super::actor::{ShardActor, ShardServices, ShardWorker};
 use super::batch_sender::BatchSender;
 use super::change_log::ChangeLogs;
 use super::mailbox::{ChangesRequest, Mailbox, RunQueue, ShardRequest, SubscribeRequest, TrySendError};
-use super::published::PublishedShard;
+use super::published::{PublishedShard, Publisher};
 use super::reply::{ReplyTo, Tally, WriteOutcome};
 use super::row_check::{HasPeers, RowChecker};
 use super::{
@@ -123,31 +123,27 @@ impl Shards {
                 core.step(Event::Distrusted);
             }
             let (run_queue, shards) = &mut by_arbiter[shard.index() % arbiters.len()];
-            let (published, mailbox) = (
-                Arc::new(PublishedShard::of(
-                    &core,
-                    inner.status_changed.clone(),
-                    Arc::clone(&inner.proposal_accepted),
-                )),
-                Arc::new(Mailbox::new(Arc::clone(run_queue), shards.len(), Arc::clone(&inner.change_logs))),
-            );
+            let publisher =
+                Publisher::new(&core, inner.status_changed.clone(), Arc::clone(&inner.proposal_accepted));
+            let mailbox =
+                Arc::new(Mailbox::new(Arc::clone(run_queue), shards.len(), Arc::clone(&inner.change_logs)));
             // An empty shard needs no row check. A damaged one may still have items that no partition accounts for.
             if !is_damaged && !store.digests().holds_any(shard) {
-                published.set_verified();
+                publisher.shared().set_verified();
             }
-            inner.published.push(Arc::clone(&published));
+            inner.published.push(Arc::clone(publisher.shared()));
             inner.mailboxes.push(Arc::clone(&mailbox));
             let (poller_gauge, row_checker) = (Arc::clone(&inner.pollers), Arc::clone(&inner.row_checker));
             let services = ShardServices { store, lane, poller_gauge, row_checker };
-            shards.push((shard, core, services, published, mailbox));
+            shards.push((shard, core, services, publisher, mailbox));
         }
         inner.change_logs.seed(rng.next_u64());
         for (arbiter, (run_queue, shards)) in arbiters.iter().zip(by_arbiter) {
             let peers = Arc::clone(peers);
             arbiter.spawn_fn(move || {
                 let sender = Rc::new(BatchSender::new(peers));
-                let shards = shards.into_iter().map(|(shard, core, services, published, mailbox)| {
-                    ShardActor::new(shard, core, services, Rc::clone(&sender), published, mailbox)
+                let shards = shards.into_iter().map(|(shard, core, services, publisher, mailbox)| {
+                    ShardActor::new(shard, core, services, Rc::clone(&sender), publisher, mailbox)
                 });
                 // The shards are reached only through their mailboxes, so the worker's address is not needed.
                 drop(ShardWorker::new(shards.collect(), run_queue, sender).start());

@@ -11,8 +11,13 @@ use crate::ids::{ActorId, ItemKey, NodeId};
 use crate::limits::PEER_TICKS_MAX;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// An empty queue with more capacity than this is freed, so that one burst does not pin memory.
-const CAPACITY_KEPT_MAX: usize = 32;
+/// Frees the node that an empty map keeps. By the shard's next turn that memory would be out of the cache, whereas the
+/// allocator hands out what another shard has just freed.
+pub(super) fn free_if_empty<K, V>(map: &mut BTreeMap<K, V>) {
+    if map.is_empty() {
+        map.clear();
+    }
+}
 
 /// What the shard remembers of one batch. Staging fills it in.
 #[derive(Clone, Debug)]
@@ -181,7 +186,8 @@ impl InFlightBatches {
 
     pub(super) fn end(&mut self, id: BatchId) -> Option<InFlightBatch> {
         let (_, batch) = self.batches.remove(self.index_of(id)?)?;
-        if self.batches.is_empty() && self.batches.capacity() > CAPACITY_KEPT_MAX {
+        // For the reason of `free_if_empty`.
+        if self.batches.is_empty() {
             self.batches = VecDeque::new();
         }
         self.stored -= usize::from(batch.quorum.is_own_durable());
@@ -213,5 +219,6 @@ impl ActorCounts {
                 }
             }
         }
+        free_if_empty(&mut self.0);
     }
 }

@@ -1,6 +1,7 @@
 //! Items that are written but not yet stored. The next write to the same item builds on them.
 
 use super::BatchId;
+use super::in_flight::free_if_empty;
 use crate::ids::ItemKey;
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -31,6 +32,7 @@ impl Overlay {
         if self.items.get(key).is_some_and(|(newest, _)| *newest == batch) {
             self.items.remove(key);
         }
+        free_if_empty(&mut self.items);
     }
 
     /// Called when a batch is refused. Every later batch will be refused too, so only the stored state remains.

@@ -6,6 +6,7 @@ use super::{Register, RegisterBallot, ReplicaStatus, ShardClock, ShardCore};
 use crate::causality::Context;
 use crate::ids::ActorId;
 use arc_swap::ArcSwap;
+use smallvec::SmallVec;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -17,15 +18,9 @@ pub(super) struct PublishedShard {
     clock: ArcSwap<PublishedClock>,
     moment: AtomicU64,
     status: ArcSwap<ReplicaStatus>,
-    /// Signals a change of `status`. All shards of a node share the channel.
-    status_changed: watch::Sender<()>,
-    under_way: Mutex<Vec<ActorId>>,
+    under_way: Mutex<SmallVec<[ActorId; 2]>>,
     is_verified: AtomicBool,
     register: Mutex<PublishedRegister>,
-    /// The revision of `register`. Only the shard reads it, to skip the lock for most events.
-    register_revision: AtomicU64,
-    /// Signals that `register` has an open proposal. All shards of a node share it.
-    proposal_accepted: Arc<Notify>,
     finished: AtomicU64,
     /// How often another replica has reported a loss of data.
     peer_losses: AtomicU64,
@@ -70,27 +65,82 @@ impl PublishedClock {
     }
 }
 
-impl PublishedShard {
-    pub(super) fn of(
+/// The shard's own end of its [`PublishedShard`]. It remembers what it has published, and so touches only the shared
+/// memory that has to change.
+pub(super) struct Publisher {
+    shared: Arc<PublishedShard>,
+    clock: Arc<PublishedClock>,
+    moment: Moment,
+    status: ReplicaStatus,
+    register_revision: u64,
+    /// Signals a change of the status. All shards of a node share the channel.
+    status_changed: watch::Sender<()>,
+    /// Signals that the register has an open proposal. All shards of a node share it.
+    proposal_accepted: Arc<Notify>,
+}
+
+impl Publisher {
+    pub(super) fn new(
         core: &ShardCore,
         status_changed: watch::Sender<()>,
         proposal_accepted: Arc<Notify>,
-    ) -> PublishedShard {
-        PublishedShard {
-            clock: ArcSwap::from_pointee(PublishedClock::of(core.clock())),
-            moment: AtomicU64::new(core.clock().moment().0),
-            status: ArcSwap::from_pointee(core.status()),
-            status_changed,
+    ) -> Publisher {
+        let (clock, moment, status) =
+            (Arc::new(PublishedClock::of(core.clock())), core.clock().moment(), core.status());
+        let shared = Arc::new(PublishedShard {
+            clock: ArcSwap::new(Arc::clone(&clock)),
+            moment: AtomicU64::new(moment.0),
+            status: ArcSwap::from_pointee(status),
             under_way: Mutex::default(),
             is_verified: AtomicBool::new(false),
             register: Mutex::new(PublishedRegister::of(core.acceptor())),
-            register_revision: AtomicU64::new(core.acceptor().revision()),
-            proposal_accepted,
             finished: AtomicU64::new(core.clock().finished()),
             peer_losses: AtomicU64::new(0),
+        });
+        let register_revision = core.acceptor().revision();
+        Publisher { shared, clock, moment, status, register_revision, status_changed, proposal_accepted }
+    }
+
+    pub(super) fn shared(&self) -> &Arc<PublishedShard> {
+        &self.shared
+    }
+
+    /// Call this after every event of the core, before running its effects.
+    pub(super) fn publish(&mut self, core: &ShardCore) {
+        let clock = core.clock();
+        // Publish this before the clock: a reader that sees the next actor must also see the values under way of this one.
+        *self.shared.under_way.lock().unwrap_or_else(PoisonError::into_inner) = core.under_way().collect();
+        // Before the status: a replica that is complete has the registers of the others.
+        if self.register_revision != core.acceptor().revision() {
+            self.publish_register(core.acceptor());
+        }
+        self.shared.finished.store(clock.finished(), Ordering::Release);
+        if self.status != core.status() {
+            self.status = core.status();
+            self.shared.status.store(Arc::new(self.status));
+            self.status_changed.send_replace(());
+        }
+        if self.moment == clock.moment() && self.clock.actor == clock.actor() {
+            self.clock.committed.store(clock.committed(), Ordering::Release);
+        } else {
+            (self.clock, self.moment) = (Arc::new(PublishedClock::of(clock)), clock.moment());
+            self.shared.clock.store(Arc::clone(&self.clock));
+            self.shared.moment.store(self.moment.0, Ordering::Release);
         }
     }
 
+    fn publish_register(&mut self, acceptor: &ShardAcceptor) {
+        let register = PublishedRegister::of(acceptor);
+        let is_open = register.kept.open.is_some();
+        *self.shared.register.lock().unwrap_or_else(PoisonError::into_inner) = register;
+        self.register_revision = acceptor.revision();
+        if is_open {
+            self.proposal_accepted.notify_one();
+        }
+    }
+}
+
+impl PublishedShard {
     /// Whether the row check has passed, or was not needed.
     pub(super) fn is_verified(&self) -> bool {
         self.is_verified.load(Ordering::Acquire)
@@ -99,46 +149,6 @@ impl PublishedShard {
     /// Call this after the result of the check has been published.
     pub(super) fn set_verified(&self) {
         self.is_verified.store(true, Ordering::Release);
-    }
-
-    /// Call this after every event of the core, before running its effects.
-    pub(super) fn publish(&self, core: &ShardCore) {
-        let clock = core.clock();
-        {
-            // Publish this before the clock: a reader that sees the next actor must also see the values under way of
-            // this one.
-            let mut under_way = self.under_way.lock().unwrap_or_else(PoisonError::into_inner);
-            if !core.under_way().eq(under_way.iter().copied()) {
-                under_way.clear();
-                under_way.extend(core.under_way());
-            }
-        }
-        // Before the status: a replica that is complete has the registers of the others.
-        if self.register_revision.load(Ordering::Relaxed) != core.acceptor().revision() {
-            self.publish_register(core.acceptor());
-        }
-        self.finished.store(clock.finished(), Ordering::Release);
-        if self.status() != core.status() {
-            self.status.store(Arc::new(core.status()));
-            self.status_changed.send_replace(());
-        }
-        let current = self.clock.load();
-        if self.moment.load(Ordering::Relaxed) == clock.moment().0 && current.actor == clock.actor() {
-            current.committed.store(clock.committed(), Ordering::Release);
-        } else {
-            self.clock.store(Arc::new(PublishedClock::of(clock)));
-            self.moment.store(clock.moment().0, Ordering::Release);
-        }
-    }
-
-    fn publish_register(&self, acceptor: &ShardAcceptor) {
-        let register = PublishedRegister::of(acceptor);
-        let is_open = register.kept.open.is_some();
-        *self.register.lock().unwrap_or_else(PoisonError::into_inner) = register;
-        self.register_revision.store(acceptor.revision(), Ordering::Relaxed);
-        if is_open {
-            self.proposal_accepted.notify_one();
-        }
     }
 
     pub(super) fn register(&self) -> Register {

@@ -7,9 +7,8 @@ use super::keys::{names, partitions};
 use super::rows::{Keyspace, RowView};
 use super::totals::{BucketTotals, IndexChange, TotalsByBucket};
 use crate::ids::{PartitionHash, ShardIndex};
-use crate::limits::SHARD_SEGMENTS;
+use crate::limits::{SHARD_COUNT, SHARD_SEGMENTS};
 use crate::mutation::{Mutation, is_on};
-use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
@@ -69,36 +68,55 @@ pub(super) struct MetadataScan {
     pub(super) unreadable: Option<StoreError>,
 }
 
-type ShardDigests = Box<[u64; SHARD_SEGMENTS]>;
+/// By shard: the digests of its segments, if it has held rows.
+#[derive(Debug)]
+struct DigestsByShard(Vec<Option<Box<[u64; SHARD_SEGMENTS]>>>);
+
+impl Default for DigestsByShard {
+    fn default() -> DigestsByShard {
+        DigestsByShard(vec![None; SHARD_COUNT])
+    }
+}
+
+impl DigestsByShard {
+    fn get(&self, shard: ShardIndex) -> Option<&[u64; SHARD_SEGMENTS]> {
+        self.0[shard.index()].as_deref()
+    }
+
+    fn change(&mut self, partition: PartitionHash, digest: u64) {
+        let Segment { shard, index } = Segment::of(partition);
+        let segments = self.0[shard.index()].get_or_insert_with(|| Box::new([0; SHARD_SEGMENTS]));
+        segments[usize::from(index)] ^= digest;
+    }
+}
 
 /// The digests of a store's segments and the totals of its buckets, as of the last commit. Any thread may read them;
 /// they may be slightly behind or ahead of a snapshot.
 #[derive(Debug, Default)]
 pub struct SegmentDigests {
-    /// Only shards that have held rows.
-    shards: RwLock<BTreeMap<ShardIndex, ShardDigests>>,
+    shards: RwLock<DigestsByShard>,
     buckets: BucketTotals,
 }
 
 impl SegmentDigests {
     /// The XOR of the digests of a segment's items.
     pub fn segment(&self, segment: Segment) -> u64 {
-        self.read().get(&segment.shard).map_or(0, |shard| shard[usize::from(segment.index)])
+        self.read().get(segment.shard).map_or(0, |shard| shard[usize::from(segment.index)])
     }
 
     /// The digests of a shard's segments, in order.
     pub fn segments(&self, shard: ShardIndex) -> [u64; SHARD_SEGMENTS] {
-        self.read().get(&shard).map_or([0; SHARD_SEGMENTS], |segments| **segments)
+        self.read().get(shard).map_or([0; SHARD_SEGMENTS], |segments| *segments)
     }
 
     /// Whether the shard has held any row since the store was opened.
     pub fn holds_any(&self, shard: ShardIndex) -> bool {
-        self.read().contains_key(&shard)
+        self.read().get(shard).is_some()
     }
 
     /// The XOR of the digests of a shard's items.
     pub fn shard(&self, shard: ShardIndex) -> u64 {
-        self.read().get(&shard).map_or(0, |segments| segments.iter().fold(0, |sum, digest| sum ^ digest))
+        self.read().get(shard).map_or(0, |segments| segments.iter().fold(0, |sum, digest| sum ^ digest))
     }
 
     /// The totals of each bucket.
@@ -112,7 +130,7 @@ impl SegmentDigests {
     /// [`StoreError::Unreadable`].
     pub(super) fn rebuild_from(&self, view: &impl RowView) -> Result<MetadataScan, StoreError> {
         let mut scan = MetadataScan::default();
-        let (mut shards, mut buckets) = (BTreeMap::new(), TotalsByBucket::default());
+        let (mut shards, mut buckets) = (DigestsByShard::default(), TotalsByBucket::default());
         let everything = || (Bound::Unbounded, Bound::Unbounded);
         // A listed partition has its digest in its index row, whose key determines its hash.
         for row in view.range(Keyspace::Partitions, everything(), false)? {
@@ -122,7 +140,7 @@ impl SegmentDigests {
                 scan.unreadable = Some(StoreError::corrupt(partitions::NAME, key));
                 continue;
             };
-            change(&mut shards, partition.hash, state.digest);
+            shards.change(partition.hash, state.digest);
             buckets.add(&partition, state);
         }
         for row in view.range(Keyspace::Names, everything(), false)? {
@@ -133,7 +151,7 @@ impl SegmentDigests {
                 continue;
             };
             if let Some(state) = named.unlisted {
-                change(&mut shards, named.partition.hash, state.digest);
+                shards.change(named.partition.hash, state.digest);
                 buckets.add(&named.partition, state);
             }
         }
@@ -153,26 +171,20 @@ impl SegmentDigests {
         }
         let mut shards = self.write();
         for (partition, delta) in &group.partitions {
-            change(&mut shards, partition.hash, delta.digest);
+            shards.change(partition.hash, delta.digest);
         }
         drop(shards);
         let changes = group.partitions.iter().zip(listings);
         self.buckets.committed(changes.map(|((partition, delta), listing)| (*partition, *delta, *listing)));
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, BTreeMap<ShardIndex, ShardDigests>> {
+    fn read(&self) -> RwLockReadGuard<'_, DigestsByShard> {
         self.shards.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, BTreeMap<ShardIndex, ShardDigests>> {
+    fn write(&self) -> RwLockWriteGuard<'_, DigestsByShard> {
         self.shards.write().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-fn change(shards: &mut BTreeMap<ShardIndex, ShardDigests>, partition: PartitionHash, digest: u64) {
-    let Segment { shard, index } = Segment::of(partition);
-    let segments = shards.entry(shard).or_insert_with(|| Box::new([0; SHARD_SEGMENTS]));
-    segments[usize::from(index)] ^= digest;
 }
 
 #[cfg(test)]
