@@ -80,8 +80,9 @@ impl Shares {
 
     pub(super) fn release(&mut self, principal: Principal, purpose: Purpose) {
         for account in accounts(principal) {
-            if let Some(held @ 2..) = self.held.remove(&(account, purpose)) {
-                self.held.insert((account, purpose), held - 1);
+            match self.held.get_mut(&(account, purpose)) {
+                Some(held @ 2..) => *held -= 1,
+                Some(_) | None => _ = self.held.remove(&(account, purpose)),
             }
         }
         self.taken -= 1;

@@ -8,8 +8,10 @@ use actix_web::dev::Payload;
 use actix_web::http::header::{CONTENT_LENGTH, HeaderMap};
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
+use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
@@ -58,12 +60,20 @@ impl UnreadBody {
         }
         let started = Instant::now();
         let mut timeout = pin!(sleep_until(started + Duration::from_secs(BODY_GRACE_S)));
-        let mut all = BytesMut::new();
+        let (mut all, mut has_waited) = (BytesMut::new(), false);
         loop {
+            // Even a body that came with its head arrives only after the first wait. That wait needs no timer.
+            let timed_out = poll_fn(|context| {
+                if std::mem::replace(&mut has_waited, true) {
+                    return timeout.as_mut().poll(context);
+                }
+                context.waker().wake_by_ref();
+                Poll::Pending
+            });
             let chunk = tokio::select! {
                 biased;
                 chunk = self.payload.next() => chunk,
-                () = &mut timeout => {
+                () = timed_out => {
                     let earned = Duration::from_secs(all.len() as u64 / BODY_BYTES_PER_S_MIN);
                     let deadline = started + Duration::from_secs(BODY_GRACE_S) + earned;
                     if deadline <= Instant::now() {

@@ -108,6 +108,8 @@ impl Gateway {
         let outcome = match begun {
             Ok(Outcome::Now(response)) => Ok(response),
             Ok(Outcome::Later(later)) => {
+                // The headers share the connection's read buffer, which can be used again once they are gone.
+                request.headers_mut().clear();
                 if trail.is_poll {
                     // Polls wait in their thousands, and the headers are the largest part of what one would hold.
                     *request.headers_mut() = HeaderMap::new();
