@@ -217,7 +217,12 @@ fn editor_fields(value: &ValueView, bytes_max: usize) -> Markup {
     let is_too_long = edited.is_none();
     let (text, is_hex) = edited.unwrap_or_default();
     html! {
-        @if is_too_long { p.note.warning { "This value is too long to be edited here. What you type replaces it." } }
+        @if is_too_long {
+            p.note.warning {
+                "With " (bytes.len()) " bytes, this value is too long to be edited here. "
+                "Download it above to keep a copy: what you type replaces it."
+            }
+        }
         // A browser drops the first line end of a text area.
         label { "Value" textarea name="value" rows="8" dir="auto" spellcheck="false" { "\n" (text) } }
         div.pair {
