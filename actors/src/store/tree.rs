@@ -19,7 +19,8 @@ pub trait Tree: Send + Sync + 'static {
     /// Applies rows in one durable transaction. Fastest if they ascend by keyspace and key.
     ///
     /// # Errors
-    /// [`CommitError`]; then none of them is applied.
+    /// [`CommitError`]; then no view shows any of them. After [`CommitError::Broken`], the next opening finds all of them
+    /// or none.
     fn apply(&self, rows: &mut dyn Iterator<Item = RowChange<'_>>) -> Result<(), CommitError>;
 
     /// Reserves space for rows that will be applied later, in addition to the reserve for deletions.

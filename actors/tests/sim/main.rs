@@ -69,7 +69,7 @@ const FIXED_SEEDS_OF_A_CLUSTER: [u64; 2] = [200, 10];
 const FIXED_SEEDS_OF_CONDITIONAL_WRITES: [u64; 2] = [100, 6];
 
 /// Seeds of one node that found a bug.
-const KEPT_SEEDS: [u64; 3] = [
+const KEPT_SEEDS: [u64; 4] = [
     // A failed tree was written to once more before the process ended. Its sums were then wrong, and the next start
     // treated the shard as damaged.
     2_329_083_987_829_596_575,
@@ -79,6 +79,9 @@ const KEPT_SEEDS: [u64; 3] = [
     // A restore brought back values whose tombstone was collected before a follower began. The oracle expected the
     // follower to receive that deletion.
     183_043_483_158_490_821,
+    // A group too large for the journal reached the tree in a transaction that then failed. The simulated tree showed
+    // it to a reader, which LMDB never does.
+    15_151_691_212_762_617_556,
 ];
 
 /// Seeds of clusters that found a bug.

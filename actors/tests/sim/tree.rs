@@ -2,7 +2,7 @@
 
 use crate::fuse::{Done, Fuse, failed};
 use crate::space::Space;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use troupe_actors::store::memory::{Image, MemorySnapshot, MemoryTree};
 use troupe_actors::store::rows::{Keyspace, RowChange};
 use troupe_actors::store::tree::{SpaceNeed, Tree};
@@ -15,6 +15,8 @@ pub(crate) struct DiskTree {
     space: Mutex<Space>,
     fuse: Arc<Fuse>,
     meanwhile: Mutex<Option<Hook>>,
+    /// The rows before the first failed transaction. As in LMDB, only the next opening finds what that one has stored.
+    before_failure: OnceLock<MemorySnapshot>,
 }
 
 impl DiskTree {
@@ -24,6 +26,7 @@ impl DiskTree {
             space: Mutex::new(space),
             fuse,
             meanwhile: Mutex::new(None),
+            before_failure: OnceLock::new(),
         }
     }
 
@@ -53,7 +56,7 @@ impl Tree for DiskTree {
         if let Some(meanwhile) = meanwhile {
             meanwhile();
         }
-        self.rows.view()
+        self.before_failure.get().cloned().map_or_else(|| self.rows.view(), Ok)
     }
 
     fn apply(&self, rows: &mut dyn Iterator<Item = RowChange<'_>>) -> Result<(), CommitError> {
@@ -65,6 +68,10 @@ impl Tree for DiskTree {
             lock(&self.space).take(self.image().bytes(), written, false)?;
         }
         let done = self.fuse.operation();
+        if done != Done::Whole {
+            let before = self.rows.view()?;
+            self.before_failure.get_or_init(|| before);
+        }
         if matches!(done, Done::Whole) || matches!(done, Done::Parts(parts) if parts & 1 != 0) {
             self.rows.apply(&mut rows.into_iter())?;
         }
