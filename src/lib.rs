@@ -6,6 +6,7 @@ mod budget;
 pub mod cli;
 pub mod config;
 mod console;
+mod duration;
 mod edge;
 pub mod http;
 mod logging;

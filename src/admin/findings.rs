@@ -10,6 +10,7 @@ use super::limits::{CERTIFICATE_NOTICE, DISK_AVAILABLE_PERCENT_MIN, KEY_NOTICE};
 use super::model::{FindingResp, FreeSpaceResp};
 use super::{Admin, PeerLiveness};
 use crate::config::Bytes;
+use crate::duration::duration;
 use crate::metrics::{Exposition, Kind};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -171,10 +172,11 @@ pub(crate) enum Finding {
         /// `ahead` or `back`.
         side: &'static str,
     },
-    /// This node has no peers, and started long after it last ran. Holds the minutes in between.
+    /// This node has no peers, and started long after it last ran. Holds the seconds in between.
     #[error(
-        "by its clock, this node was stopped for {0} minutes: for an hour, values that expire are hidden but deleted late, \
-         and range polls learn of them late. If the clock is right, confirm it with `troupe repair trust-clock`"
+        "by its clock, this node was stopped for {}: for an hour, values that expire are hidden but deleted late, \
+         and range polls learn of them late. If the clock is right, confirm it with `troupe repair trust-clock`",
+        duration(*.0)
     )]
     ClockUnconfirmed(u64),
     /// This node's disk is nearly full. Holds the available bytes.
@@ -369,7 +371,7 @@ pub(crate) async fn all(admin: &Admin) -> Vec<Finding> {
         seconds: jump_ms.unsigned_abs() / 1000,
         side: if jump_ms > 0 { "ahead" } else { "back" },
     }));
-    findings.extend(admin.view.clock_start_gap_ms().map(|ms| Finding::ClockUnconfirmed(ms / 60_000)));
+    findings.extend(admin.view.clock_start_gap_ms().map(|ms| Finding::ClockUnconfirmed(ms / 1000)));
     let snapshot = admin.control.snapshot();
     findings.extend(of_peers(admin, &snapshot));
     findings.extend(admin.view.data_loss_warning().map(Finding::DataLoss));

@@ -6,7 +6,7 @@ use super::layout_nodes::{describe_down_nodes, known_nodes, pick_node};
 use super::parameters::{self, ConfigArgs, described};
 use super::replace::{self, ReplaceArgs};
 use super::report::Report;
-use super::status::{capacity, duration};
+use super::status::capacity;
 use super::table::table;
 use crate::admin::model::{
     ApplyClusterLayoutRequest, ApplyClusterLayoutResponse, ClusterLayoutSkipDeadNodesRequest,
@@ -15,6 +15,7 @@ use crate::admin::model::{
     PreviewClusterLayoutChangesResponse, UpdateClusterLayoutRequest, WithdrawClusterLayoutRequest,
 };
 use crate::config::Bytes;
+use crate::duration::duration;
 use clap::{Args, Subcommand};
 use serde_json::json;
 

@@ -1,8 +1,8 @@
 //! Finds and describes the nodes that layout commands name.
 
 use super::error::CliError;
-use super::status::duration;
 use crate::admin::model::{DownNode, GetClusterLayoutResponse, GetClusterStatusResponse};
+use crate::duration::duration;
 use std::collections::BTreeSet;
 
 /// The ids of all nodes that are connected, have a role, or are to get one.

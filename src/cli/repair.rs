@@ -67,10 +67,12 @@ Use this command only if they will not.
 End the wait?";
 
 async fn launch(client: &Client, all: bool, repair_type: RepairType) -> Result<Report, CliError> {
+    let takes_time = !matches!(repair_type, RepairType::TrustClock);
     let body = LocalLaunchRepairOperationRequest { repair_type };
     let answers: MultiResponse<()> = client.post("LaunchRepairOperation", &[nodes(all)], &body).await?;
     let done = answers.success.keys().map(|node| format!("Node {} does so.", short(node)));
-    let text = done.chain(["`troupe worker list` shows the progress of a repair.".to_owned()]);
+    let text =
+        done.chain(takes_time.then(|| "`troupe worker list` shows the progress of a repair.".to_owned()));
     let text = text.collect::<Vec<_>>().join("\n");
     Ok(Report::new(&answers, text).failing(failure(&answers.error)))
 }

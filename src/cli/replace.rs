@@ -13,7 +13,7 @@ use super::each_node::short;
 use super::error::{CliError, ReplaceError};
 use super::layout_nodes::{describe_down_nodes, known_nodes, pick_node};
 use super::report::Report;
-use super::status::{capacity, duration};
+use super::status::capacity;
 use crate::admin::guarantees::rotation_advice;
 use crate::admin::model::{
     ApplyClusterLayoutRequest, ApplyClusterLayoutResponse, ClusterLayoutSkipDeadNodesRequest,
@@ -23,6 +23,7 @@ use crate::admin::model::{
     UpdateClusterLayoutRequest, WorkerInfoResp,
 };
 use crate::config::Bytes;
+use crate::duration::duration;
 use clap::Args;
 use serde_json::json;
 use std::collections::BTreeSet;

@@ -8,6 +8,7 @@ use crate::admin::model::{
     LocalGetNodeStatisticsResponse, LocalListWorkersRequest, MultiResponse, NodeResp, WorkerInfoResp,
 };
 use crate::config::Bytes;
+use crate::duration::duration;
 use clap::Args;
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -116,16 +117,6 @@ fn row(node: &NodeResp, shards: String) -> Vec<String> {
         node.state_secs.map_or("-".to_owned(), duration),
         node.state.clone().unwrap_or_else(|| if node.is_up { "up" } else { "down" }.to_owned()),
     ]
-}
-
-/// Formats a duration in its largest unit.
-pub(super) fn duration(seconds: u64) -> String {
-    match seconds {
-        0..120 => format!("{seconds} s"),
-        120..7_200 => format!("{} min", seconds / 60),
-        7_200..172_800 => format!("{} h", seconds / 3_600),
-        _ => format!("{} days", seconds / 86_400),
-    }
 }
 
 /// A node's capacity in words.

@@ -2,13 +2,13 @@ use super::client::Client;
 use super::each_node::{failure, nodes, short};
 use super::error::CliError;
 use super::report::Report;
-use super::status::duration;
 use super::table::{fields, table};
 use crate::admin::model::{
     LocalGetWorkerInfoRequest, LocalGetWorkerVariableRequest, LocalListWorkersRequest, MultiResponse,
     WorkerInfoResp, WorkerStateResp, WorkerVariable,
 };
 use crate::config::Bytes;
+use crate::duration::duration;
 use clap::{Args, Subcommand};
 use std::collections::BTreeMap;
 

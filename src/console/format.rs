@@ -1,6 +1,7 @@
 //! Numbers, times and ids in words.
 
 use crate::config::Bytes;
+use crate::duration::duration;
 use jiff::Timestamp;
 use maud::{Markup, html};
 use troupe_actors::clock::wall_now;
@@ -27,16 +28,6 @@ pub(super) fn latency(microseconds: f64) -> String {
         ms if ms < 10.0 => format!("{ms:.1} ms"),
         ms if ms < 1000.0 => format!("{ms:.0} ms"),
         ms => format!("{:.1} s", ms / 1000.0),
-    }
-}
-
-/// A duration in its largest unit.
-pub(super) fn duration(seconds: u64) -> String {
-    match seconds {
-        0..120 => format!("{seconds} s"),
-        120..7_200 => format!("{} min", seconds / 60),
-        7_200..172_800 => format!("{} h", seconds / 3_600),
-        _ => format!("{} days", count(seconds / 86_400)),
     }
 }
 

@@ -5,6 +5,7 @@
 //!                     both in milliseconds
 //! ```
 
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -65,7 +66,18 @@ async fn save(metadata_dir: &Path, clock: &ClusterClock) {
 }
 
 fn read(metadata_dir: &Path) -> Option<SavedTime> {
-    let text = std::fs::read_to_string(metadata_dir.join(FILE)).ok()?;
+    let path = metadata_dir.join(FILE);
+    let saved = match std::fs::read_to_string(&path) {
+        Ok(text) => parse(&text).ok_or_else(|| "it is damaged".to_owned()),
+        Err(error) if error.kind() == ErrorKind::NotFound => return None,
+        Err(error) => Err(error.to_string()),
+    };
+    let warn =
+        |why: &String| log::warn!("cannot read {}, so the clock is trusted as it is: {why}", path.display());
+    saved.inspect_err(warn).ok()
+}
+
+fn parse(text: &str) -> Option<SavedTime> {
     let (time, doubted) = text.trim().split_once(' ')?;
     Some(SavedTime { deletes_upto: WallMs(time.parse().ok()?), doubted_ms: doubted.parse().ok()? })
 }

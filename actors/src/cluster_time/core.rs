@@ -53,11 +53,18 @@ pub struct ClockCore {
     trusted: i64,
     /// The offset that it has jumped to, and the monotonic time since which it has been there.
     jump: Option<(i64, u64)>,
-    /// The offset that continues the time of the previous run, and the monotonic time until which it counts. `None`
-    /// unless the wall clock was far ahead of that at the start.
-    resumed: Option<(i64, u64)>,
+    /// `None` unless the wall clock was far ahead of the previous run's time at the start.
+    resumed: Option<ResumedTime>,
     /// The other nodes whose clocks count; `None` until one has reported its clock.
     peers: BTreeMap<NodeId, Option<PeerClock>>,
+}
+
+/// The time of the previous run, continued as if the node had never stopped.
+#[derive(Clone, Copy, Debug)]
+struct ResumedTime {
+    offset: i64,
+    /// The monotonic time until which it counts.
+    until_ms: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -93,7 +100,7 @@ impl ClockCore {
         let is_far_ahead = now.wall.0.saturating_sub(saved.deletes_upto.0) > CLOCK_START_GAP_MS_MAX;
         if is_far_ahead && !is_on(Mutation::ClockTrustedAtStart) {
             let until_ms = now.monotonic_ms + CLOCK_DISTRUST_MS.saturating_sub(saved.doubted_ms);
-            self.resumed = Some((offset(saved.deletes_upto, now), until_ms));
+            self.resumed = Some(ResumedTime { offset: offset(saved.deletes_upto, now), until_ms });
         }
     }
 
@@ -102,7 +109,7 @@ impl ClockCore {
         let ClusterTime { deletes_upto, start_gap_ms, .. } = self.estimate().at(now);
         let doubt = self.resumed.filter(|_| start_gap_ms.is_some());
         let left_ms =
-            doubt.map_or(CLOCK_DISTRUST_MS, |(_, until_ms)| until_ms.saturating_sub(now.monotonic_ms));
+            doubt.map_or(CLOCK_DISTRUST_MS, |doubt| doubt.until_ms.saturating_sub(now.monotonic_ms));
         (deletes_upto > WallMs(0))
             .then_some(SavedTime { deletes_upto, doubted_ms: CLOCK_DISTRUST_MS.saturating_sub(left_ms) })
     }
@@ -122,7 +129,7 @@ impl ClockCore {
         } else {
             (self.trusted, self.jump) = (own, None);
         }
-        self.resumed.take_if(|(_, until_ms)| *until_ms <= now.monotonic_ms);
+        self.resumed.take_if(|resumed| resumed.until_ms <= now.monotonic_ms);
     }
 
     /// Takes this node's wall clock as right, whether or not it has jumped.
@@ -154,7 +161,7 @@ impl ClockCore {
         peers.sort_unstable();
         let nodes = self.peers.len() + 1;
         // In a cluster, a majority of the clocks must agree anyway.
-        let resumed = self.resumed.filter(|_| self.peers.is_empty()).map(|(offset, _)| offset);
+        let resumed = self.resumed.filter(|_| self.peers.is_empty()).map(|resumed| resumed.offset);
         ClockEstimate { trusted: self.trusted, resumed, peers, majority: nodes / 2 + 1 }
     }
 }

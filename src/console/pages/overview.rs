@@ -6,13 +6,14 @@ use crate::admin::model::{
     FindingResp, GetClusterHealthResponse, GetClusterStatusResponse, LocalListWorkersRequest, MultiResponse,
     NodeResp, WorkerInfoResp,
 };
-use crate::console::format::{count, counted, duration, short_id, size, with_short_ids};
+use crate::console::format::{count, counted, short_id, size, with_short_ids};
 use crate::console::frame::{Page, Updates};
 use crate::console::limits::{LIST_BYTES_MAX, SIDE_LIST_BYTES_MAX};
 use crate::console::plot;
 use crate::console::stored_text::cell;
 use crate::console::visit::Visit;
 use crate::console::widgets::{Tone, badge, bar, bounded_table, card, fit, or_reason, sentence, usage_bar};
+use crate::duration::duration;
 use maud::{Markup, html};
 use std::collections::BTreeMap;
 
