@@ -267,11 +267,12 @@ pub(crate) fn check_serving(control: &Control) -> Result<(), ApiError> {
 /// The prefix of the keys that begin with both; `None` if no key does.
 fn narrower<'p>(left: &'p str, right: &'p str) -> Option<&'p str> {
     let (short, long) = if left.len() < right.len() { (left, right) } else { (right, left) };
-    long.starts_with(short).then_some(long)
+    // Some processors compare empty strings slowly, because those point to no memory.
+    (short.is_empty() || long.starts_with(short)).then_some(long)
 }
 
 fn check_covered(key: &[u8], prefix: &str, needed: Access) -> Result<(), ApiError> {
-    if key.starts_with(prefix.as_bytes()) {
+    if prefix.is_empty() || key.starts_with(prefix.as_bytes()) {
         return Ok(());
     }
     Err(ApiError::OutsidePrefix { needed, prefix: prefix.to_owned() })
