@@ -26,9 +26,9 @@ fn every_workload_is_measured_and_verified() {
 fn answers_that_are_refusals_are_counted_and_fail_the_run() {
     let program = Program::shared("bench-refused");
     // The clean-up is refused as well.
-    let ran = program.run("-s wrong bench insert --connections 2 --duration 1 --warm-up 1");
+    let ran = program.run("-s wrong bench insert --connections 2 --count 100");
     assert!(ran.code != 0 && ran.err.contains("AccessDenied"), "{ran:?}");
-    let ran = program.run("-e http://127.0.0.1:9 bench insert");
+    let ran = program.run("-e http://127.0.0.1:9 bench insert --count 100");
     assert!(ran.code == 6 && ran.err.contains("that the server runs"), "{ran:?}");
     let ran = program.run("-e https://localhost bench insert");
     assert!(ran.code == 2 && ran.err.contains("plain http"), "{ran:?}");

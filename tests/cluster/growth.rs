@@ -130,9 +130,11 @@ fn a_node_that_was_started_alone_says_what_to_do_when_it_meets_a_cluster() {
     };
     let (is_connected, said) = command(&["node", "connect", &rpc]);
     assert!(!is_connected, "{said}");
-    for said in [said, node.log()] {
-        assert!(said.contains("different clusters") && said.contains("empty its `metadata_dir`"), "{said}");
-    }
+    let advises =
+        |said: &str| said.contains("different clusters") && said.contains("empty its `metadata_dir`");
+    assert!(advises(&said), "{said}");
+    // The command may get its answer first.
+    wait_until("the log says it too", || if advises(&node.log()) { Ok(()) } else { Err(node.log()) });
     let (_, status) = command(&["status"]);
     assert!(!status.contains(&rpc), "a failed connect leaves nothing behind: {status}");
 }
