@@ -80,6 +80,7 @@ use troupe_actors::shard::{Holds, MergeServer, ShardLimits, Shards};
 use troupe_actors::store::CommitError;
 use troupe_actors::store::lane::actor::OnBroken;
 use troupe_actors::transport::{Peers, Services, Subsystem};
+use troupe_actors::wake::batch_wakes;
 use upkeep::Upkeep;
 use variables::Variables;
 use view::StoreView;
@@ -392,7 +393,7 @@ impl Node {
         rpc.stop().await;
         entropy.stop().await;
         time_saver.stop().await;
-        // Once the shards have responded, all their writes are in the lanes' queues and they mint no more dots.
+        // The shards learn the outcome of what they have queued. Stopping the lanes commits whatever they add.
         lanes.drain().await;
         drop(shards);
         lanes::stop_and_join(shard_arbiters).await;
@@ -432,6 +433,7 @@ fn start_shards(
 ) -> Result<(Shards, Vec<Arbiter>), NodeError> {
     let workers = config.shard_workers.map_or(SHARD_WORKERS_DEFAULT, NonZeroUsize::get);
     let arbiters = (0..workers).map(|_| vital::arbiter(beats, "shards")).collect::<Result<Vec<_>, _>>()?;
+    arbiters.iter().for_each(|arbiter| _ = arbiter.spawn(batch_wakes()));
     let handles: Vec<_> = arbiters.iter().map(Arbiter::handle).collect();
     let lanes: Vec<_> = lanes.iter().map(|(store, lane)| (Arc::clone(store) as _, lane.clone())).collect();
     let limits = ShardLimits {

@@ -224,6 +224,12 @@ mutations! {
     SoleReplicaIgnoresTheProposal,
     /// A sole replica decides a write, and still accepts what a leader had evaluated before it.
     SoleReplicaKeepsItsPromise,
+    /// A leader sends a proposal to other replicas before its own has accepted it, although replica sets differ.
+    PeersAskedEarlyDuringHandOver,
+    /// A leader drops a proposal that its own replica refuses, although it has sent it to another one.
+    SentProposalWithdrawn,
+    /// A leader that finds its previous proposal open again takes it for the present one.
+    ProposalKnownByItsBallot,
     /// A commit leaves a deleted run as it is although it writes a value into it.
     ValueLeftInDeletedRun,
     /// A range read takes a tombstone that a replica omitted from its page for an item without a row.

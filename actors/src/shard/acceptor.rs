@@ -1,7 +1,7 @@
 //! A shard's part in Paxos: the requests of a leader, and the rules by which its [`Register`] follows them.
 
+use super::BatchId;
 use super::register::{Proposal, ProposalId, Register, RegisterBallot};
-use super::{BatchId, ItemState};
 use crate::causality::{Context, Item};
 use crate::coverage::{self, Situation};
 use crate::ids::{ItemKey, ShardIndex};
@@ -121,10 +121,9 @@ impl RegisterRequest {
 
     /// Whether a full disk must refuse it. Deletions continue there, conditional ones too.
     pub(super) fn grows(&self) -> bool {
-        let has_value = |state: &ItemState| !state.item().is_tombstone();
         match self {
             RegisterRequest::Prepare { .. } => false,
-            RegisterRequest::Accept { proposal, .. } => proposal.items.iter().any(has_value),
+            RegisterRequest::Accept { proposal, .. } => proposal.has_value(),
         }
     }
 }
@@ -204,13 +203,18 @@ impl ShardAcceptor {
         self.revision += u64::from(self.kept != before);
     }
 
-    /// Revokes the promise to the present leader, because a sole replica is about to decide a write without it. Returns
-    /// `false` if a proposal is open: that one has to be finished first.
+    /// Revokes the promise to the present leader, because a sole replica is about to decide a write without it. The
+    /// register then outranks that leader's proposals, one of which a former replica may bring back. Returns `false` if
+    /// a proposal is open here: that one has to be finished first.
     pub(super) fn depose_leader(&mut self) -> bool {
-        let Register { promised, open, .. } = self.current();
+        let Register { promised, accepted, open } = self.current();
         if open.is_none() && promised.leader != 0 && !is_on(Mutation::SoleReplicaKeepsItsPromise) {
             let promised = RegisterBallot { round: promised.round.saturating_add(1), leader: 0 };
-            self.copy(&Register { promised, ..Register::default() });
+            self.copy(&Register {
+                promised,
+                accepted: ProposalId { ballot: promised, ..accepted },
+                open: None,
+            });
         }
         open.is_none() || is_on(Mutation::SoleReplicaIgnoresTheProposal)
     }
@@ -257,5 +261,22 @@ impl ShardAcceptor {
     pub(super) fn refused(&mut self) {
         self.is_dirty |= !self.pending.is_empty();
         self.pending.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_proposal_that_only_a_former_replica_accepted_is_void_once_a_sole_replica_has_decided() {
+        let ballot = RegisterBallot { round: 3, leader: 9 };
+        let finished = ProposalId { ballot, time: 10 };
+        let mut sole = ShardAcceptor::new(Register { promised: ballot, accepted: finished, open: None });
+        assert!(sole.depose_leader());
+        let open = Some(Proposal { origin: ballot, previous: finished.time, items: [].into() });
+        sole.copy(&Register { promised: ballot, accepted: ProposalId { ballot, time: 11 }, open });
+        assert_eq!(sole.kept().open, None);
+        assert_eq!(sole.kept().finished_time(), finished.time);
     }
 }

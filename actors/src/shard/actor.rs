@@ -343,7 +343,7 @@ impl ShardActor {
                     if let Some((timing, peer)) = timing.zip(answered_by) {
                         timing.decided_by(peer);
                     }
-                    answer.send(outcome.map(|()| receipts));
+                    self.sender.answer(answer, outcome.map(|()| receipts));
                 }
             }
             Effect::ScheduleTick => self.wants_tick = true,

@@ -1,4 +1,4 @@
-//! Sends the output of all shards of one thread: batches to the lanes, and merges to other nodes.
+//! Sends the output of all shards of one thread: batches to the lanes, merges to other nodes, and answers.
 //!
 //! A client's batch over many partitions produces one of each for every shard that it touches. Those that are produced
 //! at about the same time share one message, and merges also share one answer. That spreads the cost of a message over
@@ -6,6 +6,7 @@
 
 use super::mailbox::{Mailbox, PeerAnswered};
 use super::message::{MergeAnswer, MergeRequest};
+use super::reply::{ReplyTo, WriteOutcome};
 use super::short_clock::Omitted;
 use super::{BatchId, States, short_clock};
 use crate::causality::Context;
@@ -29,6 +30,7 @@ pub(super) struct BatchSender {
     peer_batches: RefCell<BTreeMap<NodeId, PeerBatch>>,
     /// A node has few lanes.
     batches: RefCell<Vec<(LaneHandle, Vec<Persist>)>>,
+    replies: RefCell<Vec<(ReplyTo, WriteOutcome)>>,
 }
 
 /// The next message to one node.
@@ -58,7 +60,12 @@ impl Drop for PendingMerge {
 impl BatchSender {
     pub(super) fn new(peers: Peers) -> BatchSender {
         let sender = Arc::new(MergeSender { peers, unshared: Mutex::default() });
-        BatchSender { sender, peer_batches: RefCell::default(), batches: RefCell::default() }
+        BatchSender {
+            sender,
+            peer_batches: RefCell::default(),
+            batches: RefCell::default(),
+            replies: RefCell::default(),
+        }
     }
 
     /// Queues a batch for a lane.
@@ -70,12 +77,18 @@ impl BatchSender {
         }
     }
 
+    /// Queues an answer. A thread that was woken for the first one would send it on alone.
+    pub(super) fn answer(&self, to: ReplyTo, outcome: WriteOutcome) {
+        self.replies.borrow_mut().push((to, outcome));
+    }
+
     /// Sends what is queued.
     pub(super) fn flush(&self) {
         for (peer, peer_batch) in self.peer_batches.take() {
             self.send_now(peer, peer_batch.body.into(), peer_batch.merges);
         }
         self.flush_lanes();
+        self.replies.take().into_iter().for_each(|(to, outcome)| to.send(outcome));
     }
 
     fn flush_lanes(&self) {

@@ -50,6 +50,8 @@ struct ShardsInner {
     mailboxes: Vec<Arc<Mailbox>>,
     /// By shard index.
     published: Vec<Arc<PublishedShard>>,
+    /// The threads of the shards.
+    arbiters: Vec<ArbiterHandle>,
     status_changed: watch::Sender<()>,
     stores: Vec<Arc<dyn Store>>,
     pollers: Arc<AtomicUsize>,
@@ -87,6 +89,7 @@ impl Shards {
         let mut inner = ShardsInner {
             mailboxes: Vec::new(),
             published: Vec::new(),
+            arbiters: arbiters.to_vec(),
             stores: lanes.iter().map(|(store, _)| Arc::clone(store)).collect(),
             pollers: Arc::default(),
             status_changed: watch::Sender::default(),
@@ -433,6 +436,11 @@ impl Shards {
     /// A time up to which the shard's conditional writes are known to be finished.
     pub fn finished(&self, shard: ShardIndex) -> u64 {
         self.published(shard).finished()
+    }
+
+    /// Runs `task` on the thread of a shard. It is dropped if that thread has stopped.
+    pub(crate) fn spawn_beside(&self, shard: ShardIndex, task: impl Future<Output = ()> + Send + 'static) {
+        self.inner.arbiters[shard.index() % self.inner.arbiters.len()].spawn(task);
     }
 
     /// Notifies one task when any shard has accepted a proposal.

@@ -61,6 +61,11 @@ impl Proposal {
         self.items.iter().map(ItemState::bytes).sum()
     }
 
+    /// Whether it does more than delete.
+    pub fn has_value(&self) -> bool {
+        self.items.iter().any(|state| !state.item().is_tombstone())
+    }
+
     /// Whether all its items belong to `shard`.
     pub fn is_of(&self, shard: ShardIndex) -> bool {
         self.items.iter().all(|state| state.partition.shard() == shard)

@@ -46,6 +46,14 @@ const SCENARIOS: &[Scenario] = &[
         is_long: false,
     },
     Scenario {
+        name: "a leader that is outbid at its own replica",
+        versions: THREE,
+        racers: &[at(0, &[2, 1]), at(1, &[0, 2])],
+        bounds: Bounds { steps: 24, ..NONE },
+        mutations: &[Mutation::SentProposalWithdrawn],
+        is_long: false,
+    },
+    Scenario {
         name: "two leaders, a lost reply and a crash",
         versions: THREE,
         racers: &[at(0, &[2, 1]), at(1, &[2, 0])],
@@ -90,7 +98,11 @@ const SCENARIOS: &[Scenario] = &[
         versions: &[&[0], &[0, 1]],
         racers: &[at(0, &[1]), Racer { versions: 1, ..at(0, &[]) }],
         bounds: Bounds { timeouts: 1, ..NONE },
-        mutations: &[Mutation::SoleReplicaIgnoresTheProposal, Mutation::SoleReplicaKeepsItsPromise],
+        mutations: &[
+            Mutation::SoleReplicaIgnoresTheProposal,
+            Mutation::SoleReplicaKeepsItsPromise,
+            Mutation::PeersAskedEarlyDuringHandOver,
+        ],
         is_long: false,
     },
 ];

@@ -1,17 +1,18 @@
 //! Conditional writes through the real shells: routing to the leader, groups, and proposals that stay open.
 
 use crate::world::{Cluster, PATIENCE, partition, with_cluster, with_nodes};
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use std::sync::Arc;
 use std::time::Duration;
 use troupe_actors::causality::{Context, Dot, Item, Value};
 use troupe_actors::ids::{ActorId, ShardIndex, SortKey};
-use troupe_actors::limits::{PROPOSAL_BYTES_MAX, PROPOSAL_KEPT_BYTES_MAX};
+use troupe_actors::limits::{PROPOSAL_BYTES_MAX, PROPOSAL_KEPT_BYTES_MAX, REGISTER_TIMEOUT_S};
 use troupe_actors::replication::conditional::core::leaders;
 use troupe_actors::shard::{
     Condition, ItemState, ItemWrite, Proposal, ProposalId, Receipt, RegisterBallot, RegisterReply,
     RegisterRequest, WriteError,
 };
+use troupe_actors::store::CommitError;
 
 fn shard() -> ShardIndex {
     partition("pk").shard()
@@ -118,6 +119,43 @@ fn a_leader_without_a_majority_refuses_and_nothing_appears_later() {
             .decide(leader, vec![write_if("key", Condition::Absent, "linked")])
             .await
             .expect("it is absent");
+    });
+}
+
+#[test]
+fn a_leader_with_a_full_disk_leaves_one_outcome_unknown_and_then_gives_way() {
+    with_cluster(async |cluster| {
+        let create = |key| cluster.decide(3, vec![write_if(key, Condition::Absent, key)]);
+        create("before").await.expect("it is absent");
+        cluster.nodes[cluster.leaders()[0]].store.tree().fail(Some(CommitError::DiskFull));
+        let first = create("first").await;
+        assert!(matches!(first, Err(WriteError::Unknown(_))), "{first:?}");
+        for key in ["second", "third"] {
+            create(key).await.expect("the next replica leads");
+            assert_eq!(cluster.values(3, key).await.expect("a quorum is up"), [key]);
+        }
+    });
+}
+
+#[test]
+fn a_replica_that_falls_silent_after_its_promise_is_not_waited_for() {
+    with_cluster(async |cluster| {
+        tokio::time::pause();
+        let [leader, second, third] = cluster.leaders()[..] else { panic!("three replicas") };
+        let (leader_id, peers) = (cluster.nodes[leader].id, [second, third].map(|at| &cluster.nodes[at]));
+        peers.iter().for_each(|peer| cluster.network.delay(peer.id, leader_id, Duration::from_millis(3)));
+        let silence = async {
+            loop {
+                match peers.iter().find(|peer| peer.shards.register(shard()).promised.leader != 0) {
+                    Some(peer) => return cluster.network.lose(leader_id, peer.id),
+                    None => tokio::time::sleep(Duration::from_millis(1)).await,
+                }
+            }
+        };
+        let create = cluster.decide(leader, vec![write_if("key", Condition::Absent, "value")]);
+        let create = tokio::time::timeout(Duration::from_secs(REGISTER_TIMEOUT_S / 2), create);
+        let (created, ()) = join(create, silence).await;
+        created.expect("the other replica is asked").expect("it is absent");
     });
 }
 

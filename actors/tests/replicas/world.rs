@@ -32,6 +32,7 @@ pub(crate) struct Node {
     pub(crate) id: NodeId,
     pub(crate) shards: Shards,
     pub(crate) replicas: Replicas,
+    pub(crate) store: Arc<MemoryStore>,
 }
 
 pub(crate) struct Cluster {
@@ -248,10 +249,10 @@ impl Cluster {
 
 impl Node {
     fn start(id: NodeId, network: &MemoryNetwork, layout: &Layout, peers: Peers, services: Services) -> Node {
-        let store: Arc<dyn Store> = Arc::new(MemoryStore::new(Epoch(u64::from(id.0[0]))));
+        let store = Arc::new(MemoryStore::new(Epoch(u64::from(id.0[0]))));
         let on_broken = Box::new(|failure: &_| panic!("{failure}"));
-        let lane = LaneActor::start_on(&Arbiter::current(), Arc::clone(&store), on_broken);
-        let lanes = [(store, LaneHandle::new(lane.recipient()))];
+        let lane = LaneActor::start_on(&Arbiter::current(), Arc::clone(&store) as _, on_broken);
+        let lanes = [(Arc::clone(&store) as Arc<dyn Store>, LaneHandle::new(lane.recipient()))];
         let mut rng = rand::rngs::StdRng::seed_from_u64(u64::from(id.0[0]));
         let shards =
             Shards::start(id, &peers, ShardLimits::default(), &mut rng, &lanes, &[Arbiter::current()])
@@ -264,7 +265,7 @@ impl Node {
             .with(Subsystem::Merge, Arc::new(MergeServer::new(shards.clone(), holds)))
             .with(Subsystem::Replication, Arc::new(service));
         network.start(id, 1, services);
-        Node { id, shards, replicas }
+        Node { id, shards, replicas, store }
     }
 }
 

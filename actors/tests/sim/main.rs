@@ -127,12 +127,6 @@ const KEPT_SEEDS_OF_A_CLUSTER: [u64; 16] = [
     18_425_312_626_010_115_313,
 ];
 
-/// Seeds with conditional writes that found a bug.
-const KEPT_SEEDS_OF_CONDITIONAL_WRITES: [u64; 1] = [
-    // A leader found its previous proposal open again, took it for the present one, and acknowledged that.
-    72,
-];
-
 /// For this many fixed seeds the second run also records its trace as text, which must not change the run.
 const RECORDED_SEEDS: [u64; 2] = [20, 5];
 
@@ -207,7 +201,6 @@ fn check_fixed_seeds(simulation: Simulation, [whole, part]: [u64; 2]) {
 fn the_seeds_that_found_a_bug_keep_every_promise() {
     KEPT_SEEDS.iter().for_each(|seed| _ = check(NODE, *seed, &Shape::whole()));
     KEPT_SEEDS_OF_A_CLUSTER.iter().for_each(|seed| _ = check(CLUSTER, *seed, &Shape::of_kept_runs()));
-    KEPT_SEEDS_OF_CONDITIONAL_WRITES.iter().for_each(|seed| _ = check(CONDITIONAL, *seed, &Shape::whole()));
 }
 
 #[test]

@@ -108,6 +108,9 @@ pub(crate) fn breaks(mutation: Mutation) -> &'static [&'static str] {
         | Mutation::RegisterCoveredByOneRound
         | Mutation::SoleReplicaIgnoresTheProposal
         | Mutation::SoleReplicaKeepsItsPromise
+        | Mutation::PeersAskedEarlyDuringHandOver
+        | Mutation::SentProposalWithdrawn
+        | Mutation::ProposalKnownByItsBallot
         | Mutation::RecoveryWithoutANewBallot
         | Mutation::NodeWithoutRoleObeyed
         | Mutation::SecretsSentToNodeWithoutRole
@@ -264,15 +267,17 @@ pub(crate) const OF_CONDITIONAL_WRITES: &[(Mutation, &[&str])] = &[
         &[of_a_cluster::decided::ORDERED, of_a_cluster::decided::CURRENT],
     ),
     (Mutation::AnsweredBeforeTheStore, &[of_a_cluster::acknowledged::DURABLE]),
+    (Mutation::ProposalKnownByItsBallot, &[of_a_cluster::acknowledged::DURABLE]),
     (Mutation::RefusedWithoutTheRepair, &[of_a_cluster::acknowledged::READ]),
     (Mutation::RegisterCoveredByOneRound, &[of_a_cluster::context::TRUE]),
 ];
 
 /// Those of them that take dozens of runs to catch, each with a seed that catches it.
 pub(crate) const SLOW_IN_CONDITIONAL_WRITES: &[(Mutation, u64)] = &[
-    (Mutation::ConditionCheckedAtTheLeaderOnly, 18),
-    (Mutation::AcceptedBelowThePromise, 49),
-    (Mutation::RefusedWithoutTheRepair, 45),
-    (Mutation::OpenProposalIgnored, 124),
-    (Mutation::RegisterCoveredByOneRound, 225),
+    (Mutation::ConditionCheckedAtTheLeaderOnly, 27),
+    (Mutation::AcceptedBelowThePromise, 83),
+    (Mutation::RefusedWithoutTheRepair, 73),
+    (Mutation::OpenProposalIgnored, 139),
+    (Mutation::RegisterCoveredByOneRound, 3_405),
+    (Mutation::ProposalKnownByItsBallot, 124),
 ];

@@ -5,8 +5,8 @@
 //!
 //! * A proposal is *finished* before the next one is evaluated: chosen, and stored at a majority of each live layout
 //!   version. So the rows of any majority show all earlier conditional writes.
-//! * The leader's own replica answers each phase first. A failure there has certainly changed nothing, and a replica
-//!   that loses its disk finds what it had promised or accepted at the leader.
+//! * The leader's own replica is part of every majority. So a replica that loses its disk finds at the leader whatever
+//!   its answers have helped to decide.
 //! * A leader keeps its ballot from one group to the next, unless one of its proposals may be open.
 
 use super::group::{ConditionalRequest, Evaluation, Group, LeaderTime, MergedItems, RequestOutcome};
@@ -31,6 +31,8 @@ pub struct LeaderTerm {
     round: u64,
     /// The newest proposal that it knows to be finished.
     finished: ProposalId,
+    /// Whether the leader was outbid, or its own replica has failed, since that replica last accepted a value.
+    was_refused: bool,
 }
 
 /// The circumstances in which a group is decided.
@@ -235,6 +237,21 @@ impl Decision {
         // Until this proposal is finished, a second one under the same ballot could be outranked by it.
         self.term.ballot = self.term.ballot.filter(|_| is_on(Mutation::BallotKeptOverAnOpenProposal));
         self.ask(self.plan.node, effects);
+        self.ask_peers_early(effects);
+    }
+
+    /// Lets the other replicas commit a proposal at the same time as this node's own. If that one then refuses, the
+    /// outcome is unknown, so a leader that was refused lately waits for it.
+    ///
+    /// While replica sets differ, this node may be the sole replica of one. It refuses a proposal if it has decided a
+    /// write alone in the meantime, and then no other replica may have accepted it.
+    fn ask_peers_early(&mut self, effects: &mut Vec<Effect>) {
+        let layout = self.plan.layout.clone();
+        let sets = layout.write_sets(self.plan.shard);
+        let is_stable = sets.len() == 1 || is_on(Mutation::PeersAskedEarlyDuringHandOver);
+        if is_stable && !self.term.was_refused {
+            sets.iter().for_each(|set| _ = self.recruit(set, false, effects));
+        }
     }
 
     fn enter(&mut self, phase: Phase) {
@@ -268,7 +285,8 @@ impl Decision {
             Ok(reply) => matches!(reply, RegisterReply::Rejected(_)),
             Err(error) => error.is_certainly_not_stored(),
         };
-        if is_own && did_nothing && self.own.as_ref().is_some_and(|own| own.origin == self.ballot) {
+        let is_only_asked = is_own && (self.votes.len() == 1 || is_on(Mutation::SentProposalWithdrawn));
+        if is_only_asked && did_nothing && self.own.as_ref().is_some_and(|own| own.origin == self.ballot) {
             // No other replica has received the proposal.
             self.own = None;
         }
@@ -277,12 +295,17 @@ impl Decision {
                 coverage::reach_if(Situation::LeaderOutbidDuringAccept, || {
                     matches!(self.phase, Phase::Accept(..))
                 });
-                self.term.round = self.term.round.max(promised.round);
+                (self.term.round, self.term.was_refused) = (self.term.round.max(promised.round), true);
                 return self.retry(effects);
             }
-            (Err(error), _) if is_own => return self.fail(error, effects),
+            (Err(error), _) if is_own => {
+                self.term.was_refused = true;
+                return self.fail(error, effects);
+            }
             (Ok(RegisterReply::Promised(promise)), Phase::Prepare { .. }) => self.promised(is_own, &promise),
-            (Ok(RegisterReply::Accepted { is_complete }), Phase::Accept(..)) => {
+            (Ok(RegisterReply::Accepted { is_complete }), Phase::Accept(_, proposal)) => {
+                // A full disk still accepts deletions.
+                self.term.was_refused = self.term.was_refused && !(is_own && proposal.has_value());
                 Some(Vote::Granted { is_complete, sent_states: true })
             }
             (Ok(RegisterReply::Promised(_) | RegisterReply::Accepted { .. }) | Err(_), _) => None,
@@ -381,8 +404,11 @@ impl Decision {
         let is_news = newest.accepted > self.term.finished;
         let open = newest.open.filter(|_| is_news && !is_on(Mutation::OpenProposalIgnored));
         // A leader proposes many times under one ballot, so the ballot alone does not identify its proposal.
-        let found = open.as_ref().map(|open| (open.origin, newest.accepted.time));
-        if self.own.as_ref().is_some_and(|own| found != Some((own.origin, own.evaluation.time))) {
+        let is_found = |own: &OwnProposal| {
+            open.as_ref().is_some_and(|open| open.origin == own.origin)
+                && (newest.accepted.time == own.evaluation.time || is_on(Mutation::ProposalKnownByItsBallot))
+        };
+        if self.own.as_ref().is_some_and(|own| !is_found(own)) {
             // Another leader has finished this leader's proposal, or has replaced it. No replica records which.
             return self.fail(WriteError::Contended, effects);
         }

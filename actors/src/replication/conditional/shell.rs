@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// The queues of the shards that this node leads.
 pub(crate) struct LeaderQueues(Vec<Mutex<LeaderQueue>>);
@@ -99,8 +99,10 @@ fn submit(
     let idle = queue.term.take();
     drop(queue);
     if let Some(term) = idle {
-        // On the caller's thread, which saves a change of threads for each phase.
-        tokio::spawn(Leader { router: Arc::clone(router), shard, term: Some(term) }.run());
+        // Half of a leader's requests go to its own shard, and then wake no other thread.
+        router
+            .shards()
+            .spawn_beside(shard, Leader { router: Arc::clone(router), shard, term: Some(term) }.run());
     }
     Ok(answered)
 }
@@ -169,16 +171,16 @@ impl Leader {
         let mut losses = shards.peer_losses(shard);
         let (mut decision, mut effects) = Decision::start(self.term.unwrap_or_default(), plan, requests);
         let mut pending = FuturesUnordered::<BoxFuture<'_, Event>>::new();
-        let mut may_hedge = false;
+        let mut hedge_at = None;
         loop {
             for effect in effects {
                 match effect {
                     Effect::Ask { phase, node, request } => {
-                        may_hedge = node != router.node();
+                        hedge_at = (node != router.node()).then(|| Instant::now() + hedge_delay);
                         pending.push(ask(router, &layout, shard, phase, node, request));
                     }
                     Effect::Store(states) => {
-                        may_hedge = false;
+                        hedge_at = None;
                         let stored = shards.store_decided(shard, states, layout.clone());
                         pending.push(Box::pin(async move { Event::Stored(stored.await) }));
                     }
@@ -188,9 +190,12 @@ impl Leader {
                     }
                 }
             }
-            let next = match std::mem::take(&mut may_hedge) {
-                true => timeout(hedge_delay, pending.next()).await.unwrap_or(Some(Event::Late)),
-                false => pending.next().await,
+            let next = match hedge_at {
+                Some(at) => timeout_at(at, pending.next()).await.unwrap_or_else(|_| {
+                    hedge_at = None;
+                    Some(Event::Late)
+                }),
+                None => pending.next().await,
             };
             let now = LeaderTime { wall: wall_now(), cluster: shards.time().now() };
             let has_lost = std::mem::replace(&mut losses, shards.peer_losses(shard)) != losses;

@@ -274,10 +274,19 @@ impl Cluster {
                         "every read finds why a racer lost",
                     )?;
                 }
-                Some(Err(_)) | None => {}
+                Some(Err(_)) => {
+                    require(self.is_disturbed(), "an outcome is unknown only after a fault or a contest")?;
+                }
+                None => {}
             }
         }
         Ok(())
+    }
+
+    /// Whether there was a fault, or the racers have different leaders.
+    fn is_disturbed(&self) -> bool {
+        let is_contested = self.racers.iter().any(|racer| racer.node != self.racers[0].node);
+        is_contested || self.timeouts > 0 || self.crashes > 0 || self.uncompared.is_some()
     }
 
     fn node(&mut self, node: usize) -> &mut Node {
