@@ -8,13 +8,18 @@ fn top_and_the_slow_log_name_the_partition_that_makes_the_load() {
     let mut cluster = Cluster::start_under(3, "", &[("TROUPE_SLOW_REQUEST_MS", "0")]);
     let (writer, reader) = (cluster.client(1), cluster.client(2));
     let item = |pk: &str, sk: &str| json!({ "pk": pk, "sk": sk, "v": "eA==" });
-    let batch = json!([item("hot\u{1b}", "a"), item("hot\u{1b}", "b"), item("warm", "a")]);
+    let batch =
+        |sk: &str| json!([item("hot\u{1b}", sk), item("hot\u{1b}", &format!("{sk}+")), item("warm", sk)]);
+    writer.insert_batch(&batch("a")).expect(204);
+    // New keys each time, because an item takes only so many writes without a token.
+    let mut written = 0;
     let mut hash = String::new();
     wait_until("the busiest partition comes first", || {
         let shown = std::thread::scope(|scope| {
             let top = scope.spawn(|| cluster.command(0, &["top", "--seconds", "1"]));
             while !top.is_finished() {
-                writer.insert_batch(&batch).expect(204);
+                written += 1;
+                writer.insert_batch(&batch(&written.to_string())).expect(204);
                 reader.get("hot\u{1b}", "a").expect(200);
             }
             top.join().unwrap()
