@@ -243,8 +243,8 @@ impl Decision {
     /// Lets the other replicas commit a proposal at the same time as this node's own. If that one then refuses, the
     /// outcome is unknown, so a leader that was refused lately waits for it.
     ///
-    /// While replica sets differ, this node may be the sole replica of one. It refuses a proposal if it has decided a
-    /// write alone in the meantime, and then no other replica may have accepted it.
+    /// So does a leader while replica sets differ. It may be the sole replica of one, and then refuses a proposal if it
+    /// has decided a write alone in the meantime.
     fn ask_peers_early(&mut self, effects: &mut Vec<Effect>) {
         let layout = self.plan.layout.clone();
         let sets = layout.write_sets(self.plan.shard);
