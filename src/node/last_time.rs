@@ -72,8 +72,13 @@ fn read(metadata_dir: &Path) -> Option<SavedTime> {
         Err(error) if error.kind() == ErrorKind::NotFound => return None,
         Err(error) => Err(error.to_string()),
     };
-    let warn =
-        |why: &String| log::warn!("cannot read {}, so the clock is trusted as it is: {why}", path.display());
+    let warn = |why: &String| {
+        log::warn!(
+            "cannot read {}: {why}. Expired values are deleted by this machine's clock: if that is ahead, stop the \
+             node and correct it",
+            path.display()
+        );
+    };
     saved.inspect_err(warn).ok()
 }
 

@@ -1,5 +1,6 @@
 //! A start that finds something unexpected reports it and damages nothing.
 
+use crate::harness::cluster::wait_until;
 use crate::harness::node::{Process, free_address, run, troupe};
 use crate::harness::{Credentials, Home, Node};
 use std::collections::BTreeMap;
@@ -91,6 +92,25 @@ fn a_default_key_that_was_deleted_or_has_expired_stops_no_start() {
     assert!(command(&file, &["status"]).status.success());
     assert!(node.log().contains("was deleted"), "{}", node.log());
     assert_eq!(node.client().get("pk", "sk").status, 403);
+}
+
+#[test]
+fn a_damaged_last_time_is_reported_and_replaced() {
+    let key = format!("{KEY_ID}:{SECRET}");
+    let arguments = ["--single-node", "--default-bucket", "data", "--default-key", &key];
+    let (node, _) = server(Home::new(), "replication_factor = 1", &arguments);
+    node.client().put("pk", "sk", None, "x").expect(204);
+    let home = node.kill();
+    let file = home.path().join("meta/last-time");
+    fs::write(&file, "yesterday").unwrap();
+
+    let (node, _) = server(home, "replication_factor = 1", &arguments);
+    node.client().get("pk", "sk").expect(200);
+    assert!(node.log().contains("last-time: it is damaged"), "{}", node.log());
+    wait_until("the time is saved", || match fs::read_to_string(&file).unwrap() {
+        text if text.starts_with(|first: char| first.is_ascii_digit()) => Ok(()),
+        text => Err(text),
+    });
 }
 
 #[test]
