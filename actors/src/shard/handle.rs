@@ -71,6 +71,11 @@ struct ShardsInner {
 /// Whether the node allows its replica of a shard to count towards read quorums.
 pub type Votes = Arc<dyn Fn(ShardIndex) -> bool + Send + Sync>;
 
+/// Which of `threads` runs the shard.
+fn thread_of(shard: ShardIndex, threads: usize) -> usize {
+    shard.index() % threads
+}
+
 // Start and configuration.
 impl Shards {
     /// Starts every shard of the ring, spread over `arbiters`. Lane `i` commits to store `i`, and `rng` seeds the
@@ -125,7 +130,7 @@ impl Shards {
             if is_damaged {
                 core.step(Event::Distrusted);
             }
-            let (run_queue, shards) = &mut by_arbiter[shard.index() % arbiters.len()];
+            let (run_queue, shards) = &mut by_arbiter[thread_of(shard, arbiters.len())];
             let publisher =
                 Publisher::new(&core, inner.status_changed.clone(), Arc::clone(&inner.proposal_accepted));
             let mailbox =
@@ -440,7 +445,7 @@ impl Shards {
 
     /// Runs `task` on the thread of a shard. It is dropped if that thread has stopped.
     pub(crate) fn spawn_beside(&self, shard: ShardIndex, task: impl Future<Output = ()> + Send + 'static) {
-        self.inner.arbiters[shard.index() % self.inner.arbiters.len()].spawn(task);
+        self.inner.arbiters[thread_of(shard, self.inner.arbiters.len())].spawn(task);
     }
 
     /// Notifies one task when any shard has accepted a proposal.
