@@ -86,6 +86,8 @@ mutations! {
     FilterBeforeMerge,
     /// A poll that lost a replica subscribes again without reading again.
     LostReplicaNotReadAgain,
+    /// A poll waits although its last read reached none of the replicas at which it is subscribed.
+    PollWaitsAtUnreadReplicas,
     /// A replica's pair of a seen marker is used at another replica.
     MarkerOfAnotherReplica,
     /// A range poll reads a quorum of replicas, and its marker also covers other replicas that reported changes.
@@ -322,6 +324,7 @@ impl Mutation {
         Mutation::PageMergedBeyondItsEnd,
         Mutation::FilterBeforeMerge,
         Mutation::LostReplicaNotReadAgain,
+        Mutation::PollWaitsAtUnreadReplicas,
         Mutation::MarkerOfAnotherReplica,
         Mutation::MarkerOfReplicasNotRead,
         Mutation::ChangesReturnedBeforeTheRepair,

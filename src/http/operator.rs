@@ -160,7 +160,7 @@ impl OperatorItems {
             )
         };
         let read = async |bytes_max| self.replicas.read_item(partition, &key, bytes_max, &render).await;
-        let ((values, token), share) = self.memory.read(UNCOUNTED_BYTES_MAX, read).await?;
+        let (((values, token), _), share) = self.memory.read(UNCOUNTED_BYTES_MAX, read).await?;
         Ok(ItemView { values, token, share })
     }
 

@@ -101,7 +101,8 @@ impl Replicas {
     }
 
     /// Reads an item at a quorum and passes it to `render`, which may borrow from a snapshot. An item without siblings does
-    /// not exist. `key` lies in `partition`.
+    /// not exist. `key` lies in `partition`. Also returns the replicas that were read, for
+    /// [`Replicas::subscribe_at_readers`].
     ///
     /// # Errors
     /// [`ReadError::TooLarge`] if one replica's state has more than `bytes_max` bytes of values. A merge of several states
@@ -112,7 +113,7 @@ impl Replicas {
         key: &ItemKey,
         bytes_max: usize,
         render: impl FnOnce(&Item<'_>) -> T,
-    ) -> Result<T, ReadError> {
+    ) -> Result<(T, Vec<NodeId>), ReadError> {
         item_read::shell::read(&self.router, partition, key, bytes_max, render).await
     }
 
@@ -142,6 +143,20 @@ impl Replicas {
     /// [`ReadError::Unavailable`], or [`ReadError::Poll`] if this node's shard refuses.
     pub async fn subscribe(&self, watched: Watched) -> Result<QuorumSubscription, ReadError> {
         QuorumSubscription::new(&self.router, watched).await
+    }
+
+    /// A poller calls this before it waits, with the replicas of its last read. If it is subscribed at none of them, this
+    /// adds a subscription at one and returns `true`: the poller must then read again.
+    ///
+    /// # Errors
+    /// As for [`Replicas::subscribe`]. The subscription must then be dropped.
+    pub async fn subscribe_at_readers(
+        &self,
+        subscription: &mut QuorumSubscription,
+        watched: &Watched,
+        readers: &[NodeId],
+    ) -> Result<bool, ReadError> {
+        subscription.extend(&self.router, watched, readers).await
     }
 
     /// Starts to read what changed in a range since `seen`.

@@ -91,8 +91,10 @@ fn replicas_send_no_item_above_the_readers_limit() {
         // Through a replica, and through a node that holds nothing itself.
         for at in [0, 3] {
             let replicas = &cluster.nodes[at].replicas;
-            let siblings =
-                |bytes_max| replicas.read_item(&pk, &large, bytes_max, |item| item.siblings().count());
+            let siblings = async |bytes_max| {
+                let read = replicas.read_item(&pk, &large, bytes_max, |item| item.siblings().count());
+                read.await.map(|(count, _)| count)
+            };
             assert_eq!(siblings(299).await, Err(ReadError::TooLarge(300)));
             assert_eq!(siblings(300).await, Ok(1));
 

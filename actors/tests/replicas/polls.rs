@@ -1,5 +1,5 @@
 use crate::world::{Cluster, PATIENCE, partition, texts, with_cluster};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use troupe_actors::causality::{Context, SeenMarker};
 use troupe_actors::ids::{ItemKey, SortKey};
@@ -54,6 +54,41 @@ fn a_poller_that_hangs_up_frees_its_places_at_the_replicas() {
         while count() > 0 {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
+    });
+}
+
+#[test]
+fn a_poller_subscribes_at_a_replica_that_it_read() {
+    with_cluster(async |cluster| {
+        let (replicas, watched) = (&cluster.nodes[3].replicas, item("key"));
+        let mut watch = replicas.subscribe(watched.clone()).await.expect("nothing fails here");
+        let unsubscribed = (0..3).find(|at| cluster.nodes[*at].shards.poller_count() == 0);
+        let unsubscribed = unsubscribed.expect("a read quorum is two of three");
+        let (other, subscribed) = (cluster.nodes[unsubscribed].id, cluster.nodes[(unsubscribed + 1) % 3].id);
+
+        assert_eq!(
+            replicas.subscribe_at_readers(&mut watch, &watched, &[other, subscribed]).await,
+            Ok(false)
+        );
+        assert_eq!(replicas.subscribe_at_readers(&mut watch, &watched, &[other]).await, Ok(true));
+        assert_eq!(replicas.subscribe_at_readers(&mut watch, &watched, &[other]).await, Ok(false));
+        cluster.write_only_at(unsubscribed, "key", Context::empty(), "v").await;
+        assert_eq!(tokio::time::timeout(PATIENCE, watch.wait()).await, Ok(WakeReason::Signalled));
+    });
+}
+
+#[test]
+fn a_read_does_not_name_a_silent_replica_as_read() {
+    with_cluster(async |cluster| {
+        let (replicas, partition) = (&cluster.nodes[3].replicas, partition("pk"));
+        let key = ItemKey { partition: partition.hash, sort_key: SortKey::new("key").expect("it is short") };
+        cluster.network.cut(cluster.nodes[3].id, cluster.nodes[0].id);
+        let expected = BTreeSet::from([cluster.nodes[1].id, cluster.nodes[2].id]);
+
+        let ((), readers) = replicas.read_item(&partition, &key, usize::MAX, |_| ()).await.expect("a quorum");
+        assert_eq!(BTreeSet::from_iter(readers), expected);
+        let changes = replicas.changes(&partition, KeyRange::all(), SeenMarker::default()).await;
+        assert_eq!(BTreeSet::from_iter(changes.expect("a quorum").readers()), expected);
     });
 }
 

@@ -188,6 +188,7 @@ impl Cluster {
             .replicas
             .read_item(&partition, &key, usize::MAX, |item| item.clone().into_owned())
             .await
+            .map(|(item, _)| item)
     }
 
     /// The values of an item, read through node `at`.

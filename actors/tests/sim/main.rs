@@ -127,6 +127,12 @@ const KEPT_SEEDS_OF_A_CLUSTER: [u64; 16] = [
     18_425_312_626_010_115_313,
 ];
 
+/// The same for clusters with any replication factor.
+const KEPT_SEEDS_OF_ANY_FACTOR: [u64; 1] = [
+    // With two replicas, a poll was subscribed at one and read from the other.
+    6_846_187_685_030_100_854,
+];
+
 /// For this many fixed seeds the second run also records its trace as text, which must not change the run.
 const RECORDED_SEEDS: [u64; 2] = [20, 5];
 
@@ -201,6 +207,7 @@ fn check_fixed_seeds(simulation: Simulation, [whole, part]: [u64; 2]) {
 fn the_seeds_that_found_a_bug_keep_every_promise() {
     KEPT_SEEDS.iter().for_each(|seed| _ = check(NODE, *seed, &Shape::whole()));
     KEPT_SEEDS_OF_A_CLUSTER.iter().for_each(|seed| _ = check(CLUSTER, *seed, &Shape::of_kept_runs()));
+    KEPT_SEEDS_OF_ANY_FACTOR.iter().for_each(|seed| _ = check(CLUSTER, *seed, &Shape::whole()));
 }
 
 #[test]

@@ -59,6 +59,7 @@ pub(crate) fn breaks(mutation: Mutation) -> &'static [&'static str] {
         | Mutation::PageMergedBeyondItsEnd
         | Mutation::FilterBeforeMerge
         | Mutation::LostReplicaNotReadAgain
+        | Mutation::PollWaitsAtUnreadReplicas
         | Mutation::MarkerOfAnotherReplica
         | Mutation::MarkerOfReplicasNotRead
         | Mutation::ChangesReturnedBeforeTheRepair
@@ -149,6 +150,7 @@ pub(crate) const RARE_IN_A_CLUSTER: &[(Mutation, u64)] = &[
     (Mutation::LaterCommitIgnored, 545),
     (Mutation::LayoutAckBeforeOlderWritesEnded, 3_725),
     (Mutation::LostNodeVotes, 369),
+    (Mutation::PollWaitsAtUnreadReplicas, 6_846_187_685_030_100_854),
     (Mutation::StrippedByAClockNotStored, 369),
     (Mutation::UndecidedNodeVotes, 1_487),
     (Mutation::UnknownTombstoneDropped, 419),
@@ -165,7 +167,8 @@ pub(crate) const SLOW_IN_A_CLUSTER: &[(Mutation, u64)] = &[
 
 /// The shape of the runs that the seed of a rare mutation belongs to.
 pub(crate) fn shape_of_rare(mutation: Mutation) -> Shape {
-    let needs_factors = mutation == Mutation::FewerReplicasReadWithoutComparing;
+    let needs_factors =
+        matches!(mutation, Mutation::FewerReplicasReadWithoutComparing | Mutation::PollWaitsAtUnreadReplicas);
     if needs_factors { Shape::whole() } else { Shape::of_kept_runs() }
 }
 
@@ -235,6 +238,7 @@ pub(crate) const OF_A_CLUSTER: &[(Mutation, &[&str])] = &[
         ],
     ),
     (Mutation::MarkerOfAnotherReplica, FOLLOWED),
+    (Mutation::PollWaitsAtUnreadReplicas, FOLLOWED),
     (Mutation::ChangesReturnedBeforeTheRepair, FOLLOWED),
     (
         Mutation::UnknownTombstoneDropped,

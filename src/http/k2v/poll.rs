@@ -70,6 +70,21 @@ impl Subscribed {
         Ok(Subscribed { subscription: replicas.subscribe(watched.clone()).await?, read_set, layout_changes })
     }
 
+    /// Call it before waiting. Returns whether a subscription at one of `readers` was added, so that the poll must read again.
+    pub(super) async fn extend_to(
+        &mut self,
+        readers: &[NodeId],
+        replicas: &Replicas,
+        control: &Control,
+        watched: &Watched,
+    ) -> Result<bool, ReadError> {
+        if control.snapshot().layout.read_set(watched.shard()).nodes != self.read_set {
+            // The next event is `Lost`.
+            return Ok(false);
+        }
+        replicas.subscribe_at_readers(&mut self.subscription, watched, readers).await
+    }
+
     /// Waits for a commit or a lost subscription. A new read set counts as lost: writes will soon stop reaching the old one.
     pub(super) async fn next_event(&mut self, control: &Control, shard: ShardIndex) -> Event {
         let moved = async {
@@ -94,8 +109,8 @@ impl Subscribed {
 pub(super) enum PollRead {
     /// The answer.
     Changed(HttpResponse),
-    /// Nothing new. The poll reads again at this expiry, even if the replicas delete the value later.
-    Unchanged(Option<Expiry>),
+    /// Nothing new at `readers`. The poll reads again at `expiry`, even if the replicas delete the value later.
+    Unchanged { readers: Vec<NodeId>, expiry: Option<Expiry> },
 }
 
 /// Returns the first response that `read` makes, or 304 when the timeout passes or the node stops. The grant is checked
@@ -106,7 +121,8 @@ pub(super) async fn wait_for_changes(
 ) -> Result<HttpResponse, ApiError> {
     let mut deadline = std::pin::pin!(tokio::time::sleep(terms.timeout));
     let (mut poll, mut effect) = PollCore::start();
-    let (mut subscribed, mut response, mut expiry) = (None::<Subscribed>, None, None);
+    let (mut subscribed, mut response) = (None::<Subscribed>, None);
+    let (mut readers, mut expiry) = (Vec::new(), None);
     loop {
         let event = match (effect, &mut subscribed) {
             (Effect::Subscribe, _) | (Effect::Wait, None) => {
@@ -119,17 +135,25 @@ pub(super) async fn wait_for_changes(
                 terms.grant.check(&terms.control)?;
                 match read().await? {
                     PollRead::Changed(changes) => response = Some(changes),
-                    PollRead::Unchanged(next) => expiry = next,
+                    PollRead::Unchanged { readers: read_at, expiry: next } => {
+                        (readers, expiry) = (read_at, next)
+                    }
                 }
                 Event::ReadDone { has_changes: response.is_some() }
             }
-            (Effect::Wait, Some(subscribed)) => tokio::select! {
-                biased;
-                event = subscribed.next_event(&terms.control, terms.watched.shard()) => event,
-                () = &mut deadline => Event::TimeIsUp,
-                () = until(expiry, &terms.replicas) => Event::Signalled,
-                () = terms.stopping.wait() => Event::TimeIsUp,
-            },
+            (Effect::Wait, Some(subscribed)) => {
+                if subscribed.extend_to(&readers, &terms.replicas, &terms.control, &terms.watched).await? {
+                    Event::Subscribed
+                } else {
+                    tokio::select! {
+                        biased;
+                        event = subscribed.next_event(&terms.control, terms.watched.shard()) => event,
+                        () = &mut deadline => Event::TimeIsUp,
+                        () = until(expiry, &terms.replicas) => Event::Signalled,
+                        () = terms.stopping.wait() => Event::TimeIsUp,
+                    }
+                }
+            }
             (Effect::AnswerChanges | Effect::AnswerNotModified, _) => {
                 return Ok(response.unwrap_or_else(|| HttpResponse::NotModified().finish()));
             }

@@ -13,7 +13,6 @@ use super::service::{Admitted, Outcome, Service};
 use crate::http::error::ApiError;
 use crate::http::json::push_string;
 use crate::http::response_budget::ResponseBudget;
-use actix_web::HttpResponse;
 use serde::Deserialize;
 use std::time::Duration;
 use troupe_actors::causality::{SeenMarker, TokenKey};
@@ -41,8 +40,7 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
                 with_etags,
                 has_items: false,
             };
-            let response = respond_if_changed(pages, seen.is_none(), &memory).await?;
-            Ok(response.map_or(PollRead::Unchanged(None), PollRead::Changed))
+            respond_if_changed(pages, seen.is_none(), &memory).await
         };
         wait_for_changes(terms, read).await
     })
@@ -97,17 +95,19 @@ async fn respond_if_changed(
     mut pages: ChangedItems,
     is_first: bool,
     memory: &ResponseBudget,
-) -> Result<Option<HttpResponse>, ApiError> {
+) -> Result<PollRead, ApiError> {
     let mut first = Vec::new();
     loop {
         // One commit may wake thousands of polls. The memory budget lets only a few of them read at a time.
         let (end, share) = next_page(&mut pages, &mut first, memory).await?;
         match PollVerdict::of(pages.has_items, end == PageEnd::Last, is_first) {
             PollVerdict::Respond => {
-                return Ok(Some(json_response_from(first, end, pages, share, memory.clone())));
+                return Ok(PollRead::Changed(json_response_from(first, end, pages, share, memory.clone())));
             }
             PollVerdict::ReadMore => drop(share),
-            PollVerdict::Unchanged => return Ok(None),
+            PollVerdict::Unchanged => {
+                return Ok(PollRead::Unchanged { readers: pages.changes.readers(), expiry: None });
+            }
         }
         tokio::task::yield_now().await;
     }

@@ -15,7 +15,7 @@ use actix_web::http::StatusCode;
 use actix_web::http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use actix_web::{HttpResponse, HttpResponseBuilder};
 use troupe_actors::causality::{Item, TokenKey, Value};
-use troupe_actors::ids::{ItemKey, Partition};
+use troupe_actors::ids::{ItemKey, NodeId, Partition};
 use troupe_actors::replication::Replicas;
 
 const OCTETS: HeaderValue = HeaderValue::from_static("application/octet-stream");
@@ -26,7 +26,7 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
     let preconditions = Preconditions::of(request.head.headers())?;
     Outcome::later(async move {
         let respond = |state: &Item<'_>| item.respond_on(&preconditions, state);
-        let (response, share) = item.read(respond).await?;
+        let ((response, _), share) = item.read(respond).await?;
         Ok(settle_any(response?, share))
     })
 }
@@ -58,19 +58,19 @@ impl RequestedItem {
     /// Reads the item, and makes its response if it `is_wanted`.
     pub(super) async fn read_if(&self, is_wanted: impl Fn(&Item<'_>) -> bool) -> Result<PollRead, ApiError> {
         let render = |item: &Item<'_>| {
-            if is_wanted(item) {
-                PollRead::Changed(answer(&self.key, item, self.accept, &self.tokens))
-            } else {
-                PollRead::Unchanged(item.next_expiry())
-            }
+            (is_wanted(item).then(|| answer(&self.key, item, self.accept, &self.tokens)), item.next_expiry())
         };
-        Ok(match self.read(render).await? {
-            (PollRead::Changed(response), share) => PollRead::Changed(settle_any(response, share)),
-            (unchanged @ PollRead::Unchanged(_), _) => unchanged,
+        let (((response, expiry), readers), share) = self.read(render).await?;
+        Ok(match response {
+            Some(response) => PollRead::Changed(settle_any(response, share)),
+            None => PollRead::Unchanged { readers, expiry },
         })
     }
 
-    async fn read<T>(&self, render: impl Fn(&Item<'_>) -> T) -> Result<(T, Option<Share>), ApiError> {
+    async fn read<T>(
+        &self,
+        render: impl Fn(&Item<'_>) -> T,
+    ) -> Result<((T, Vec<NodeId>), Option<Share>), ApiError> {
         let RequestedItem { key, partition, replicas, memory, .. } = self;
         let read = async |bytes_max| replicas.read_item(partition, key, bytes_max, &render).await;
         memory.read(UNCOUNTED_BYTES_MAX, read).await

@@ -86,6 +86,8 @@ pub struct ItemRead {
     candidates: VecDeque<NodeId>,
     replicas: BTreeMap<NodeId, Known>,
     is_hedged: bool,
+    /// The state hash of the answer, once it is known.
+    answer_hash: Option<u64>,
     repairing: Option<Repairing>,
 }
 
@@ -116,6 +118,7 @@ impl ItemRead {
             candidates: candidates.into(),
             replicas: BTreeMap::new(),
             is_hedged: false,
+            answer_hash: None,
             repairing: None,
         };
         let mut effects = Vec::new();
@@ -149,6 +152,16 @@ impl ItemRead {
         }
         self.proceed(&mut effects);
         effects
+    }
+
+    /// After [`Effect::Answer`]: the replicas whose states the answer includes.
+    pub fn readers(&self) -> Vec<NodeId> {
+        let is_included = |known: &Known| match known {
+            Known::Asked => false,
+            Known::Hash(hash) => Some(*hash) == self.answer_hash,
+            Known::State(_) => true,
+        };
+        self.replicas.iter().filter(|(_, known)| is_included(known)).map(|(node, _)| *node).collect()
     }
 
     fn repaired(&mut self, mut repairing: Repairing, event: &Event) -> Vec<Effect> {
@@ -212,6 +225,7 @@ impl ItemRead {
         if agreeing < expected {
             return self.ask_missing_state(Some(hash), effects);
         }
+        self.answer_hash = Some(hash);
         let behind: Vec<NodeId> = self
             .replicas
             .iter()

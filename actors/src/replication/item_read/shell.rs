@@ -23,18 +23,18 @@ pub(crate) async fn read<T>(
     key: &ItemKey,
     bytes_max: usize,
     render: impl FnOnce(&Item<'_>) -> T,
-) -> Result<T, ReadError> {
+) -> Result<(T, Vec<NodeId>), ReadError> {
     let (layout, shard) = (router.layout(), partition.shard());
     if router.is_sole(&layout, shard) {
         let snapshot = router.shards().store(shard).snapshot()?;
         let mut item = local_replica::item_within(&snapshot, key, bytes_max)?.map_err(ReadError::TooLarge)?;
         hide_expired(router, &mut item);
-        return Ok(render(&item));
+        return Ok((render(&item), Vec::new()));
     }
     // Boxed, so that a waiting poll does not carry the memory for it.
-    let mut item = Box::pin(read_quorum(router, &layout, partition, key, bytes_max)).await?;
+    let (mut item, readers) = Box::pin(read_quorum(router, &layout, partition, key, bytes_max)).await?;
     hide_expired(router, &mut item);
-    Ok(render(&item))
+    Ok((render(&item), readers))
 }
 
 /// Reads no clock for an item without an expiring value.
@@ -50,7 +50,7 @@ async fn read_quorum(
     partition: &Partition,
     key: &ItemKey,
     bytes_max: usize,
-) -> Result<Item<'static>, ReadError> {
+) -> Result<(Item<'static>, Vec<NodeId>), ReadError> {
     let (shard, own) = (partition.shard(), router.node());
     let set = layout.read_set(shard);
     let candidates = router.nearest(&set.nodes);
@@ -87,7 +87,7 @@ async fn read_quorum(
                 Effect::RepairLater(nodes, item) => {
                     nodes.into_iter().for_each(|node| drop(repair(node, &item)));
                 }
-                Effect::Answer(item) => return Ok(item),
+                Effect::Answer(item) => return Ok((item, read.readers())),
                 Effect::Unavailable => {
                     router.counts().no_quorum();
                     return Err(ReadError::Unavailable);

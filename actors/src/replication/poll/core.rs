@@ -2,9 +2,11 @@
 //! in the first read, so none is missed.
 //!
 //! A poll subscribes at a read quorum, because every acknowledged write is committed at one of those replicas. If a
-//! subscription is lost, the poll subscribes and reads again.
+//! subscription is lost, the poll subscribes and reads again. It also does so after a read that reached none of the
+//! replicas at which it is subscribed: see [`may_wait`].
 
 use crate::coverage::{self, Situation};
+use crate::ids::NodeId;
 use crate::mutation::{Mutation, is_on};
 
 /// What the shell reports.
@@ -39,6 +41,18 @@ pub enum Effect {
     AnswerChanges,
     /// Answer that nothing changed. The poll is over.
     AnswerNotModified,
+}
+
+/// Whether a poll may wait after a read that found no change at `readers`. One of them must signal its commits, or the
+/// write that only a subscribed replica has committed so far would be neither read nor signalled again. Otherwise the
+/// poll also subscribes at one of `readers`, and reports [`Event::Subscribed`].
+///
+/// This can fail only if two read quorums need not intersect: with an even number of replicas, or a read quorum of one.
+/// `readers` is empty if this node is the only replica.
+pub fn may_wait(readers: &[NodeId], is_subscribed_at: impl Fn(NodeId) -> bool) -> bool {
+    readers.is_empty()
+        || readers.iter().any(|reader| is_subscribed_at(*reader))
+        || is_on(Mutation::PollWaitsAtUnreadReplicas)
 }
 
 /// One poll.

@@ -43,6 +43,7 @@ struct Flags {
 
 /// One poller's part in a subscription at one replica. Dropping it unsubscribes.
 pub(crate) struct Subscriber {
+    peer: NodeId,
     waiter: Waiter,
     state: Arc<SubscriberState>,
     owner: RemoteSubscriptions,
@@ -70,7 +71,7 @@ impl RemoteSubscriptions {
             Some(effect) => self.run([effect]),
             None => {}
         }
-        Subscriber { waiter, state, owner: self.clone() }
+        Subscriber { peer, waiter, state, owner: self.clone() }
     }
 
     /// A replica signalled a commit.
@@ -136,6 +137,10 @@ impl RemoteSubscriptions {
 }
 
 impl Subscriber {
+    pub(crate) fn peer(&self) -> NodeId {
+        self.peer
+    }
+
     /// Whether the replica signals each commit.
     pub(crate) fn is_subscribed(&self) -> bool {
         let flags = self.flags();

@@ -1,8 +1,8 @@
 //! Subscribing to commits at a read quorum.
 
+use super::core::may_wait;
 use super::remote::Subscriber;
-use crate::ids::ShardIndex;
-use crate::layout::Layout;
+use crate::ids::NodeId;
 use crate::limits::SUBSCRIBE_TIMEOUT_MS;
 use crate::replication::error::ReadError;
 use crate::replication::message::WireWatched;
@@ -37,16 +37,37 @@ impl QuorumSubscription {
         if router.is_sole(&layout, shard) {
             subscription.local = Some(router.shards().subscribe(watched).await?);
         } else {
+            let (candidates, quorum) = router.readers(&layout, shard);
             // Boxed, so that a waiting poll does not carry the memory for it.
-            Box::pin(subscription.join_quorum(router, &layout, shard, watched)).await?;
+            Box::pin(subscription.join(router, &watched, &candidates, quorum)).await?;
         }
         Ok(subscription)
+    }
+
+    /// See [`crate::replication::Replicas::subscribe_at_readers`].
+    pub(crate) async fn extend(
+        &mut self,
+        router: &Router,
+        watched: &Watched,
+        readers: &[NodeId],
+    ) -> Result<bool, ReadError> {
+        let is_subscribed_at = |node| {
+            (node == router.node() && self.local.is_some())
+                || self.remote.iter().any(|subscriber| subscriber.peer() == node)
+        };
+        // After a loss the poller subscribes and reads again anyway.
+        if self.is_lost() || may_wait(readers, is_subscribed_at) {
+            return Ok(false);
+        }
+        let wanted = self.count() + 1;
+        Box::pin(self.join(router, watched, readers, wanted)).await?;
+        Ok(true)
     }
 
     /// Waits for the next reason to read again. Returns at once if there has been one since the last call.
     pub async fn wait(&self) -> WakeReason {
         loop {
-            if self.remote.iter().any(Subscriber::is_lost) {
+            if self.is_lost() {
                 return WakeReason::Lost;
             }
             // No short circuit: every signal is consumed.
@@ -64,25 +85,32 @@ impl QuorumSubscription {
         }
     }
 
-    /// Subscribes at the nearest replicas, and replaces each one that fails by the next.
-    async fn join_quorum(
+    fn is_lost(&self) -> bool {
+        self.remote.iter().any(Subscriber::is_lost)
+    }
+
+    fn count(&self) -> usize {
+        usize::from(self.local.is_some()) + self.remote.len()
+    }
+
+    /// Subscribes at the first candidates until there are `wanted` subscriptions. One that fails is replaced by the next.
+    async fn join(
         &mut self,
         router: &Router,
-        layout: &Layout,
-        shard: ShardIndex,
-        watched: Watched,
+        watched: &Watched,
+        candidates: &[NodeId],
+        wanted: usize,
     ) -> Result<(), ReadError> {
-        let (candidates, quorum) = router.readers(layout, shard);
-        let mut candidates = candidates.into_iter();
+        let mut candidates = candidates.iter().copied();
         let mut deadline = std::pin::pin!(tokio::time::sleep(Duration::from_millis(SUBSCRIBE_TIMEOUT_MS)));
         loop {
             self.remote.retain(|subscriber| !subscriber.is_lost());
-            while usize::from(self.local.is_some()) + self.remote.len() < quorum {
+            while self.count() < wanted {
                 let node = candidates.next().ok_or(ReadError::Unavailable)?;
                 if node != router.node() {
-                    let watched = WireWatched::of(&watched);
+                    let watched = WireWatched::of(watched);
                     self.remote.push(router.subscriptions().join(node, watched, &self.notify));
-                } else if router.shards().may_vote(shard) {
+                } else if router.shards().may_vote(watched.shard()) {
                     self.local = Some(router.shards().subscribe(watched.clone()).await?);
                 }
             }

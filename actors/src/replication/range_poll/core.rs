@@ -153,9 +153,14 @@ impl ChangesRead {
     pub fn marker(&self) -> SeenMarker {
         // A replica that is new to the client may return an older state than a silent replica's pair covers.
         let is_settled =
-            self.readers() >= self.quorums.read.write_quorum && self.replicas.iter().all(knows_marker);
+            self.reader_count() >= self.quorums.read.write_quorum && self.replicas.iter().all(knows_marker);
         let known = if is_settled { self.quorums.read.nodes.len() } else { 0 };
         next_marker(&self.seen, &self.replicas, known)
+    }
+
+    /// The replicas that have taken part in every page so far, or have joined by [`ChangesRead::move_to`].
+    pub fn readers(&self) -> Vec<NodeId> {
+        self.replicas.iter().map(|replica| replica.node).collect()
     }
 
     /// Switches to the current layout between two pages. Newly read replicas return the whole rest of the range, and
@@ -262,7 +267,7 @@ impl ChangesRead {
         if keys.is_empty() {
             return vec![self.emit_upto(Vec::new(), upto)];
         }
-        let mut nodes: Vec<NodeId> = self.replicas.iter().map(|replica| replica.node).collect();
+        let mut nodes = self.readers();
         if is_on(Mutation::MarkerOfReplicasNotRead) {
             nodes.truncate(self.quorums.read.read_quorum);
         }
@@ -275,7 +280,7 @@ impl ChangesRead {
         let has_pair = self.replicas.iter().any(|replica| replica.node == node && replica.reach.is_some());
         let is_covered = self.is_begun && has_pair && self.quorums.read.nodes.contains(&node);
         self.replicas.retain(|replica| replica.node != node);
-        if is_covered || self.readers() < self.quorums.read.read_quorum {
+        if is_covered || self.reader_count() < self.quorums.read.read_quorum {
             return vec![Effect::Unavailable];
         }
         self.next_page()
@@ -325,11 +330,11 @@ impl ChangesRead {
 
     /// How many replicas of the read set must hold an emitted item.
     fn wanted(&self) -> usize {
-        self.quorums.read.repair_quorum.min(self.readers())
+        self.quorums.read.repair_quorum.min(self.reader_count())
     }
 
     /// How many replicas of the read set take part.
-    fn readers(&self) -> usize {
+    fn reader_count(&self) -> usize {
         self.replicas.iter().filter(|replica| self.quorums.read.nodes.contains(&replica.node)).count()
     }
 

@@ -96,6 +96,14 @@ impl RangeChanges {
         Ok(RangeChanges { router, partition, state, has_emitted_marker: false })
     }
 
+    /// The replicas that were read, for [`crate::replication::Replicas::subscribe_at_readers`].
+    pub fn readers(&self) -> Vec<NodeId> {
+        match &self.state {
+            State::Sole { .. } => Vec::new(),
+            State::Quorum(read) => read.readers(),
+        }
+    }
+
     /// Emits the next page, and returns whether it was the last one.
     ///
     /// # Errors

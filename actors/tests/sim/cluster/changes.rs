@@ -400,6 +400,9 @@ impl Cluster {
         let Some(changing) = process.and_then(|process| process.changes.remove(&read_id)) else {
             return Ok(());
         };
+        if let (Some(poll), Some(core)) = (self.poll_of(node, changing.poll), &changing.core) {
+            poll.watch.last_read_at = core.readers();
+        }
         let marker = changing.core.map(|core| core.marker()).unwrap_or_default();
         self.check_followed(node, changing.poll, &changing.promised, &changing.returned)?;
         let has_changes = !changing.returned.is_empty() || changing.marker.is_none();

@@ -102,6 +102,9 @@ impl Cluster {
             Effect::Subscribe => self.watch_begins(node, request),
             Effect::Read => self.poll_reads(node, request),
             Effect::Wait => {
+                if self.watch_extends(node, request)? {
+                    return Ok(());
+                }
                 if let Some(poll) = self.poll_of(node, request) {
                     poll.waits = true;
                 }

@@ -249,7 +249,7 @@ impl Cluster {
     ) -> Result<(), Violation> {
         let process = self.machines[node].process.as_mut();
         let Some(reading) = process.and_then(|process| process.reads.remove(&request)) else { return Ok(()) };
-        let Reading { asker, at, promised, known, out, layout, .. } = reading;
+        let Reading { asker, at, promised, known, out, layout, core } = reading;
         let is_promised = is_promised(&layout, SHARDS[at.shard()], &out);
         let live = readable::returned(&self.oracle, at, item)?;
         self.note(
@@ -270,6 +270,9 @@ impl Cluster {
                 Ok(())
             }
             Asker::Poll(poll) => {
+                if let Some(poll) = self.poll_of(node, poll) {
+                    poll.watch.last_read_at = core.readers();
+                }
                 let has_changes = |seen: &Token| !item.is_covered_by(&seen.context);
                 self.poll_has_read(node, poll, token, has_changes, (&live, is_promised))
             }

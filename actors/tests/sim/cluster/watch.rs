@@ -21,12 +21,16 @@ use troupe_actors::shard::{Event, PollId, Watched};
 /// One poll's subscriptions at replicas.
 #[derive(Default)]
 pub(crate) struct Watch {
-    /// The read replicas when it began, and the size of the read quorum.
+    /// The read replicas when it began.
     pub(super) readers: Arc<[NodeId]>,
-    read_quorum: usize,
+    /// How many subscriptions it needs: a read quorum at first.
+    wanted: usize,
     candidates: VecDeque<NodeId>,
     own: Option<PollId>,
     subscriptions: BTreeMap<Waiter, ReplicaSubscription>,
+    peers: BTreeMap<Waiter, NodeId>,
+    /// The replicas of the poll's last read, until the poll waits.
+    pub(super) last_read_at: Vec<NodeId>,
     is_complete: bool,
     pub(super) is_signalled: bool,
 }
@@ -39,6 +43,10 @@ enum ReplicaSubscription {
 }
 
 impl Watch {
+    fn count(&self) -> usize {
+        self.subscriptions.len() + usize::from(self.own.is_some())
+    }
+
     pub(super) fn is_lost(&self) -> bool {
         self.subscriptions.values().any(|subscription| *subscription == ReplicaSubscription::Lost)
     }
@@ -77,9 +85,26 @@ impl Cluster {
             self.layout_of(node).read_set(SHARDS[shard]).clone();
         let candidates = self.reachable(node, &readers).into();
         if let Some(poll) = self.poll_of(node, request) {
-            poll.watch = Watch { readers, read_quorum, candidates, ..Watch::default() };
+            poll.watch = Watch { readers, wanted: read_quorum, candidates, ..Watch::default() };
         }
         self.watch_goes_on(node, request)
+    }
+
+    /// Adds a subscription if the poll's last read reached no subscribed replica. Returns whether it does so.
+    pub(super) fn watch_extends(&mut self, node: usize, request: RequestNumber) -> Result<bool, Violation> {
+        let (own, layout) = (self.node_id(node), self.layout_of(node));
+        let Some(open) = self.poll_of(node, request) else { return Ok(false) };
+        let (read_set, watch) = (layout.read_set(SHARDS[open.wants.shard()]), &mut open.watch);
+        let readers = std::mem::take(&mut watch.last_read_at);
+        let is_subscribed_at = |replica| {
+            (replica == own && watch.own.is_some())
+                || watch.subscriptions.keys().any(|waiter| watch.peers[waiter] == replica)
+        };
+        if watch.is_lost() || read_set.nodes != watch.readers || poll::may_wait(&readers, is_subscribed_at) {
+            return Ok(false);
+        }
+        (watch.wanted, watch.candidates, watch.is_complete) = (watch.count() + 1, readers.into(), false);
+        self.watch_goes_on(node, request).map(|()| true)
     }
 
     fn watch_goes_on(&mut self, node: usize, request: RequestNumber) -> Result<(), Violation> {
@@ -88,8 +113,7 @@ impl Cluster {
             let Some(poll) = self.poll_of(node, request) else { return Ok(()) };
             let (watched, shard, watch) = (poll.wants.watched(), poll.wants.shard(), &mut poll.watch);
             watch.subscriptions.retain(|_, subscription| *subscription != ReplicaSubscription::Lost);
-            let count = watch.subscriptions.len() + usize::from(watch.own.is_some());
-            if count >= watch.read_quorum {
+            if watch.count() >= watch.wanted {
                 let is_subscribed = watch
                     .subscriptions
                     .values()
@@ -131,6 +155,7 @@ impl Cluster {
         };
         if let Some(poll) = process.polls.get_mut(&request) {
             poll.watch.subscriptions.insert(waiter, subscription);
+            poll.watch.peers.insert(waiter, replica);
         }
         if let Some(Effect::Subscribe { peer, poll }) = effect {
             let to = self.node_of(peer);

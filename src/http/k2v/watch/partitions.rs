@@ -18,7 +18,7 @@ use std::task::Poll;
 use tokio::time::Instant;
 use troupe_actors::causality::{SeenMarker, TokenKey};
 use troupe_actors::control::Control;
-use troupe_actors::ids::Partition;
+use troupe_actors::ids::{NodeId, Partition};
 use troupe_actors::replication::poll::core::Event;
 use troupe_actors::replication::range_poll::shell::{RangeChange, RangeChanges};
 use troupe_actors::replication::{ReadError, Replicas};
@@ -120,8 +120,7 @@ impl PartitionEvents {
             None => self.begin(at, out).await?,
         };
         let Reading { changes, marker, has_items } = &mut *reading;
-        let (WatchedPartition { partition, copy, is_due, .. }, tokens) =
-            (&mut self.partitions[at], &self.tokens);
+        let (WatchedPartition { partition, copy, .. }, tokens) = (&mut self.partitions[at], &self.tokens);
         let is_listing = !matches!(copy, ClientCopy::Seen(_));
         let mut emit = |change: RangeChange<'_>| match change {
             RangeChange::Marker(next) => marker.clone_from(next),
@@ -138,15 +137,27 @@ impl PartitionEvents {
         }
         match is_last {
             Ok(true) => {
-                (*copy, *is_due) = (ClientCopy::Seen(reading.marker), false);
+                *copy = ClientCopy::Seen(reading.marker);
                 if reading.has_items {
                     push_id(out, &self.id());
                 }
+                self.finish(at, &reading.changes.readers()).await?;
             }
             Ok(false) | Err(ReadError::TooLarge(_)) => self.reading = Some(reading),
             Err(_) => {}
         }
         is_last.map(drop)
+    }
+
+    /// The partition stays due if its read reached no replica that signals its commits.
+    async fn finish(&mut self, at: usize, readers: &[NodeId]) -> Result<(), ReadError> {
+        let WatchedPartition { partition, subscribed, is_due, .. } = &mut self.partitions[at];
+        if let Some(mut current) = subscribed.take() {
+            let watched = Watched::Range(partition.hash, KeyRange::all());
+            *is_due = current.extend_to(readers, &self.replicas, &self.control, &watched).await?;
+            *subscribed = Some(current);
+        }
+        Ok(())
     }
 
     fn id(&self) -> String {
