@@ -103,12 +103,12 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Stream<Io> {
     /// Moves the bytes after the last head that may be parsed now back into the read-ahead buffer.
     fn keep_what_follows(&mut self, filled: usize, buffer: &mut ReadBuf<'_>) {
         let came = &buffer.filled()[filled..];
-        let Some(end) = ends_of_heads(came).nth(HEADS_AT_ONCE_MAX - 1 - self.heads) else {
-            self.heads += ends_of_heads(came).count();
-            return;
+        let is_last = |_: &usize| {
+            self.heads += 1;
+            self.heads == HEADS_AT_ONCE_MAX
         };
-        self.heads = HEADS_AT_ONCE_MAX;
-        if end < came.len() {
+        let end = ends_of_heads(came).find(is_last);
+        if let Some(end) = end.filter(|end| *end < came.len()) {
             let mut ahead = BytesMut::from(&came[end..]);
             ahead.extend_from_slice(&self.ahead);
             self.ahead = ahead;

@@ -1,6 +1,7 @@
 //! Percent-decoding of paths and query strings.
 
 use super::sigv4::escapes_are_complete;
+use memchr::memchr;
 use percent_encoding::percent_decode_str;
 use std::borrow::Cow;
 
@@ -17,7 +18,7 @@ pub(crate) enum PercentError {
 
 /// Decodes a name or a value of a query: `%xx`, and `+` for a space, as the signature reads them.
 pub(crate) fn decode_query(text: &str) -> Result<Cow<'_, str>, PercentError> {
-    if memchr::memchr(b'+', text.as_bytes()).is_none() {
+    if memchr(b'+', text.as_bytes()).is_none() {
         return decode(text);
     }
     decode(&text.replace('+', " ")).map(|decoded| Cow::Owned(decoded.into_owned()))
@@ -25,6 +26,9 @@ pub(crate) fn decode_query(text: &str) -> Result<Cow<'_, str>, PercentError> {
 
 /// Decodes a path: `%xx`; everything else stands for itself.
 pub(crate) fn decode(text: &str) -> Result<Cow<'_, str>, PercentError> {
+    if memchr(b'%', text.as_bytes()).is_none() {
+        return Ok(Cow::Borrowed(text));
+    }
     if !escapes_are_complete(text.as_bytes()) {
         return Err(PercentError::Escape);
     }

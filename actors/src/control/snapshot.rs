@@ -1,4 +1,6 @@
 //! The immutable view of the control plane that every request reads. Lookups do not allocate.
+//!
+//! A request makes about ten lookups. The maps use a fast hash instead of SipHash, because only operators choose their keys.
 
 use super::cors::CorsRule;
 use super::entities::Quotas;
@@ -9,8 +11,9 @@ use super::trusted::Trusted;
 use crate::causality::TokenKey;
 use crate::ids::{BucketId, ClusterId, NodeId, PartitionKey};
 use crate::layout::{AssignmentError, Layout, LayoutParameters, LayoutVersion, ParameterChanges, StagedRole};
+use foldhash::{HashMap, HashMapExt};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// What a key may do with a bucket.
