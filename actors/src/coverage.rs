@@ -92,6 +92,8 @@ situations! {
         ReadRepairDuringHandOver,
         /// Reads move to other replicas while a poll waits.
         ReadsMoveUnderWaitingPoll,
+        /// A poll finds no change at replicas of which too few signal their commits to it.
+        PollAddsSubscription,
         /// An operator withdraws a layout version whose new nodes have died.
         WithdrawalWithDeadNodes,
         /// A merge leaves nothing of an item, because another replica collected its tombstone first.

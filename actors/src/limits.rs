@@ -218,6 +218,9 @@ pub const HEDGE_MS_DEFAULT: u64 = 50;
 /// How long a poll waits until it is subscribed at as many replicas as it needs, in milliseconds. Beyond it: 503.
 pub const SUBSCRIBE_TIMEOUT_MS: u64 = 5_000;
 
+/// If a replica answers a poll's read but refuses its subscription, the poll tries again after this many milliseconds.
+pub const RESUBSCRIBE_PAUSE_MS: u64 = 1_000;
+
 /// How long a replica waits before it retries a commit signal that found the link's queue full, in milliseconds.
 pub const SIGNAL_RETRY_MS: u64 = 20;
 

@@ -86,7 +86,7 @@ mutations! {
     FilterBeforeMerge,
     /// A poll that lost a replica subscribes again without reading again.
     LostReplicaNotReadAgain,
-    /// A poll waits although its last read reached none of the replicas at which it is subscribed.
+    /// A poll does not subscribe at the replicas that its read reached.
     PollWaitsAtUnreadReplicas,
     /// A replica's pair of a seen marker is used at another replica.
     MarkerOfAnotherReplica,

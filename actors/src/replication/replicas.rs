@@ -145,18 +145,15 @@ impl Replicas {
         QuorumSubscription::new(&self.router, watched).await
     }
 
-    /// A poller calls this before it waits, with the replicas of its last read. If it is subscribed at none of them, this
-    /// adds a subscription at one and returns `true`: the poller must then read again.
-    ///
-    /// # Errors
-    /// As for [`Replicas::subscribe`]. The subscription must then be dropped.
+    /// A poller calls this before it waits, with the replicas of its last read. It adds subscriptions until a read quorum
+    /// of those is subscribed. [`QuorumSubscription::wait`] reports the outcome. If this is cancelled, call it again.
     pub async fn subscribe_at_readers(
         &self,
         subscription: &mut QuorumSubscription,
         watched: &Watched,
         readers: &[NodeId],
-    ) -> Result<bool, ReadError> {
-        subscription.extend(&self.router, watched, readers).await
+    ) {
+        subscription.extend(&self.router, watched, readers).await;
     }
 
     /// Starts to read what changed in a range since `seen`.

@@ -1,9 +1,11 @@
 use crate::world::{Cluster, PATIENCE, partition, texts, with_cluster};
+use futures_util::FutureExt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use troupe_actors::causality::{Context, SeenMarker};
-use troupe_actors::ids::{ItemKey, SortKey};
-use troupe_actors::replication::poll::shell::WakeReason;
+use troupe_actors::ids::{ItemKey, NodeId, SortKey};
+use troupe_actors::limits::RESUBSCRIBE_PAUSE_MS;
+use troupe_actors::replication::poll::shell::{QuorumSubscription, WakeReason};
 use troupe_actors::replication::range_poll::shell::{RangeChange, RangeChanges};
 use troupe_actors::shard::Watched;
 use troupe_actors::store::range::KeyRange;
@@ -19,7 +21,7 @@ fn item(sort_key: &str) -> Watched {
 fn a_poller_at_any_node_is_woken_by_a_write_through_any_other() {
     with_cluster(async |cluster| {
         for (waiter, writer) in [(0, 1), (1, 2), (3, 0), (3, 3)] {
-            let watch =
+            let mut watch =
                 cluster.nodes[waiter].replicas.subscribe(item("key")).await.expect("nothing fails here");
             cluster.write(writer, "key", Context::empty(), "v").await.expect("nothing fails here");
             let rung = tokio::time::timeout(PATIENCE, watch.wait()).await;
@@ -31,12 +33,12 @@ fn a_poller_at_any_node_is_woken_by_a_write_through_any_other() {
 #[test]
 fn a_poller_is_woken_when_a_replica_is_lost() {
     with_cluster(async |cluster| {
-        let watch = cluster.nodes[3].replicas.subscribe(item("key")).await.expect("nothing fails here");
+        let mut watch = cluster.nodes[3].replicas.subscribe(item("key")).await.expect("nothing fails here");
         cluster.sever(3);
         assert_eq!(tokio::time::timeout(PATIENCE, watch.wait()).await, Ok(WakeReason::Lost));
         assert!(cluster.nodes[3].replicas.subscribe(item("key")).await.is_err());
         cluster.heal(3);
-        let watch = cluster.nodes[3].replicas.subscribe(item("key")).await.expect("nothing fails here");
+        let mut watch = cluster.nodes[3].replicas.subscribe(item("key")).await.expect("nothing fails here");
         cluster.write(0, "key", Context::empty(), "v").await.expect("nothing fails here");
         assert_eq!(tokio::time::timeout(PATIENCE, watch.wait()).await, Ok(WakeReason::Signalled));
     });
@@ -57,23 +59,40 @@ fn a_poller_that_hangs_up_frees_its_places_at_the_replicas() {
     });
 }
 
+/// A subscription of the gateway, the replica that it leaves out, and a read quorum with that replica.
+async fn subscribe_and_read_elsewhere(cluster: &Cluster) -> (QuorumSubscription, usize, [NodeId; 2]) {
+    let watch = cluster.nodes[3].replicas.subscribe(item("key")).await.expect("nothing fails here");
+    let other = (0..3).find(|at| cluster.nodes[*at].shards.poller_count() == 0).expect("two of three");
+    (watch, other, [cluster.nodes[other].id, cluster.nodes[(other + 1) % 3].id])
+}
+
 #[test]
 fn a_poller_subscribes_at_a_replica_that_it_read() {
     with_cluster(async |cluster| {
-        let (replicas, watched) = (&cluster.nodes[3].replicas, item("key"));
-        let mut watch = replicas.subscribe(watched.clone()).await.expect("nothing fails here");
-        let unsubscribed = (0..3).find(|at| cluster.nodes[*at].shards.poller_count() == 0);
-        let unsubscribed = unsubscribed.expect("a read quorum is two of three");
-        let (other, subscribed) = (cluster.nodes[unsubscribed].id, cluster.nodes[(unsubscribed + 1) % 3].id);
+        let (mut watch, other, readers) = subscribe_and_read_elsewhere(&cluster).await;
+        let replicas = &cluster.nodes[3].replicas;
 
-        assert_eq!(
-            replicas.subscribe_at_readers(&mut watch, &watched, &[other, subscribed]).await,
-            Ok(false)
-        );
-        assert_eq!(replicas.subscribe_at_readers(&mut watch, &watched, &[other]).await, Ok(true));
-        assert_eq!(replicas.subscribe_at_readers(&mut watch, &watched, &[other]).await, Ok(false));
-        cluster.write_only_at(unsubscribed, "key", Context::empty(), "v").await;
+        replicas.subscribe_at_readers(&mut watch, &item("key"), &readers).await;
         assert_eq!(tokio::time::timeout(PATIENCE, watch.wait()).await, Ok(WakeReason::Signalled));
+        replicas.subscribe_at_readers(&mut watch, &item("key"), &readers).await;
+        assert_eq!(watch.wait().now_or_never(), None, "nothing is missing now");
+
+        cluster.write_only_at(other, "key", Context::empty(), "v").await;
+        assert_eq!(tokio::time::timeout(PATIENCE, watch.wait()).await, Ok(WakeReason::Signalled));
+    });
+}
+
+#[test]
+fn a_poller_that_cannot_subscribe_at_a_replica_that_it_read_begins_again_after_a_pause() {
+    with_cluster(async |cluster| {
+        let (mut watch, _, readers) = subscribe_and_read_elsewhere(&cluster).await;
+        cluster.network.sever(cluster.nodes[3].id, readers[0]);
+        tokio::time::pause();
+        let began = tokio::time::Instant::now();
+
+        cluster.nodes[3].replicas.subscribe_at_readers(&mut watch, &item("key"), &readers).await;
+        assert_eq!(watch.wait().await, WakeReason::Lost);
+        assert!(began.elapsed() >= Duration::from_millis(RESUBSCRIBE_PAUSE_MS), "in virtual time");
     });
 }
 

@@ -125,7 +125,7 @@ async fn poll(cluster: &Cluster, run: &Run, node: usize, key: &str) {
     let sort_key = SortKey::new(key).expect("a short key");
     let watched = Watched::Item(ItemKey { partition: partition("pk").hash, sort_key });
     let outcome = match cluster.nodes[node].replicas.subscribe(watched).await {
-        Ok(subscription) => Ok(timeout(Duration::from_millis(200), subscription.wait()).await),
+        Ok(mut subscription) => Ok(timeout(Duration::from_millis(200), subscription.wait()).await),
         Err(error) => Err(error),
     };
     run.note(format_args!("client {node} polls {key}: {outcome:?}"));

@@ -5,7 +5,7 @@ use crate::invariants::{
     control, counters, digests, dots, pages, polls, ranges, readable, recovered, refused, rest, snapshots,
     tokens,
 };
-use crate::shape::Shape;
+use crate::shape::{Part, Shape};
 use troupe_actors::mutation::Mutation;
 
 /// The invariants of one node of which the mutation must break one. Empty if another test covers the mutation.
@@ -156,20 +156,26 @@ pub(crate) const RARE_IN_A_CLUSTER: &[(Mutation, u64)] = &[
     (Mutation::UnknownTombstoneDropped, 419),
 ];
 
+/// The same for a cluster with conditional writes.
+pub(crate) const RARE_IN_CONDITIONAL_WRITES: &[(Mutation, u64)] =
+    &[(Mutation::RegisterCoveredByOneRound, 3_405)];
+
 /// Mutations that take dozens of runs of a cluster to catch, each with a seed that catches it. Unlike the rare ones, they are part of a
 /// short test run: if the seed moves, the next one is near.
 pub(crate) const SLOW_IN_A_CLUSTER: &[(Mutation, u64)] = &[
-    (Mutation::MissingRowsVouchedFor, 85),
-    (Mutation::OwnClockLeftOutOfMerges, 16),
+    (Mutation::MissingRowsVouchedFor, 139),
+    (Mutation::OwnClockLeftOutOfMerges, 21),
     (Mutation::RepairedOnAReadQuorum, 52),
     (Mutation::TokenOfAnotherItemAccepted, 10),
 ];
 
 /// The shape of the runs that the seed of a rare mutation belongs to.
 pub(crate) fn shape_of_rare(mutation: Mutation) -> Shape {
-    let needs_factors =
-        matches!(mutation, Mutation::FewerReplicasReadWithoutComparing | Mutation::PollWaitsAtUnreadReplicas);
-    if needs_factors { Shape::whole() } else { Shape::of_kept_runs() }
+    match mutation {
+        Mutation::FewerReplicasReadWithoutComparing | Mutation::PollWaitsAtUnreadReplicas => Shape::whole(),
+        Mutation::RegisterCoveredByOneRound => Shape { without: vec![Part::PollQuorums], ..Shape::whole() },
+        _ => Shape::of_kept_runs(),
+    }
 }
 
 /// The invariants that break when a poller misses a change, or receives one that later reads do not return.
@@ -278,10 +284,9 @@ pub(crate) const OF_CONDITIONAL_WRITES: &[(Mutation, &[&str])] = &[
 
 /// Those of them that take dozens of runs to catch, each with a seed that catches it.
 pub(crate) const SLOW_IN_CONDITIONAL_WRITES: &[(Mutation, u64)] = &[
-    (Mutation::ConditionCheckedAtTheLeaderOnly, 27),
+    (Mutation::ConditionCheckedAtTheLeaderOnly, 88),
     (Mutation::AcceptedBelowThePromise, 83),
     (Mutation::RefusedWithoutTheRepair, 73),
     (Mutation::OpenProposalIgnored, 139),
-    (Mutation::RegisterCoveredByOneRound, 3_405),
     (Mutation::ProposalKnownByItsBallot, 124),
 ];

@@ -34,6 +34,8 @@ pub(crate) enum Part {
     Withdrawals,
     /// Layout changes that begin while a node is recovering lost data.
     LayoutsDuringRecovery,
+    /// A poll subscribes at a read quorum of the replicas that it has read. Without this part, at one of them.
+    PollQuorums,
 }
 
 impl Part {
@@ -81,6 +83,7 @@ impl Part {
         Part::Factors,
         Part::Withdrawals,
         Part::LayoutsDuringRecovery,
+        Part::PollQuorums,
     ];
 }
 
@@ -102,7 +105,7 @@ impl Shape {
     /// The shape of the recorded seeds: without the parts that were added after those seeds were found.
     pub(crate) fn of_kept_runs() -> Shape {
         Shape {
-            without: vec![Part::Factors, Part::Withdrawals, Part::LayoutsDuringRecovery],
+            without: vec![Part::Factors, Part::Withdrawals, Part::LayoutsDuringRecovery, Part::PollQuorums],
             ..Shape::whole()
         }
     }

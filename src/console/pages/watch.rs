@@ -26,7 +26,7 @@ pub(super) async fn read_when_changed<T: Hash>(
     if let Some(seen) = visit.query.parsed::<u64>("seen", "a number")? {
         let range = Listing { prefix: prefix.map(str::to_owned), ..Listing::default() };
         // Subscribing comes first, so that no change falls between the read and the wait.
-        let subscription = visit.items(READ_ITEMS)?.subscribe(partition, &range).await?;
+        let mut subscription = visit.items(READ_ITEMS)?.subscribe(partition, &range).await?;
         let is_unchanged = fingerprint(&read().await?) == seen;
         if is_unchanged {
             let stopping = async {

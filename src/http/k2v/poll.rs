@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use troupe_actors::causality::Expiry;
 use troupe_actors::control::Control;
-use troupe_actors::ids::{NodeId, ShardIndex};
+use troupe_actors::ids::NodeId;
 use troupe_actors::replication::poll::core::{Effect, Event, PollCore};
 use troupe_actors::replication::poll::shell::{QuorumSubscription, WakeReason};
 use troupe_actors::replication::{ReadError, Replicas};
@@ -70,23 +70,19 @@ impl Subscribed {
         Ok(Subscribed { subscription: replicas.subscribe(watched.clone()).await?, read_set, layout_changes })
     }
 
-    /// Call it before waiting. Returns whether a subscription at one of `readers` was added, so that the poll must read again.
-    pub(super) async fn extend_to(
+    /// Waits for a commit or a lost subscription, after a read at `readers`. A new read set counts as lost: writes will soon
+    /// stop reaching the old one. Cancelling it loses nothing.
+    pub(super) async fn next_event(
         &mut self,
-        readers: &[NodeId],
         replicas: &Replicas,
         control: &Control,
         watched: &Watched,
-    ) -> Result<bool, ReadError> {
-        if control.snapshot().layout.read_set(watched.shard()).nodes != self.read_set {
-            // The next event is `Lost`.
-            return Ok(false);
+        readers: &[NodeId],
+    ) -> Event {
+        let shard = watched.shard();
+        if control.snapshot().layout.read_set(shard).nodes == self.read_set {
+            replicas.subscribe_at_readers(&mut self.subscription, watched, readers).await;
         }
-        replicas.subscribe_at_readers(&mut self.subscription, watched, readers).await
-    }
-
-    /// Waits for a commit or a lost subscription. A new read set counts as lost: writes will soon stop reaching the old one.
-    pub(super) async fn next_event(&mut self, control: &Control, shard: ShardIndex) -> Event {
         let moved = async {
             while control.snapshot().layout.read_set(shard).nodes == self.read_set {
                 if self.layout_changes.changed().await.is_err() {
@@ -136,24 +132,18 @@ pub(super) async fn wait_for_changes(
                 match read().await? {
                     PollRead::Changed(changes) => response = Some(changes),
                     PollRead::Unchanged { readers: read_at, expiry: next } => {
-                        (readers, expiry) = (read_at, next)
+                        (readers, expiry) = (read_at, next);
                     }
                 }
                 Event::ReadDone { has_changes: response.is_some() }
             }
-            (Effect::Wait, Some(subscribed)) => {
-                if subscribed.extend_to(&readers, &terms.replicas, &terms.control, &terms.watched).await? {
-                    Event::Subscribed
-                } else {
-                    tokio::select! {
-                        biased;
-                        event = subscribed.next_event(&terms.control, terms.watched.shard()) => event,
-                        () = &mut deadline => Event::TimeIsUp,
-                        () = until(expiry, &terms.replicas) => Event::Signalled,
-                        () = terms.stopping.wait() => Event::TimeIsUp,
-                    }
-                }
-            }
+            (Effect::Wait, Some(subscribed)) => tokio::select! {
+                biased;
+                event = subscribed.next_event(&terms.replicas, &terms.control, &terms.watched, &readers) => event,
+                () = &mut deadline => Event::TimeIsUp,
+                () = until(expiry, &terms.replicas) => Event::Signalled,
+                () = terms.stopping.wait() => Event::TimeIsUp,
+            },
             (Effect::AnswerChanges | Effect::AnswerNotModified, _) => {
                 return Ok(response.unwrap_or_else(|| HttpResponse::NotModified().finish()));
             }

@@ -2,8 +2,8 @@
 //! in the first read, so none is missed.
 //!
 //! A poll subscribes at a read quorum, because every acknowledged write is committed at one of those replicas. If a
-//! subscription is lost, the poll subscribes and reads again. It also does so after a read that reached none of the
-//! replicas at which it is subscribed: see [`may_wait`].
+//! subscription is lost, the poll subscribes and reads again. If a read reaches other replicas than the subscribed
+//! ones, the poll adds subscriptions: see [`missing_subscriptions`].
 
 use crate::coverage::{self, Situation};
 use crate::ids::NodeId;
@@ -43,16 +43,23 @@ pub enum Effect {
     AnswerNotModified,
 }
 
-/// Whether a poll may wait after a read that found no change at `readers`. One of them must signal its commits, or the
-/// write that only a subscribed replica has committed so far would be neither read nor signalled again. Otherwise the
-/// poll also subscribes at one of `readers`, and reports [`Event::Subscribed`].
+/// The replicas at which a poll must also subscribe, after a read that found no change at `readers`. Once those
+/// subscriptions are confirmed, the shell reports [`Event::Signalled`].
 ///
-/// This can fail only if two read quorums need not intersect: with an even number of replicas, or a read quorum of one.
+/// A read quorum must be both read and subscribed: every write is committed at one of its replicas, either before the
+/// read or with a signal after it. A signal of a replica that was not read may lead to a read that lacks the write.
 /// `readers` is empty if this node is the only replica.
-pub fn may_wait(readers: &[NodeId], is_subscribed_at: impl Fn(NodeId) -> bool) -> bool {
-    readers.is_empty()
-        || readers.iter().any(|reader| is_subscribed_at(*reader))
-        || is_on(Mutation::PollWaitsAtUnreadReplicas)
+pub fn missing_subscriptions(
+    readers: &[NodeId],
+    read_quorum: usize,
+    is_subscribed_at: impl Fn(NodeId) -> bool,
+) -> Vec<NodeId> {
+    if is_on(Mutation::PollWaitsAtUnreadReplicas) {
+        return Vec::new();
+    }
+    let subscribed = readers.iter().filter(|reader| is_subscribed_at(**reader)).count();
+    let others = readers.iter().copied().filter(|reader| !is_subscribed_at(*reader));
+    others.take(read_quorum.saturating_sub(subscribed)).collect()
 }
 
 /// One poll.

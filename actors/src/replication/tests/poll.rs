@@ -1,5 +1,6 @@
+use crate::ids::NodeId;
 use crate::mutation::{Mutation, turn_on};
-use crate::replication::poll::core::{Effect, Event, PollCore};
+use crate::replication::poll::core::{Effect, Event, PollCore, missing_subscriptions};
 
 /// Feeds events to a new poll and returns its effects, the first one included.
 fn wishes(events: &[Event]) -> Vec<Option<Effect>> {
@@ -78,4 +79,18 @@ fn a_poll_that_lost_a_replica_subscribes_and_reads_again() {
     let found = wishes(&lost_while_waiting);
     turn_on(None);
     assert_ne!(found, expected);
+}
+
+#[test]
+fn a_poll_subscribes_until_a_read_quorum_is_both_read_and_subscribed() {
+    let [a, b, c] = [1, 2, 3].map(|number| NodeId([number; 32]));
+    let missing = |readers: &[NodeId], quorum, subscribed: &[NodeId]| {
+        missing_subscriptions(readers, quorum, |node| subscribed.contains(&node))
+    };
+    assert_eq!(missing(&[a, b], 2, &[a, b]), []);
+    assert_eq!(missing(&[c, b, a], 2, &[a, b]), []);
+    // A write that a and c acknowledge need not reach b.
+    assert_eq!(missing(&[b, c], 2, &[a, b]), [c]);
+    assert_eq!(missing(&[b, c], 1, &[a]), [b]);
+    assert_eq!(missing(&[], 1, &[a]), [], "a sole replica");
 }

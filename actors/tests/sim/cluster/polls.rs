@@ -102,9 +102,7 @@ impl Cluster {
             Effect::Subscribe => self.watch_begins(node, request),
             Effect::Read => self.poll_reads(node, request),
             Effect::Wait => {
-                if self.watch_extends(node, request)? {
-                    return Ok(());
-                }
+                self.watch_extends(node, request)?;
                 if let Some(poll) = self.poll_of(node, request) {
                     poll.waits = true;
                 }
@@ -127,7 +125,7 @@ impl Cluster {
         coverage::reach_if(Situation::ReadsMoveUnderWaitingPoll, || readers != Some(&poll.watch.readers));
         let event = if poll.watch.is_lost() || readers != Some(&poll.watch.readers) {
             Event::Lost
-        } else if std::mem::take(&mut poll.watch.is_signalled) {
+        } else if poll.watch.take_signal() {
             Event::Signalled
         } else if poll.is_out_of_time {
             Event::TimeIsUp

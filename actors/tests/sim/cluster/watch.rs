@@ -8,9 +8,11 @@ use super::world::Cluster;
 use crate::invariants::Violation;
 use crate::keyspace::SHARDS;
 use crate::local_shards::number_of;
+use crate::shape::Part;
 use crate::world::RequestNumber;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use troupe_actors::coverage::{self, Situation};
 use troupe_actors::ids::NodeId;
 use troupe_actors::layout::ReplicaSet;
 use troupe_actors::replication::message::WireWatched;
@@ -21,18 +23,20 @@ use troupe_actors::shard::{Event, PollId, Watched};
 /// One poll's subscriptions at replicas.
 #[derive(Default)]
 pub(crate) struct Watch {
-    /// The read replicas when it began.
+    /// The read replicas when it began, and the size of the read quorum.
     pub(super) readers: Arc<[NodeId]>,
-    /// How many subscriptions it needs: a read quorum at first.
-    wanted: usize,
+    read_quorum: usize,
     candidates: VecDeque<NodeId>,
     own: Option<PollId>,
     subscriptions: BTreeMap<Waiter, ReplicaSubscription>,
     peers: BTreeMap<Waiter, NodeId>,
-    /// The replicas of the poll's last read, until the poll waits.
+    /// The replicas of the poll's last read.
     pub(super) last_read_at: Vec<NodeId>,
     is_complete: bool,
-    pub(super) is_signalled: bool,
+    /// Subscriptions were added after a read, and are not confirmed yet.
+    is_extending: bool,
+    is_refused_locally: bool,
+    is_signalled: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -43,12 +47,19 @@ enum ReplicaSubscription {
 }
 
 impl Watch {
-    fn count(&self) -> usize {
-        self.subscriptions.len() + usize::from(self.own.is_some())
+    fn is_confirmed(&self) -> bool {
+        self.subscriptions.values().all(|subscription| *subscription == ReplicaSubscription::Subscribed)
+    }
+
+    /// Whether a commit was signalled, or the added subscriptions were confirmed, since the last call.
+    pub(super) fn take_signal(&mut self) -> bool {
+        let is_extended = self.is_confirmed() && std::mem::take(&mut self.is_extending);
+        std::mem::take(&mut self.is_signalled) || is_extended
     }
 
     pub(super) fn is_lost(&self) -> bool {
-        self.subscriptions.values().any(|subscription| *subscription == ReplicaSubscription::Lost)
+        self.is_refused_locally
+            || self.subscriptions.values().any(|subscription| *subscription == ReplicaSubscription::Lost)
     }
 }
 
@@ -85,26 +96,39 @@ impl Cluster {
             self.layout_of(node).read_set(SHARDS[shard]).clone();
         let candidates = self.reachable(node, &readers).into();
         if let Some(poll) = self.poll_of(node, request) {
-            poll.watch = Watch { readers, wanted: read_quorum, candidates, ..Watch::default() };
+            poll.watch = Watch { readers, read_quorum, candidates, ..Watch::default() };
         }
         self.watch_goes_on(node, request)
     }
 
-    /// Adds a subscription if the poll's last read reached no subscribed replica. Returns whether it does so.
-    pub(super) fn watch_extends(&mut self, node: usize, request: RequestNumber) -> Result<bool, Violation> {
-        let (own, layout) = (self.node_id(node), self.layout_of(node));
-        let Some(open) = self.poll_of(node, request) else { return Ok(false) };
-        let (read_set, watch) = (layout.read_set(SHARDS[open.wants.shard()]), &mut open.watch);
-        let readers = std::mem::take(&mut watch.last_read_at);
+    /// Adds subscriptions at the replicas of the poll's last read. Unlike the real shell, it reports a failure at once.
+    pub(super) fn watch_extends(&mut self, node: usize, request: RequestNumber) -> Result<(), Violation> {
+        let (own, layout, is_whole) =
+            (self.node_id(node), self.layout_of(node), self.shape.has(Part::PollQuorums));
+        let Some(open) = self.poll_of(node, request) else { return Ok(()) };
+        let (shard, watched, watch) = (open.wants.shard(), open.wants.watched(), &mut open.watch);
         let is_subscribed_at = |replica| {
             (replica == own && watch.own.is_some())
                 || watch.subscriptions.keys().any(|waiter| watch.peers[waiter] == replica)
         };
-        if watch.is_lost() || read_set.nodes != watch.readers || poll::may_wait(&readers, is_subscribed_at) {
-            return Ok(false);
+        let quorum = if is_whole { watch.read_quorum } else { 1 };
+        let missing = poll::missing_subscriptions(&watch.last_read_at, quorum, is_subscribed_at);
+        if missing.is_empty() || watch.is_lost() || layout.read_set(SHARDS[shard]).nodes != watch.readers {
+            return Ok(());
         }
-        (watch.wanted, watch.candidates, watch.is_complete) = (watch.count() + 1, readers.into(), false);
-        self.watch_goes_on(node, request).map(|()| true)
+        coverage::reach(Situation::PollAddsSubscription);
+        watch.is_extending = true;
+        for replica in missing {
+            if replica != own {
+                self.joins(node, request, replica, &watched)?;
+                continue;
+            }
+            let id = self.subscribe_locally(node, shard, Who::Own(request), watched.clone());
+            if let Some(poll) = self.poll_of(node, request) {
+                (poll.watch.own, poll.watch.is_refused_locally) = (id, id.is_none());
+            }
+        }
+        Ok(())
     }
 
     fn watch_goes_on(&mut self, node: usize, request: RequestNumber) -> Result<(), Violation> {
@@ -113,12 +137,8 @@ impl Cluster {
             let Some(poll) = self.poll_of(node, request) else { return Ok(()) };
             let (watched, shard, watch) = (poll.wants.watched(), poll.wants.shard(), &mut poll.watch);
             watch.subscriptions.retain(|_, subscription| *subscription != ReplicaSubscription::Lost);
-            if watch.count() >= watch.wanted {
-                let is_subscribed = watch
-                    .subscriptions
-                    .values()
-                    .all(|subscription| *subscription == ReplicaSubscription::Subscribed);
-                if is_subscribed && !std::mem::replace(&mut watch.is_complete, true) {
+            if watch.subscriptions.len() + usize::from(watch.own.is_some()) >= watch.read_quorum {
+                if watch.is_confirmed() && !std::mem::replace(&mut watch.is_complete, true) {
                     return self.poll_receives(node, request, poll::Event::Subscribed);
                 }
                 return Ok(());

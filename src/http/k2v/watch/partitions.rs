@@ -44,6 +44,8 @@ struct WatchedPartition {
     partition: Partition,
     copy: ClientCopy,
     subscribed: Option<Subscribed>,
+    /// The replicas of its last read.
+    readers: Vec<NodeId>,
     /// Whether it is read before the stream waits again.
     is_due: bool,
 }
@@ -75,7 +77,7 @@ impl PartitionEvents {
         let watched = |partition: Partition| {
             let marker = markers().find_map(|marker| tokens.open_marker(partition.hash, marker).ok());
             let copy = marker.map_or(ClientCopy::Unknown, ClientCopy::Seen);
-            WatchedPartition { partition, copy, subscribed: None, is_due: true }
+            WatchedPartition { partition, copy, subscribed: None, readers: Vec::new(), is_due: true }
         };
         let partitions: Vec<WatchedPartition> = partitions.into_iter().map(watched).collect();
         PartitionEvents {
@@ -120,7 +122,8 @@ impl PartitionEvents {
             None => self.begin(at, out).await?,
         };
         let Reading { changes, marker, has_items } = &mut *reading;
-        let (WatchedPartition { partition, copy, .. }, tokens) = (&mut self.partitions[at], &self.tokens);
+        let (WatchedPartition { partition, copy, readers, is_due, .. }, tokens) =
+            (&mut self.partitions[at], &self.tokens);
         let is_listing = !matches!(copy, ClientCopy::Seen(_));
         let mut emit = |change: RangeChange<'_>| match change {
             RangeChange::Marker(next) => marker.clone_from(next),
@@ -137,27 +140,16 @@ impl PartitionEvents {
         }
         match is_last {
             Ok(true) => {
-                *copy = ClientCopy::Seen(reading.marker);
+                *readers = reading.changes.readers();
+                (*copy, *is_due) = (ClientCopy::Seen(reading.marker), false);
                 if reading.has_items {
                     push_id(out, &self.id());
                 }
-                self.finish(at, &reading.changes.readers()).await?;
             }
             Ok(false) | Err(ReadError::TooLarge(_)) => self.reading = Some(reading),
             Err(_) => {}
         }
         is_last.map(drop)
-    }
-
-    /// The partition stays due if its read reached no replica that signals its commits.
-    async fn finish(&mut self, at: usize, readers: &[NodeId]) -> Result<(), ReadError> {
-        let WatchedPartition { partition, subscribed, is_due, .. } = &mut self.partitions[at];
-        if let Some(mut current) = subscribed.take() {
-            let watched = Watched::Range(partition.hash, KeyRange::all());
-            *is_due = current.extend_to(readers, &self.replicas, &self.control, &watched).await?;
-            *subscribed = Some(current);
-        }
-        Ok(())
     }
 
     fn id(&self) -> String {
@@ -209,10 +201,11 @@ impl EventSource for PartitionEvents {
             (self.renewed_at, self.owes_id) = (Instant::now(), true);
             return;
         }
-        let (control, is_woken) = (&self.control, std::cell::Cell::new(false));
+        let (replicas, control, is_woken) = (&self.replicas, &self.control, std::cell::Cell::new(false));
         let waits = self.partitions.iter_mut().map(async |watched| {
+            let range = Watched::Range(watched.partition.hash, KeyRange::all());
             if let Some(subscribed) = &mut watched.subscribed
-                && subscribed.next_event(control, watched.partition.shard()).await == Event::Lost
+                && subscribed.next_event(replicas, control, &range, &watched.readers).await == Event::Lost
             {
                 watched.subscribed = None;
             }
