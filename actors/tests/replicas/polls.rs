@@ -1,10 +1,11 @@
 use crate::world::{Cluster, PATIENCE, partition, texts, with_cluster};
 use futures_util::FutureExt;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 use troupe_actors::causality::{Context, SeenMarker};
 use troupe_actors::ids::{ItemKey, NodeId, SortKey};
-use troupe_actors::limits::RESUBSCRIBE_PAUSE_MS;
+use troupe_actors::limits::{RESUBSCRIBE_PAUSE_MS, SUBSCRIBE_TIMEOUT_MS};
 use troupe_actors::replication::poll::shell::{QuorumSubscription, WakeReason};
 use troupe_actors::replication::range_poll::shell::{RangeChange, RangeChanges};
 use troupe_actors::shard::Watched;
@@ -93,6 +94,35 @@ fn a_poller_that_cannot_subscribe_at_a_replica_that_it_read_begins_again_after_a
         cluster.nodes[3].replicas.subscribe_at_readers(&mut watch, &item("key"), &readers).await;
         assert_eq!(watch.wait().await, WakeReason::Lost);
         assert!(began.elapsed() >= Duration::from_millis(RESUBSCRIBE_PAUSE_MS), "in virtual time");
+    });
+}
+
+#[test]
+fn a_poller_begins_again_if_a_replica_that_it_read_does_not_answer_its_subscription() {
+    with_cluster(async |cluster| {
+        let (mut watch, _, readers) = subscribe_and_read_elsewhere(&cluster).await;
+        cluster.network.cut(cluster.nodes[3].id, readers[0]);
+        tokio::time::pause();
+        let began = tokio::time::Instant::now();
+
+        cluster.nodes[3].replicas.subscribe_at_readers(&mut watch, &item("key"), &readers).await;
+        assert_eq!(watch.wait().await, WakeReason::Lost);
+        assert!(began.elapsed() >= Duration::from_millis(SUBSCRIBE_TIMEOUT_MS), "in virtual time");
+    });
+}
+
+#[test]
+fn a_poller_begins_again_if_the_replica_of_its_own_node_has_lost_its_vote_since_the_read() {
+    with_cluster(async |cluster| {
+        let own = &cluster.nodes[0];
+        own.shards.hold_votes(Arc::new(|_| false));
+        let mut watch = own.replicas.subscribe(item("key")).await.expect("the other two are a quorum");
+        tokio::time::pause();
+
+        own.replicas.subscribe_at_readers(&mut watch, &item("key"), &[own.id, cluster.nodes[1].id]).await;
+        assert_eq!(watch.wait().now_or_never(), None, "it pauses first");
+        assert_eq!(watch.wait().await, WakeReason::Lost);
+        assert_eq!(own.shards.poller_count(), 0);
     });
 }
 
