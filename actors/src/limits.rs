@@ -79,6 +79,9 @@ pub const SHARD_YIELD_MESSAGES: usize = 16;
 /// The write that crosses the limit is finished first.
 pub const SHARD_YIELD_BYTES: usize = 256 << 10;
 
+/// Shards whose memory is prefetched together before their turns: few enough to stay in the first-level cache.
+pub const SHARDS_PREFETCHED_MAX: usize = 8;
+
 /// Writes of one shard that may wait for the disk. Beyond it: 503, nothing applied.
 pub const SHARD_WRITES_IN_FLIGHT_MAX: usize = 4096;
 
@@ -556,7 +559,7 @@ pub const ENTROPY_STATES_BYTES_MAX: usize = 1 << 20;
 /// terabyte takes nine hours.
 pub const ENTROPY_BYTES_PER_S: u64 = 32 << 20;
 
-/// Average items per second that anti-entropy sends or stores: a third of what a lane commits.
+/// Average items per second that anti-entropy sends or stores. It leaves most of a lane's throughput to clients.
 pub const ENTROPY_ITEMS_PER_S: u64 = 20_000;
 
 /// Queued anti-entropy requests of other replicas. Beyond it: refused as busy, and retried later.

@@ -19,7 +19,8 @@ use super::{
 };
 use crate::clock::{WallMs, wall_now};
 use crate::ids::{NodeId, ShardIndex};
-use crate::limits::{PEER_TICK_MS, SHARD_YIELD_BYTES, SHARD_YIELD_MESSAGES};
+use crate::limits::{PEER_TICK_MS, SHARD_YIELD_BYTES, SHARD_YIELD_MESSAGES, SHARDS_PREFETCHED_MAX};
+use crate::prefetch::prefetch;
 use crate::request_timing::TimedWrite;
 use crate::store::lane::{LaneHandle, LanePermit, Owner, Persist, PersistError, Persisted};
 use crate::store::schedule::{ScheduleKey, still_scheduled};
@@ -95,11 +96,16 @@ impl Actor for ShardWorker {
 
 impl StreamHandler<ReadyShards> for ShardWorker {
     fn handle(&mut self, ReadyShards(slots): ReadyShards, ctx: &mut Context<Self>) {
-        for slot in slots {
-            if self.shards[slot].take_turn() == TurnEnd::Yielded {
-                self.run_queue.push(slot);
+        for slots in slots.chunks(SHARDS_PREFETCHED_MAX) {
+            // The second pass follows the pointers that the first one loads.
+            slots.iter().for_each(|slot| prefetch(&self.shards[*slot]));
+            slots.iter().for_each(|slot| self.shards[*slot].prefetch_parts());
+            for &slot in slots {
+                if self.shards[slot].take_turn() == TurnEnd::Yielded {
+                    self.run_queue.push(slot);
+                }
+                self.schedule_tick(slot, ctx);
             }
-            self.schedule_tick(slot, ctx);
         }
         self.sender.flush();
     }
@@ -181,6 +187,13 @@ impl ShardActor {
         }
     }
 
+    /// Prefetches what nearly every turn uses outside the actor itself.
+    fn prefetch_parts(&self) {
+        prefetch(&*self.mailbox);
+        self.publisher.prefetch_parts();
+        self.core.prefetch_parts();
+    }
+
     /// Handles a bounded number of messages and bytes, so that a flooded shard does not starve the others.
     fn take_turn(&mut self) -> TurnEnd {
         self.turn_bytes = 0;
@@ -207,8 +220,7 @@ impl ShardActor {
             }
             ShardInput::RowsChecked(result) => self.rows_checked(*result),
             ShardInput::Request(request)
-                if request.relies_on_rows()
-                    && self.services.row_checker.is_due(self.shard, self.publisher.shared()) =>
+                if request.relies_on_rows() && self.services.row_checker.is_due(self.shard) =>
             {
                 self.verify_rows_first(request);
             }
@@ -398,7 +410,7 @@ impl ShardActor {
     fn rows_checked(&mut self, result: RowCheckResult) {
         match result {
             RowCheckResult::Verified => {
-                self.publisher.shared().set_verified();
+                self.services.row_checker.set_verified(self.shard);
                 if let Some(request) = self.paused.take() {
                     self.handle_request(*request);
                 }

@@ -4,6 +4,7 @@ use crate::causality::{Dot, SeenMarker};
 use crate::coverage::{self, Situation};
 use crate::ids::{ActorId, ItemKey, PartitionHash, SortKey};
 use crate::mutation::{Mutation, is_on};
+use crate::prefetch::prefetch;
 use crate::store::Position;
 use crate::store::range::KeyRange;
 use std::collections::{BTreeSet, VecDeque};
@@ -95,6 +96,11 @@ impl RecentChanges {
             self.floor = time;
         }
         self.changes.push_back((dot.time, key));
+    }
+
+    /// Prefetches the entries that the next commit removes and follows.
+    pub(super) fn prefetch_ends(&self) {
+        self.changes.front().into_iter().chain(self.changes.back()).for_each(prefetch);
     }
 
     /// What changed in a range since `marker`. `actors` are the shard's, oldest first.

@@ -137,7 +137,7 @@ impl Shards {
                 Arc::new(Mailbox::new(Arc::clone(run_queue), shards.len(), Arc::clone(&inner.change_logs)));
             // An empty shard needs no row check. A damaged one may still have items that no partition accounts for.
             if !is_damaged && !store.digests().holds_any(shard) {
-                publisher.shared().set_verified();
+                inner.row_checker.set_verified(shard);
             }
             inner.published.push(Arc::clone(publisher.shared()));
             inner.mailboxes.push(Arc::clone(&mailbox));
@@ -578,7 +578,7 @@ impl Shards {
 impl Shards {
     /// Whether a shard may be read: its row check has passed, or none is due.
     pub fn is_verified(&self, shard: ShardIndex) -> bool {
-        !self.inner.row_checker.is_due(shard, self.published(shard))
+        !self.inner.row_checker.is_due(shard)
     }
 
     /// Waits briefly for the shard's row check, and returns whether it ended in time. If not, other replicas can serve

@@ -5,10 +5,11 @@ use super::clock::Moment;
 use super::{Register, RegisterBallot, ReplicaStatus, ShardClock, ShardCore};
 use crate::causality::Context;
 use crate::ids::ActorId;
+use crate::prefetch::prefetch;
 use arc_swap::ArcSwap;
 use smallvec::SmallVec;
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::{Notify, watch};
 
@@ -19,7 +20,6 @@ pub(super) struct PublishedShard {
     moment: AtomicU64,
     status: ArcSwap<ReplicaStatus>,
     under_way: Mutex<SmallVec<[ActorId; 2]>>,
-    is_verified: AtomicBool,
     register: Mutex<PublishedRegister>,
     finished: AtomicU64,
     /// How often another replica has reported a loss of data.
@@ -92,7 +92,6 @@ impl Publisher {
             moment: AtomicU64::new(moment.0),
             status: ArcSwap::from_pointee(status),
             under_way: Mutex::default(),
-            is_verified: AtomicBool::new(false),
             register: Mutex::new(PublishedRegister::of(core.acceptor())),
             finished: AtomicU64::new(core.clock().finished()),
             peer_losses: AtomicU64::new(0),
@@ -103,6 +102,13 @@ impl Publisher {
 
     pub(super) fn shared(&self) -> &Arc<PublishedShard> {
         &self.shared
+    }
+
+    /// Prefetches what [`Publisher::publish`] writes to.
+    pub(super) fn prefetch_parts(&self) {
+        prefetch(&self.shared.under_way);
+        prefetch(&self.shared.finished);
+        prefetch(&*self.clock);
     }
 
     /// Call this after every event of the core, before running its effects.
@@ -141,16 +147,6 @@ impl Publisher {
 }
 
 impl PublishedShard {
-    /// Whether the row check has passed, or was not needed.
-    pub(super) fn is_verified(&self) -> bool {
-        self.is_verified.load(Ordering::Acquire)
-    }
-
-    /// Call this after the result of the check has been published.
-    pub(super) fn set_verified(&self) {
-        self.is_verified.store(true, Ordering::Release);
-    }
-
     pub(super) fn register(&self) -> Register {
         self.register.lock().unwrap_or_else(PoisonError::into_inner).kept.clone()
     }

@@ -12,12 +12,12 @@
 //! A shard without other replicas cannot be repaired, so it is checked only if it gains replicas later. A shard that
 //! was empty when the store was opened needs no check.
 
-use super::published::PublishedShard;
 use crate::blocking;
 use crate::ids::ShardIndex;
-use crate::limits::{ROW_CHECK_ROWS_MAX, ROW_CHECKS_MAX};
+use crate::limits::{ROW_CHECK_ROWS_MAX, ROW_CHECKS_MAX, SHARD_COUNT};
 use crate::store::lane::LanePermit;
 use crate::store::{Snapshot, Store, StoreError, Write};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::Semaphore;
 
@@ -38,12 +38,16 @@ pub(super) enum RowCheckResult {
 pub(super) struct RowChecker {
     /// No check is due until this is set.
     has_peers: OnceLock<HasPeers>,
+    /// By shard: whether its check has passed, or was not needed. Every request reads it, so it lies apart from the
+    /// state that shards write to.
+    is_verified: Box<[AtomicBool]>,
     permits: Semaphore,
 }
 
 impl Default for RowChecker {
     fn default() -> RowChecker {
-        RowChecker { has_peers: OnceLock::new(), permits: Semaphore::new(ROW_CHECKS_MAX) }
+        let is_verified = (0..SHARD_COUNT).map(|_| AtomicBool::new(false)).collect();
+        RowChecker { has_peers: OnceLock::new(), is_verified, permits: Semaphore::new(ROW_CHECKS_MAX) }
     }
 }
 
@@ -54,8 +58,14 @@ impl RowChecker {
     }
 
     /// Whether a shard has to be verified before it is used.
-    pub(super) fn is_due(&self, shard: ShardIndex, published: &PublishedShard) -> bool {
-        !published.is_verified() && self.has_peers.get().is_some_and(|has_peers| has_peers(shard))
+    pub(super) fn is_due(&self, shard: ShardIndex) -> bool {
+        !self.is_verified[shard.index()].load(Ordering::Acquire)
+            && self.has_peers.get().is_some_and(|has_peers| has_peers(shard))
+    }
+
+    /// Call this after the result of the check has been published.
+    pub(super) fn set_verified(&self, shard: ShardIndex) {
+        self.is_verified[shard.index()].store(true, Ordering::Release);
     }
 
     /// Waits for a permit and checks a shard. Returns the corrections for partitions with missing rows, or `None` if
