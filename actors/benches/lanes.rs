@@ -17,6 +17,7 @@
 //!
 //! Values have 256 bytes, every commit is synced, and each line runs for about a second in a fresh environment below
 //! FOLDER (default: the system's folder for temporary files, which should be on the disk that is to be measured).
+//! `--milliseconds` sets another time for each line, also with `--sizes`.
 
 #![expect(clippy::unwrap_used, reason = "a measurement that cannot go on stops")]
 
@@ -91,7 +92,7 @@ fn processor_seconds() -> f64 {
 }
 
 /// Returns puts per second, microseconds per commit, and processor microseconds per put, over all lanes.
-fn measure(dir: &Path, lanes: u16, group: u64, spread: Spread) -> [f64; 3] {
+fn measure(dir: &Path, lanes: u16, group: u64, spread: Spread, time: Duration) -> [f64; 3] {
     let dir = tempfile::tempdir_in(dir).unwrap();
     let set = open(dir.path(), lanes);
     let (started, processor_before) = (now(), processor_seconds());
@@ -100,7 +101,7 @@ fn measure(dir: &Path, lanes: u16, group: u64, spread: Spread) -> [f64; 3] {
             let (set, store) = (&set, Arc::clone(store));
             scope.spawn(move || {
                 let mut groups = 0;
-                while started.elapsed() < Duration::from_secs(1) {
+                while groups == 0 || started.elapsed() < time {
                     let numbers = groups * group..(groups + 1) * group;
                     let writes: Vec<_> = numbers.map(|number| put(number, spread, set, lane)).collect();
                     store.commit(&mut writes.iter()).unwrap();
@@ -146,7 +147,7 @@ fn measure_recovery(dir: &Path) -> (u64, f64) {
 }
 
 /// Grows one store to each of `sizes`, and prints what puts without order cost there.
-fn measure_sizes(dir: &Path, sizes: &[u64]) {
+fn measure_sizes(dir: &Path, sizes: &[u64], time: Duration) {
     let dir = tempfile::tempdir_in(dir).unwrap();
     let set = open(dir.path(), 1);
     let store = set.control();
@@ -170,7 +171,7 @@ fn measure_sizes(dir: &Path, sizes: &[u64]) {
             while commit(1024).0 < *size {}
             let (started, processor_before) = (now(), processor_seconds());
             let mut took = Vec::new();
-            while started.elapsed() < Duration::from_secs(10) {
+            while took.is_empty() || started.elapsed() < time {
                 took.push(commit(64).1);
             }
             let per_second = (took.len() * 64) as f64 / started.elapsed().as_secs_f64();
@@ -275,9 +276,11 @@ fn main() {
         Some(numbers.split(',').map(|number| number.parse().unwrap()).collect::<Vec<u64>>())
     };
     let (sizes, partitions) = (numbers("--sizes"), numbers("--partitions"));
+    let milliseconds = numbers("--milliseconds").map(|numbers| numbers[0]);
+    let time_or = |default_ms| Duration::from_millis(milliseconds.unwrap_or(default_ms));
     let folder = arguments.pop().map_or_else(std::env::temp_dir, Into::into);
     if let Some(sizes) = sizes {
-        return measure_sizes(&folder, &sizes);
+        return measure_sizes(&folder, &sizes, time_or(10_000));
     }
     if let Some(partitions) = partitions {
         return partitions.into_iter().for_each(|partitions| measure_opening(&folder, partitions));
@@ -289,7 +292,8 @@ fn main() {
         for in_flight in [1, 16, 64, 256, 1024] {
             for lanes in [1, 2] {
                 let group = (in_flight / u64::from(lanes)).max(1);
-                let [per_second, commit_us, processor_us] = measure(&folder, lanes, group, spread);
+                let [per_second, commit_us, processor_us] =
+                    measure(&folder, lanes, group, spread, time_or(1000));
                 let spread = format!("{spread:?}");
                 println!(
                     "{lanes:>6} {in_flight:>9} {spread:>14} {per_second:>12.0} {commit_us:>12.0} {processor_us:>12.2}"

@@ -164,13 +164,14 @@ single_node() {
     file=
 }
 
-# The load comes from outside of the containers, straight to the first one's address.
+# The load comes from outside of the containers, straight to the first one's address. The gate replaces cargo's
+# subcommand, so that it needs no optimised build.
 benchmark() { # ARGUMENTS...
     start_three_nodes
     local address
     address=$(docker inspect --format '{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}' "$(compose ps --quiet node1)")
     K2V_ENDPOINT=http://$address:3904 K2V_BUCKET=data AWS_REGION=garage AWS_ACCESS_KEY_ID=${key%%:*} \
-        AWS_SECRET_ACCESS_KEY=${key##*:} cargo bench --bench gateway -- --running "$@"
+        AWS_SECRET_ACCESS_KEY=${key##*:} cargo ${TROUPE_TEST_CARGO_BENCH:-bench} --bench gateway -- --running "$@"
 }
 
 if [ "${1:-}" = --bench ]; then
