@@ -103,18 +103,6 @@ fn wait_until_shown(client: &Client, is_shown: bool) {
     });
 }
 
-fn wait_until_ttl_is_right(client: &Client) {
-    wait_until("a time to live counts from the right time", || {
-        let (before, sk) = (now_s(), crate::harness::unique("ttl"));
-        put(client, &sk, "ttl", TTL_S);
-        let answer = get(client, &sk);
-        let at: u64 = answer.header("x-troupe-expires").unwrap().parse().unwrap();
-        // The peers' clocks are known only as well as their messages are fast.
-        let is_right = (before + TTL_S - 60..now_s() + TTL_S + 60).contains(&at);
-        if is_right { Ok(()) } else { Err(answer.to_string()) }
-    });
-}
-
 /// Also while the nodes delete nothing, so that no commit wakes the poll.
 fn check_a_poll_receives_an_expiry(client: &Client) {
     // A busy machine may take longer than the value lives, so its life grows until it is read.
@@ -173,6 +161,22 @@ fn a_single_node_that_starts_with_a_clock_far_ahead_hides_values_and_deletes_non
 }
 
 #[test]
+fn a_node_that_is_restarted_while_all_clocks_are_ahead_deletes_nothing_early() {
+    let Some(mut clocked) = Clocked::start(3) else { return };
+    let client = clocked.cluster.client(1);
+    put(&client, "live", "ttl", TTL_S);
+    (0..3).for_each(|at| clocked.jump(at, AHEAD));
+    clocked.restart(0, AHEAD);
+    clocked.cluster.wait_until_served(0);
+    // Once this value is deleted, a pass has run with the clocks of a majority.
+    put(&clocked.cluster.client(0), "short", "expires", now_s() - 60);
+    clocked.wait_until_deleted(0, 1);
+
+    (0..3).for_each(|at| _ = clocked.set(at, "+0"));
+    (0..3).for_each(|at| wait_until_shown(&clocked.cluster.client(at), true));
+}
+
+#[test]
 fn wrong_clocks_in_a_cluster_destroy_no_value() {
     let Some(clocked) = Clocked::start(3) else { return };
     let client = clocked.cluster.client(1);
@@ -188,12 +192,17 @@ fn wrong_clocks_in_a_cluster_destroy_no_value() {
     // One node believes in its wrong clock, and is outvoted.
     for (round, offset) in (1..).zip([AHEAD, BEHIND]) {
         clocked.jump(1, offset);
-        // The peers' clocks were ahead a moment ago, and a setback is believed only when it has lasted. If the node still
-        // took one of them to be ahead, the two would be a majority. While the node's own clock is ahead, a time to live
-        // starts at the later of the peers' clocks.
-        wait_until_ttl_is_right(&client);
         clocked.trust(1);
-        wait_until_ttl_is_right(&client);
+        // The peers' clocks were ahead a moment ago, and a setback is believed only when it has lasted.
+        wait_until("a time to live counts from the right time", || {
+            let (before, sk) = (now_s(), crate::harness::unique("ttl"));
+            put(&client, &sk, "ttl", TTL_S);
+            let answer = get(&client, &sk);
+            let at: u64 = answer.header("x-troupe-expires").unwrap().parse().unwrap();
+            // The peers' clocks are known only as well as their messages are fast.
+            let is_right = (before + TTL_S - 60..now_s() + TTL_S + 60).contains(&at);
+            if is_right { Ok(()) } else { Err(answer.to_string()) }
+        });
         put(&client, &format!("short {round}"), "expires", now_s() - 60);
         assert!(Item::of_answer(&get(&client, &format!("short {round}"))).holds(&[None]));
         if offset == AHEAD {

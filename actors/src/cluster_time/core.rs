@@ -28,13 +28,22 @@ pub struct ClusterTime {
     pub now: WallMs,
     /// A time to live counts from this time: the median, or the later of the two in the middle.
     pub ttl_start: WallMs,
-    /// Values are deleted by this time, which this node's clock and those of a majority of all nodes have reached. It
-    /// is zero while no majority is known, and never later than `now`.
+    /// Values are deleted by this time, which this node's clock and those of a majority of all nodes have reached
+    /// without a distrusted jump. It is zero while no majority is known, and never later than `now`.
     pub deletes_upto: WallMs,
     /// How far this node's wall clock has jumped ahead (or back, if negative), as long as the jump is distrusted.
     pub jump_ms: Option<i64>,
     /// How far `deletes_upto` is held back because this node has no peers, and started long after it last ran.
     pub start_gap_ms: Option<u64>,
+}
+
+/// What a node tells its peers of its wall clock.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ClockReport {
+    /// The wall clock.
+    pub wall: WallMs,
+    /// How far it has jumped ahead, as long as the node distrusts that. Peers delete by the time before the jump.
+    pub distrusted_ms: u64,
 }
 
 /// What a node remembers of the time across a stop.
@@ -70,6 +79,8 @@ struct ResumedTime {
 #[derive(Clone, Copy, Debug)]
 struct PeerClock {
     offset: i64,
+    /// [`ClockReport::distrusted_ms`].
+    distrusted_ms: u64,
     /// The monotonic time since which all reports have been too early.
     behind_since_ms: Option<u64>,
 }
@@ -82,6 +93,8 @@ pub struct ClockEstimate {
     resumed: Option<i64>,
     /// The offsets of the peers that have reported, ascending.
     peers: Vec<i64>,
+    /// The same without the jumps ahead that the peers distrust, ascending.
+    peers_trusted: Vec<i64>,
     /// How many clocks are a majority of all nodes, this one included.
     majority: usize,
 }
@@ -137,11 +150,12 @@ impl ClockCore {
         (self.trusted, self.jump, self.resumed) = (offset(now.wall, now), None, None);
     }
 
-    /// A peer's message, sent at `wall` by the peer's clock, has arrived.
+    /// A peer's message has arrived, with the peer's clock when it was sent.
     ///
     /// A delay on the way or a pause of this node makes that clock seem behind. So a report that is earlier than expected
     /// counts only if the following ones are too.
-    pub fn report(&mut self, now: ClockReading, peer: NodeId, wall: WallMs) {
+    pub fn report(&mut self, now: ClockReading, peer: NodeId, report: ClockReport) {
+        let ClockReport { wall, distrusted_ms } = report;
         let Some(known) = self.peers.get_mut(&peer) else { return };
         let reported = offset(wall, now);
         if let Some(known) = known
@@ -152,17 +166,21 @@ impl ClockCore {
                 return;
             }
         }
-        *known = Some(PeerClock { offset: reported, behind_since_ms: None });
+        *known = Some(PeerClock { offset: reported, distrusted_ms, behind_since_ms: None });
     }
 
     /// The estimate that holds until the next change.
     pub fn estimate(&self) -> ClockEstimate {
-        let mut peers: Vec<i64> = self.peers.values().flatten().map(|peer| peer.offset).collect();
+        let offsets =
+            |peer: &PeerClock| (peer.offset, peer.offset.saturating_sub_unsigned(peer.distrusted_ms));
+        let (mut peers, mut peers_trusted): (Vec<_>, Vec<_>) =
+            self.peers.values().flatten().map(offsets).unzip();
         peers.sort_unstable();
+        peers_trusted.sort_unstable();
         let nodes = self.peers.len() + 1;
         // In a cluster, a majority of the clocks must agree anyway.
         let resumed = self.resumed.filter(|_| self.peers.is_empty()).map(|resumed| resumed.offset);
-        ClockEstimate { trusted: self.trusted, resumed, peers, majority: nodes / 2 + 1 }
+        ClockEstimate { trusted: self.trusted, resumed, peers, peers_trusted, majority: nodes / 2 + 1 }
     }
 }
 
@@ -177,23 +195,30 @@ impl ClockEstimate {
         let time = |offset: i64| WallMs(now.monotonic_ms.saturating_add_signed(offset));
         let known = self.peers.len() + 1;
         let resumed = self.resumed.filter(|resumed| *resumed < early);
-        let agreed = known.checked_sub(self.majority).map(|rank| self.ranked(rank, early).min(early));
+        let agreed =
+            known.checked_sub(self.majority).map(|rank| ranked(&self.peers_trusted, rank, early).min(early));
         let agreed = resumed.or(agreed);
         let unless = |mutation, right: WallMs| if is_on(mutation) { time(early) } else { right };
         ClusterTime {
-            now: unless(Mutation::HiddenByOwnClock, time(self.ranked((known - 1) / 2, early))),
-            ttl_start: unless(Mutation::TtlFromOwnClock, time(self.ranked(known / 2, late))),
+            now: unless(Mutation::HiddenByOwnClock, time(ranked(&self.peers, (known - 1) / 2, early))),
+            ttl_start: unless(Mutation::TtlFromOwnClock, time(ranked(&self.peers, known / 2, late))),
             deletes_upto: unless(Mutation::DeletedByOwnClock, agreed.map_or(WallMs(0), time)),
             jump_ms,
             start_gap_ms: resumed.map(|resumed| early.abs_diff(resumed)),
         }
     }
 
-    /// The offset at `rank`, counted from the earliest, among those of the peers and `own`.
-    fn ranked(&self, rank: usize, own: i64) -> i64 {
-        let below = rank.checked_sub(1).map_or(i64::MIN, |below| self.peers[below]);
-        own.clamp(below, self.peers.get(rank).copied().unwrap_or(i64::MAX))
+    /// What this node tells its peers at `now`.
+    pub fn own_report(&self, now: ClockReading) -> ClockReport {
+        let distrusted_ms = self.at(now).jump_ms.map_or(0, |jump_ms| jump_ms.max(0).cast_unsigned());
+        ClockReport { wall: now.wall, distrusted_ms }
     }
+}
+
+/// The offset at `rank`, counted from the earliest, among `own` and the ascending `peers`.
+fn ranked(peers: &[i64], rank: usize, own: i64) -> i64 {
+    let below = rank.checked_sub(1).map_or(i64::MIN, |below| peers[below]);
+    own.clamp(below, peers.get(rank).copied().unwrap_or(i64::MAX))
 }
 
 fn offset(wall: WallMs, now: ClockReading) -> i64 {

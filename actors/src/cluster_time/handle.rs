@@ -1,6 +1,6 @@
 //! The shell of a [`ClockCore`]: it reads this machine's clocks, and publishes the estimate to all threads.
 
-use super::core::{ClockCore, ClockEstimate, ClockReading, ClusterTime, SavedTime};
+use super::core::{ClockCore, ClockEstimate, ClockReading, ClockReport, ClusterTime, SavedTime};
 use crate::clock::{WallMs, monotonic_now, wall_now};
 use crate::ids::NodeId;
 use arc_swap::ArcSwap;
@@ -39,6 +39,11 @@ impl ClusterClock {
         self.shared.estimate.load().at(read(self.shared.started))
     }
 
+    /// See [`ClockEstimate::own_report`].
+    pub fn own_report(&self) -> ClockReport {
+        self.shared.estimate.load().own_report(read(self.shared.started))
+    }
+
     /// See [`ClockCore::resume`].
     pub fn resume(&self, saved: SavedTime) {
         self.change(|core, now| core.resume(now, saved));
@@ -65,8 +70,8 @@ impl ClusterClock {
     }
 
     /// See [`ClockCore::report`].
-    pub fn report(&self, peer: NodeId, wall: WallMs) {
-        self.change(|core, now| core.report(now, peer, wall));
+    pub fn report(&self, peer: NodeId, report: ClockReport) {
+        self.change(|core, now| core.report(now, peer, report));
     }
 
     fn change(&self, change: impl FnOnce(&mut ClockCore, ClockReading)) {

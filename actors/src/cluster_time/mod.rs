@@ -7,5 +7,5 @@ mod handle;
 #[cfg(test)]
 mod tests;
 
-pub use self::core::{ClockCore, ClockEstimate, ClockReading, ClusterTime, SavedTime};
+pub use self::core::{ClockCore, ClockEstimate, ClockReading, ClockReport, ClusterTime, SavedTime};
 pub use handle::ClusterClock;

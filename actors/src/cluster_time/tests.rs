@@ -13,6 +13,16 @@ fn reading(monotonic_ms: u64, wrong_ms: i64) -> ClockReading {
     ClockReading { wall: WallMs((START + monotonic_ms).saturating_add_signed(wrong_ms)), monotonic_ms }
 }
 
+/// The report of a peer that trusts its clock.
+fn trusted(monotonic_ms: u64, wrong_ms: i64) -> ClockReport {
+    ClockReport { wall: reading(monotonic_ms, wrong_ms).wall, distrusted_ms: 0 }
+}
+
+/// The report of a peer whose clock was right, and has just jumped.
+fn jumped(monotonic_ms: u64, wrong_ms: i64) -> ClockReport {
+    ClockCore::new(reading(0, 0)).estimate().own_report(reading(monotonic_ms, wrong_ms))
+}
+
 fn peer(number: u8) -> NodeId {
     NodeId([number; 32])
 }
@@ -22,7 +32,7 @@ fn node(own: i64, peers: &[Option<i64>]) -> ClockCore {
     let mut core = ClockCore::new(reading(0, own));
     core.set_peers((0..).zip(peers).map(|(number, _)| peer(number)));
     for (number, wrong) in (0..).zip(peers) {
-        wrong.inspect(|wrong| core.report(reading(0, own), peer(number), reading(0, *wrong).wall));
+        wrong.inspect(|wrong| core.report(reading(0, own), peer(number), trusted(0, *wrong)));
     }
     core
 }
@@ -83,7 +93,7 @@ fn where_two_clocks_disagree_values_last_longer() {
 #[test]
 fn a_node_that_has_heard_no_majority_deletes_nothing() {
     let mut core = node(DAY, &[None, None]);
-    core.report(reading(0, DAY), peer(9), reading(0, DAY).wall);
+    core.report(reading(0, DAY), peer(9), trusted(0, DAY));
     assert_eq!(core.estimate().at(reading(0, DAY)).deletes_upto, WallMs(0));
 }
 
@@ -131,20 +141,44 @@ fn an_operator_ends_the_distrust() {
 fn clocks_that_all_jump_together_hide_values_but_delete_none() {
     let mut core = node(0, &[Some(0), Some(0)]);
     for number in 0..2 {
-        core.report(reading(5, DAY), peer(number), reading(5, DAY).wall);
+        core.report(reading(5, DAY), peer(number), jumped(5, DAY));
     }
     assert_eq!(errors(&core, reading(5, DAY)), [DAY, DAY, 0]);
+}
+
+#[test]
+fn a_node_that_starts_during_a_jump_of_all_clocks_deletes_by_it_only_once_a_majority_trusts_it() {
+    let mut core = node(DAY, &[None, None]);
+    for number in 0..2 {
+        core.report(reading(5, DAY), peer(number), jumped(5, DAY));
+    }
+    assert_eq!(errors(&core, reading(5, DAY)), [DAY, DAY, 0]);
+    core.report(reading(6, DAY), peer(1), trusted(6, DAY));
+    assert_eq!(errors(&core, reading(6, DAY)), [DAY; 3]);
+}
+
+#[test]
+fn a_peer_that_has_just_come_back_from_a_jump_does_not_confirm_a_wrong_clock() {
+    let mut core = node(DAY, &[Some(0), Some(0)]);
+    core.report(reading(5, DAY), peer(0), jumped(5, DAY));
+    core.report(reading(6, DAY), peer(0), trusted(6, 0));
+    assert_eq!(errors(&core, reading(6, DAY)), [DAY, DAY, 0]);
+}
+
+#[test]
+fn a_clock_that_was_set_back_is_reported_as_it_is() {
+    assert_eq!(jumped(5, -DAY), trusted(5, -DAY));
 }
 
 #[test]
 fn messages_that_waited_during_a_pause_do_not_set_the_time_back() {
     let mut core = node(0, &[Some(0)]);
     for sent_ms in [1000, 30_000, 59_000] {
-        core.report(reading(60_000, 0), peer(0), reading(sent_ms, 0).wall);
+        core.report(reading(60_000, 0), peer(0), trusted(sent_ms, 0));
         assert_eq!(errors(&core, reading(60_000, 0)), [0, 0, 0]);
     }
     let later_ms = 60_000 + PEER_CLOCK_SETBACK_MS;
-    core.report(reading(later_ms, 0), peer(0), reading(later_ms, -DAY).wall);
+    core.report(reading(later_ms, 0), peer(0), trusted(later_ms, -DAY));
     assert_eq!(errors(&core, reading(later_ms, 0)), [-DAY, 0, -DAY], "a lasting setback is believed");
 }
 

@@ -6,7 +6,7 @@ use super::identity::MemberId;
 use super::members::Members;
 use super::message::Message;
 use crate::clock::{WallMs, wall_now};
-use crate::cluster_time::ClusterClock;
+use crate::cluster_time::{ClockReport, ClusterClock};
 use crate::ids::NodeId;
 use crate::incarnation::{self, IncarnationPort};
 use crate::limits::MEMBERSHIP_INBOX_MAX;
@@ -33,7 +33,7 @@ pub struct Membership {
 impl Membership {
     /// Starts the actor on the current arbiter. It receives from `inbox` and sends through `peers`.
     pub fn start(inbox: MembershipInbox, peers: Peers, own: MemberId, about: About, seed: u64) -> Membership {
-        let MembershipInbox { mut events, sender, has_missed_links } = inbox;
+        let MembershipInbox { mut events, sender, time, has_missed_links } = inbox;
         let members = Arc::new(ArcSwap::from_pointee(Members::default()));
         let (published, started) = (Arc::clone(&members), Instant::now());
         MembershipActor::create(|context| {
@@ -43,6 +43,7 @@ impl Membership {
                 peers,
                 started,
                 members: published,
+                time,
                 has_missed_links,
                 alarm: None,
             }
@@ -75,8 +76,8 @@ pub struct MembershipService {
     events: mpsc::Sender<Event>,
     /// The receiver of data loss detection messages.
     incarnation: OnceLock<IncarnationPort>,
-    /// The receiver of the peers' wall clocks.
-    time: OnceLock<ClusterClock>,
+    /// The receiver of the peers' wall clocks, and the source of this node's.
+    time: Arc<OnceLock<ClusterClock>>,
     has_missed_links: Arc<AtomicBool>,
 }
 
@@ -85,6 +86,7 @@ pub struct MembershipService {
 pub struct MembershipInbox {
     events: mpsc::Receiver<Event>,
     sender: mpsc::Sender<Event>,
+    time: Arc<OnceLock<ClusterClock>>,
     /// Whether a link event was dropped because the inbox was full. The actor must then reread the links.
     has_missed_links: Arc<AtomicBool>,
 }
@@ -93,14 +95,14 @@ pub struct MembershipInbox {
 /// actor needs.
 pub fn inbox() -> (Arc<MembershipService>, MembershipInbox) {
     let (sender, events) = mpsc::channel(MEMBERSHIP_INBOX_MAX);
-    let has_missed_links = Arc::new(AtomicBool::new(false));
+    let (time, has_missed_links) = (Arc::new(OnceLock::new()), Arc::new(AtomicBool::new(false)));
     let service = MembershipService {
         events: sender.clone(),
         incarnation: OnceLock::new(),
-        time: OnceLock::new(),
+        time: Arc::clone(&time),
         has_missed_links: Arc::clone(&has_missed_links),
     };
-    (Arc::new(service), MembershipInbox { events, sender, has_missed_links })
+    (Arc::new(service), MembershipInbox { events, sender, time, has_missed_links })
 }
 
 impl MembershipService {
@@ -110,7 +112,8 @@ impl MembershipService {
         let _ = self.incarnation.set(port);
     }
 
-    /// Reports the wall clock in each peer's gossip to `time` from now on. Only the first call has an effect.
+    /// Reports the wall clock in each peer's gossip to `time` from now on, and takes this node's from it. Only the first
+    /// call has an effect.
     pub fn report_clocks_to(&self, time: ClusterClock) {
         let _ = self.time.set(time);
     }
@@ -123,9 +126,9 @@ impl PeerService for MembershipService {
 
     fn on_tell(&self, from: NodeId, body: Bytes) {
         let event = match Message::decode(&body) {
-            Ok(Message::Gossip { wall_ms, packet }) => {
+            Ok(Message::Gossip { wall_ms, distrusted_ms, packet }) => {
                 if let Some(time) = self.time.get() {
-                    time.report(from, WallMs(wall_ms));
+                    time.report(from, ClockReport { wall: WallMs(wall_ms), distrusted_ms });
                 }
                 Event::Gossip { from, wall_ms, packet }
             }
@@ -175,6 +178,7 @@ struct MembershipActor {
     peers: Peers,
     started: Instant,
     members: Arc<ArcSwap<Members>>,
+    time: Arc<OnceLock<ClusterClock>>,
     has_missed_links: Arc<AtomicBool>,
     alarm: Option<SpawnHandle>,
 }
@@ -209,7 +213,10 @@ impl MembershipActor {
     }
 
     fn run(&mut self, event: Event, context: &mut Context<Self>) {
-        let now = Now { monotone: self.started.elapsed(), wall: wall_now() };
+        let unchecked = || ClockReport { wall: wall_now(), distrusted_ms: 0 };
+        let ClockReport { wall, distrusted_ms } =
+            self.time.get().map_or_else(unchecked, ClusterClock::own_report);
+        let now = Now { monotone: self.started.elapsed(), wall, distrusted_ms };
         for effect in self.core.step(now, event) {
             match effect {
                 Effect::Tell { to, message } => {

@@ -31,6 +31,8 @@ pub struct Now {
     pub monotone: Duration,
     /// Wall clock time, for comparison with other nodes.
     pub wall: WallMs,
+    /// How far the wall clock has jumped ahead, as long as this node distrusts the jump.
+    pub distrusted_ms: u64,
 }
 
 /// An input of the membership protocol.
@@ -358,7 +360,8 @@ impl Runtime<MemberId> for FocaRuntime<'_> {
     }
 
     fn send_to(&mut self, to: MemberId, packet: &[u8]) {
-        let message = Message::Gossip { wall_ms: self.now.wall.0, packet: packet.to_vec() };
+        let Now { wall, distrusted_ms, .. } = self.now;
+        let message = Message::Gossip { wall_ms: wall.0, distrusted_ms, packet: packet.to_vec() };
         self.effects.push(Effect::Tell { to: to.addr(), message });
     }
 

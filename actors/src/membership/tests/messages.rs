@@ -5,8 +5,8 @@ use proptest::prelude::*;
 use std::time::Duration;
 
 fn message() -> impl Strategy<Value = Message> {
-    let gossip = (any::<u64>(), prop::collection::vec(any::<u8>(), 0..200))
-        .prop_map(|(wall_ms, packet)| Message::Gossip { wall_ms, packet });
+    let gossip = (any::<u64>(), any::<u64>(), prop::collection::vec(any::<u8>(), 0..200))
+        .prop_map(|(wall_ms, distrusted_ms, packet)| Message::Gossip { wall_ms, distrusted_ms, packet });
     let about =
         (".{0,40}", ".{0,40}").prop_map(|(version, hostname)| Message::About(About { version, hostname }));
     prop_oneof![gossip, about]
@@ -40,8 +40,8 @@ proptest! {
 
 #[test]
 fn the_bytes_of_messages_never_change() {
-    let gossip = Message::Gossip { wall_ms: 300, packet: vec![7, 8] };
-    assert_eq!(hex::encode(gossip.encode()), "00ac02020708");
+    let gossip = Message::Gossip { wall_ms: 300, distrusted_ms: 9, packet: vec![7, 8] };
+    assert_eq!(hex::encode(gossip.encode()), "00ac0209020708");
     let about = Message::About(About { version: "v1".to_owned(), hostname: "h".to_owned() });
     assert_eq!(hex::encode(about.encode()), "010276310168");
 }

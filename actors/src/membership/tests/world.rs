@@ -131,7 +131,7 @@ impl World {
         }
         let wall_ms = WALL_START_MS + self.now.as_millis() as u64;
         let wall = WallMs(wall_ms.saturating_add_signed(state.clock_ahead_ms));
-        let effects = state.core.step(Now { monotone: self.now, wall }, event);
+        let effects = state.core.step(Now { monotone: self.now, wall, distrusted_ms: 0 }, event);
         for effect in effects {
             match effect {
                 Effect::Tell { to, message } => self.send(node, to, message),
@@ -234,7 +234,7 @@ fn core(node: usize, boot: u64, addr: &str, seed: u64) -> MembershipCore {
 /// The event that a message causes at its receiver.
 pub(super) fn received(from: NodeId, message: Message) -> Event {
     match message {
-        Message::Gossip { wall_ms, packet } => Event::Gossip { from, wall_ms, packet },
+        Message::Gossip { wall_ms, packet, .. } => Event::Gossip { from, wall_ms, packet },
         Message::About(about) => Event::About { from, about },
         Message::Incarnation(_) => Event::Tick,
     }

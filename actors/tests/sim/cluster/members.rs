@@ -98,7 +98,7 @@ impl Cluster {
         }
         let from = self.node_id(from.0);
         match message {
-            Message::Gossip { wall_ms, packet } => {
+            Message::Gossip { wall_ms, packet, .. } => {
                 self.member_steps(to.0, Event::Gossip { from, wall_ms, packet });
             }
             Message::About(about) => self.member_steps(to.0, Event::About { from, about }),
@@ -111,7 +111,8 @@ impl Cluster {
         let now_us = self.members.scheduler.now_us();
         let wall = self.machines[node].wall(now_us);
         let Some(process) = &mut self.machines[node].process else { return };
-        for effect in process.member.core.step(Now { monotone: Duration::from_micros(now_us), wall }, event) {
+        let now = Now { monotone: Duration::from_micros(now_us), wall, distrusted_ms: 0 };
+        for effect in process.member.core.step(now, event) {
             match effect {
                 Effect::Tell { to, message } => {
                     let to = self.node_of(to);

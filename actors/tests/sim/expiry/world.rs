@@ -9,6 +9,7 @@ use std::sync::LazyLock;
 use troupe_actors::antientropy::expiries::ExpiryPass;
 use troupe_actors::causality::{Context, Expiry, Item, Value};
 use troupe_actors::clock::WallMs;
+use troupe_actors::cluster_time::ClockReport;
 use troupe_actors::limits::CLOCK_START_GAP_MS_MAX;
 use troupe_actors::replication::item_read::state::ReplicaItem;
 use troupe_actors::replication::range_read::core::{ItemFilter, ItemsReader, SourcePage};
@@ -48,7 +49,7 @@ enum Message {
     Gossip {
         from: usize,
         to: usize,
-        wall: WallMs,
+        report: ClockReport,
     },
     Commit {
         at: usize,
@@ -112,9 +113,9 @@ impl World {
                 Message::Request => self.request()?,
                 Message::Fault => self.fault(),
                 Message::Tick(at) => self.tick(at),
-                Message::Gossip { from, to, wall } => {
+                Message::Gossip { from, to, report } => {
                     let (elapsed_ms, replica) = (self.elapsed_ms(), &mut self.replicas[to]);
-                    replica.process.time.report(replica.clocks.read(elapsed_ms), node_id(from), wall);
+                    replica.process.time.report(replica.clocks.read(elapsed_ms), node_id(from), report);
                     replica.process.heard.insert(from);
                 }
                 Message::Commit { at, epoch, batch, fence, writes } => {
@@ -173,10 +174,11 @@ impl World {
 
     fn tick(&mut self, at: usize) {
         self.scheduler.send(1_000_000, Message::Tick(at));
-        let (elapsed_ms, wall, nodes) = (self.elapsed_ms(), self.wall(at), self.replicas.len());
+        let (elapsed_ms, nodes, sender) = (self.elapsed_ms(), self.replicas.len(), &self.replicas[at]);
+        let report = sender.process.time.estimate().own_report(sender.clocks.read(elapsed_ms));
         for to in (0..nodes).filter(|to| *to != at) {
             if !self.fails(20) {
-                self.send(DELAY_MS_MAX, Message::Gossip { from: at, to, wall });
+                self.send(DELAY_MS_MAX, Message::Gossip { from: at, to, report });
             }
         }
         let replica = &mut self.replicas[at];
