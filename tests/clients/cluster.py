@@ -6,13 +6,21 @@ A suite finds the cluster in the variables of `from_env`, and a control server i
 
     POST /kill             kills the first node with SIGKILL, once every suite has asked for that or has ended
     POST /endpoint/FAULT   answers with the URL of a new endpoint that has a fault:
-        dead       refuses connections
-        silent     accepts connections, and never answers
-        refuse     answers the first write with 503 and `x-troupe-applied: no`
-        lose       passes the first write on, and closes the connection instead of answering
+        dead         refuses connections
+        silent       accepts connections, and never answers
+        refuse       answers the first write with 503 and `x-troupe-applied: no`
+        lose         passes the first write on, and closes the connection instead of answering
         bad-gateway  passes the first write on, and answers 502
+        repeat       loses the node's answer to the first write, and then does what nginx does by default: it sends a
+                     PUT or DELETE again and passes the second answer on, and answers a POST with 502
+        compress     compresses JSON answers if the request accepts gzip, and turns every `ETag: "x"` into `W/"x-gzip"`
+        limit        answers 414 to a URL, and 431 to a header, of more than 2,048 bytes
+    POST /cut/PORT         breaks the event streams that are open through the endpoint with this port
+
+All endpoints but the first two are proxies before the second node. They pass polls and event streams on.
 """
 
+import gzip
 import http.client
 import json
 import os
@@ -25,13 +33,15 @@ import tempfile
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from urllib.parse import parse_qs, urlsplit
 
 BUCKET = "clients"
 START_SECONDS_MAX = 180
 SUITE_SECONDS_MAX = 600
+LINE_BYTES_MAX = 2048
 CORS = [{"allowedOrigins": ["*"], "allowedMethods": ["GET", "PUT", "DELETE", "POST"], "allowedHeaders": ["*"]}]
 
 
@@ -79,7 +89,9 @@ class Cluster:
 
     def has_cors(self, index: int) -> bool:
         headers = {"origin": "http://localhost", "access-control-request-method": "GET"}
-        return forward(self.k2v_ports[index], "OPTIONS", f"/{BUCKET}", headers, b"")[0] < 300
+        with closing(http.client.HTTPConnection("127.0.0.1", self.k2v_ports[index])) as node:
+            node.request("OPTIONS", f"/{BUCKET}", headers=headers)
+            return node.getresponse().status < 300
 
     def await_success(self, attempt) -> None:
         deadline = time.monotonic() + START_SECONDS_MAX
@@ -91,16 +103,6 @@ class Cluster:
     def logs(self) -> str:
         lines = ((self.folder / f"{index}.log").read_text().splitlines()[-15:] for index in range(3))
         return "\n\n".join("\n".join(tail) for tail in lines)
-
-
-def forward(port: int, method: str, path: str, headers: dict, body: bytes) -> tuple[int, list, bytes]:
-    connection = http.client.HTTPConnection("127.0.0.1", port)
-    try:
-        connection.request(method, path, body, headers)
-        response = connection.getresponse()
-        return response.status, response.getheaders(), response.read()
-    finally:
-        connection.close()
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -116,14 +118,22 @@ class Handler(BaseHTTPRequestHandler):
         self.rfile.readline()
         return body
 
-    def answer(self, status: int, headers: list, body: bytes = b"") -> None:
+    def begin(self, status: int, headers: list, framing: tuple[str, str]) -> None:
         self.send_response_only(status)
         for name, value in headers:
             if name.lower() not in ("content-length", "transfer-encoding"):
                 self.send_header(name, value)
-        self.send_header("content-length", str(len(body)))
+        self.send_header(*framing)
         self.end_headers()
+
+    def answer(self, status: int, headers: list, body: bytes = b"") -> None:
+        self.begin(status, headers, ("content-length", str(len(body))))
         self.wfile.write(body)
+
+    def handle(self) -> None:
+        # Suites cancel calls and end watches.
+        with suppress(ConnectionError):
+            super().handle()
 
 
 OPEN_TO_PAGES = [("access-control-allow-origin", "*"), ("access-control-expose-headers", "*")]
@@ -131,42 +141,101 @@ OPEN_TO_PAGES = [("access-control-allow-origin", "*"), ("access-control-expose-h
 
 class FaultyProxy(Handler):
     def relay(self) -> None:
-        body, fault = self.body(), None
-        if self.command in ("PUT", "DELETE", "POST") and "?search" not in self.path:
-            fault, self.server.fault = self.server.fault, None
+        body, fault = self.body(), self.fault()
         if fault == "refuse":
             return self.answer(503, [*OPEN_TO_PAGES, ("x-troupe-applied", "no")])
-        headers = {name: value for name, value in self.headers.items() if name.lower() != "transfer-encoding"}
-        answer = forward(self.server.node_port, self.command, self.path, headers, body)
+        if fault == "limit" and len(self.path) > LINE_BYTES_MAX:
+            return self.answer(414, OPEN_TO_PAGES)
+        if fault == "limit" and any(len(value) > LINE_BYTES_MAX for value in self.headers.values()):
+            return self.answer(431, OPEN_TO_PAGES)
+        with closing(http.client.HTTPConnection("127.0.0.1", self.server.node_port)) as node:
+            response = self.forward(node, body)
+            if response.headers.get_content_type() == "text/event-stream":
+                return self.stream(response)
+            content = response.read()
+            if fault == "repeat" and self.command != "POST":
+                response, fault = self.forward(node, body), None
+                content = response.read()
         if fault == "lose":
             self.close_connection = True
-        elif fault == "bad-gateway":
+        elif fault in ("bad-gateway", "repeat"):
             self.answer(502, OPEN_TO_PAGES, b"<h1>Bad Gateway</h1>")
+        elif fault == "compress":
+            self.answer_compressed(response, content)
         else:
-            self.answer(*answer)
+            self.answer(response.status, response.getheaders(), content)
 
     do_GET = do_PUT = do_DELETE = do_POST = do_OPTIONS = relay
+
+    def fault(self) -> str | None:
+        """The fault that this request meets."""
+        if self.server.fault in ("compress", "limit"):
+            return self.server.fault
+        keywords = parse_qs(urlsplit(self.path).query, keep_blank_values=True).keys()
+        if self.command in ("GET", "OPTIONS") or keywords & {"search", "watch", "poll_range"}:
+            return None
+        fault, self.server.fault = self.server.fault, None
+        return fault
+
+    def forward(self, node: http.client.HTTPConnection, body: bytes) -> http.client.HTTPResponse:
+        headers = {name: value for name, value in self.headers.items() if name.lower() != "transfer-encoding"}
+        node.request(self.command, self.path, body, headers)
+        return node.getresponse()
+
+    def stream(self, response: http.client.HTTPResponse) -> None:
+        self.close_connection = True
+        self.server.streams.append(self.connection)
+        self.begin(response.status, response.getheaders(), ("transfer-encoding", "chunked"))
+        with suppress(http.client.IncompleteRead):
+            while chunk := response.read1():
+                self.wfile.write(b"%x\r\n%b\r\n" % (len(chunk), chunk))
+            self.wfile.write(b"0\r\n\r\n")
+
+    def answer_compressed(self, response: http.client.HTTPResponse, content: bytes) -> None:
+        headers = [(name, value) for name, value in response.getheaders() if name.lower() != "etag"]
+        if etag := response.headers["etag"]:
+            headers.append(("etag", f'W/{etag[:-1]}-gzip"'))
+        is_json = response.headers.get_content_type() == "application/json"
+        if content and is_json and "gzip" in self.headers.get("accept-encoding", ""):
+            headers.append(("content-encoding", "gzip"))
+            content = gzip.compress(content)
+        self.answer(response.status, headers, content)
 
 
 class Control(Handler):
     def do_POST(self) -> None:
+        action, _, argument = self.path[1:].partition("/")
+        self.answer(200, OPEN_TO_PAGES, (getattr(self, action)(argument) or "").encode())
+
+    def kill(self, _: str) -> None:
+        self.server.arrived.set()
+        self.server.killed.wait()
+
+    def endpoint(self, fault: str) -> str:
         cluster = self.server.cluster
-        if self.path == "/kill":
-            self.server.arrived.set()
-            self.server.killed.wait()
-            return self.answer(200, OPEN_TO_PAGES)
-        fault = self.path.removeprefix("/endpoint/")
         if fault == "dead":
             port = cluster.reserve_port()
         elif fault == "silent":
             port = cluster.cleanup.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1]
         else:
-            port = serve(FaultyProxy, fault=fault, node_port=cluster.k2v_ports[1])
-        self.answer(200, OPEN_TO_PAGES, f"http://127.0.0.1:{port}".encode())
+            streams = []
+            port = serve(FaultyProxy, fault=fault, node_port=cluster.k2v_ports[1], streams=streams)
+            self.server.streams[port] = streams
+        return f"http://127.0.0.1:{port}"
+
+    def cut(self, port: str) -> None:
+        for connection in list(self.server.streams[int(port)]):
+            with suppress(OSError):
+                connection.shutdown(socket.SHUT_RDWR)
+
+
+class Server(ThreadingHTTPServer):
+    # A suite may open a hundred watches at once.
+    request_queue_size = 512
 
 
 def serve(handler: type[Handler], **state) -> int:
-    server = ThreadingHTTPServer(("127.0.0.1", 0), handler)
+    server = Server(("127.0.0.1", 0), handler)
     vars(server).update(state)
     threading.Thread(target=server.serve_forever, args=(None,), daemon=True).start()
     return server.server_port
@@ -178,6 +247,7 @@ def end_group(suite: subprocess.Popen) -> None:
 
 
 def run_suite(command: str, cluster: Cluster, arrived: threading.Event, killed: threading.Event) -> bool:
+    control = serve(Control, cluster=cluster, arrived=arrived, killed=killed, streams={})
     environment = {
         **os.environ,
         "K2V_ENDPOINT": ",".join(f"http://127.0.0.1:{port}" for port in cluster.k2v_ports),
@@ -186,7 +256,7 @@ def run_suite(command: str, cluster: Cluster, arrived: threading.Event, killed: 
         "AWS_ACCESS_KEY_ID": cluster.key[0],
         "AWS_SECRET_ACCESS_KEY": cluster.key[1],
         "AWS_SESSION_TOKEN": "",
-        "TROUPE_TEST_CONTROL": f"http://127.0.0.1:{serve(Control, cluster=cluster, arrived=arrived, killed=killed)}",
+        "TROUPE_TEST_CONTROL": f"http://127.0.0.1:{control}",
     }
     with tempfile.TemporaryFile("w+") as output:
         suite = subprocess.Popen(
