@@ -8,12 +8,13 @@ use super::report::Report;
 use crate::admin::model::{GetKeyInfoResponse, KeyInfoBucketResponse};
 use crate::http::delegation::Policy;
 use crate::http::sigv4::session_secret;
-use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
+use clap::{ArgGroup, Args};
 use jiff::Timestamp;
 use serde_json::json;
 
 #[derive(Debug, Args)]
+#[command(group = ArgGroup::new("scope").required(true))]
 pub(super) struct DelegateArgs {
     /// The parent key: an id, a name, or the beginning of an id
     key: String,
@@ -24,8 +25,11 @@ pub(super) struct DelegateArgs {
     #[arg(long)]
     bucket: Option<String>,
     /// Restrict the credentials to partition keys with this prefix
-    #[arg(long, value_parser = NonEmptyStringValueParser::new())]
+    #[arg(long, value_parser = NonEmptyStringValueParser::new(), group = "scope")]
     prefix: Option<String>,
+    /// Instead of --prefix: all partitions that the key may use
+    #[arg(long, group = "scope")]
+    all_partitions: bool,
     /// Allow reading. Without --read and --write, the credentials get what the key has
     #[arg(long)]
     read: bool,
@@ -88,5 +92,6 @@ fn policy(args: &DelegateArgs, bucket: &KeyInfoBucketResponse) -> Result<Policy,
         return Err("it lacks the permission for this part of the bucket");
     }
     let expires = u64::try_from(args.expires_in.as_second()).unwrap_or(0);
-    Ok(Policy { expires, bucket: bucket.id.clone(), prefix: args.prefix.clone(), read, write })
+    let (prefix, all_partitions) = (args.prefix.clone(), args.all_partitions);
+    Ok(Policy { expires, bucket: bucket.id.clone(), prefix, all_partitions, read, write })
 }

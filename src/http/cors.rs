@@ -12,8 +12,8 @@ use troupe_actors::control::CorsRule;
 
 /// The headers that scripts may always read. Without them a script could not replace a value, see its expiry, or know
 /// whether a write may be repeated.
-const ALWAYS_EXPOSED: [&str; 4] =
-    ["x-garage-causality-token", "etag", "x-troupe-expires", "x-troupe-applied"];
+const ALWAYS_EXPOSED: [&str; 5] =
+    ["x-garage-causality-token", "etag", "x-troupe-etag", "x-troupe-expires", "x-troupe-applied"];
 
 /// Answers an unsigned preflight request.
 pub(crate) fn preflight(rules: &[CorsRule], request: &HeaderMap) -> Result<HttpResponse, ApiError> {
@@ -140,7 +140,7 @@ mod tests {
         assert_eq!(header(ACCESS_CONTROL_ALLOW_HEADERS), Some("authorization, X-Amz-Date"));
         assert_eq!(
             header(ACCESS_CONTROL_EXPOSE_HEADERS),
-            Some("X-Garage-Causality-Token, etag, x-troupe-expires, x-troupe-applied")
+            Some("X-Garage-Causality-Token, etag, x-troupe-etag, x-troupe-expires, x-troupe-applied")
         );
         assert_eq!(header(ACCESS_CONTROL_MAX_AGE), Some("60"));
     }

@@ -5,7 +5,8 @@
 //! secret        = hex of HMAC-SHA256(the key's secret, "troupe-delegation-v1\n" ‖ session token)
 //! ```
 //!
-//! A token is parsed only after a signature has proved it. A policy only takes rights away from its key.
+//! A token is parsed only after a signature has proved it. A policy only takes rights away from its key. It names
+//! either a prefix or `"allPartitions":true`, so that a backend's unset variable does not open the whole bucket.
 
 use super::sigv4::SESSION_TOKEN_BYTES_MAX;
 use base64::Engine;
@@ -16,15 +17,18 @@ use troupe_actors::limits::PARTITION_KEY_BYTES_MAX;
 
 /// What temporary credentials may do at most. An unknown field is refused, because it may be meant as a restriction.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct Policy {
     /// The first second at which they are refused, counted from 1970.
     pub(crate) expires: u64,
     /// The only bucket: a name as the key knows it, or an id.
     pub(crate) bucket: String,
-    /// The prefix of the partition keys; `None` for the whole bucket.
+    /// The prefix of the partition keys. It is not empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) prefix: Option<String>,
+    /// The whole bucket, instead of a prefix.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) all_partitions: bool,
     #[serde(default)]
     pub(crate) read: bool,
     #[serde(default)]
@@ -42,6 +46,10 @@ pub(crate) enum PolicyError {
     Json(#[from] serde_json::Error),
     #[error("the prefix in the session token may have at most {PARTITION_KEY_BYTES_MAX} bytes")]
     PrefixTooLong,
+    #[error(
+        "the policy in the session token needs either a \"prefix\" that is not empty or \"allPartitions\": true"
+    )]
+    Scope,
 }
 
 impl Policy {
@@ -57,7 +65,10 @@ impl Policy {
         if policy.prefix().len() > PARTITION_KEY_BYTES_MAX {
             return Err(PolicyError::PrefixTooLong);
         }
-        Ok(policy)
+        match (policy.prefix.as_deref(), policy.all_partitions) {
+            (Some(""), _) | (Some(_), true) | (None, false) => Err(PolicyError::Scope),
+            (Some(_), false) | (None, true) => Ok(policy),
+        }
     }
 
     /// The session token that holds this policy.
@@ -85,10 +96,19 @@ mod tests {
 
     #[test]
     fn a_permission_that_a_policy_does_not_name_is_not_given() {
-        let policy = parse(r#"{ "read": true, "bucket": "app", "expires": 7, "prefix": null }"#).unwrap();
+        let json =
+            r#"{ "read": true, "bucket": "app", "expires": 7, "prefix": null, "allPartitions": true }"#;
+        let policy = parse(json).unwrap();
         assert_eq!(
             policy,
-            Policy { expires: 7, bucket: "app".into(), prefix: None, read: true, write: false }
+            Policy {
+                expires: 7,
+                bucket: "app".into(),
+                prefix: None,
+                all_partitions: true,
+                read: true,
+                write: false
+            }
         );
         assert_eq!(Policy::parse(&policy.session_token()).unwrap(), policy);
         assert_eq!([6999, 7000].map(|ms| policy.is_expired(WallMs(ms))), [false, true]);
@@ -98,14 +118,20 @@ mod tests {
     fn a_policy_that_may_mean_something_else_is_refused() {
         let long = format!(r#"{{"expires":7,"bucket":"app","prefix":"{}"}}"#, "p".repeat(1025));
         for json in [
-            r#"{"bucket":"app"}"#,
-            r#"{"expires":7}"#,
-            r#"{"expires":-7,"bucket":"app"}"#,
-            r#"{"expires":7,"bucket":"app","Prefix":"u/"}"#,
-            r#"{"expires":7,"bucket":"app","prefix":"u/","prefix":""}"#,
-            r#"{"expires":7,"bucket":"app","read":"false"}"#,
-            r#"{"expires":7,"bucket":"app"}{}"#,
-            r#"[7,"app",null,true,true]"#,
+            r#"{"bucket":"app","prefix":"u/"}"#,
+            r#"{"expires":7,"prefix":"u/"}"#,
+            r#"{"expires":-7,"bucket":"app","prefix":"u/"}"#,
+            r#"{"expires":7,"bucket":"app","Prefix":"u/","allPartitions":true}"#,
+            r#"{"expires":7,"bucket":"app","prefix":"u/ann/","prefix":"u/"}"#,
+            r#"{"expires":7,"bucket":"app","prefix":"u/","read":"false"}"#,
+            r#"{"expires":7,"bucket":"app","prefix":"u/"}{}"#,
+            r#"[7,"app","u/",false,true,true]"#,
+            r#"{"expires":7,"bucket":"app"}"#,
+            r#"{"expires":7,"bucket":"app","prefix":null}"#,
+            r#"{"expires":7,"bucket":"app","prefix":""}"#,
+            r#"{"expires":7,"bucket":"app","allPartitions":false}"#,
+            r#"{"expires":7,"bucket":"app","prefix":"","allPartitions":true}"#,
+            r#"{"expires":7,"bucket":"app","prefix":"u/","allPartitions":true}"#,
             &long,
         ] {
             assert!(parse(json).is_err(), "{json}");

@@ -1,7 +1,7 @@
 //! Everything that a request can fail with, and the one place that says how it is answered.
 
 use super::delegation::PolicyError;
-use super::json::push_string;
+use super::json::{push_number, push_string};
 use super::k2v::ItemVersion;
 use super::k2v::accept::NotAcceptable;
 use super::k2v::listing::ListingError;
@@ -13,6 +13,7 @@ use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use actix_web::http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use troupe_actors::causality::{MarkerError, TokenError};
+use troupe_actors::clock::wall_now;
 use troupe_actors::ids::KeyError;
 use troupe_actors::limits::TAKE_ITEMS_MAX;
 use troupe_actors::replication::ReadError;
@@ -160,6 +161,11 @@ pub(crate) enum ApiError {
     /// A read or a poll failed.
     #[error("{}", read_message(.0))]
     Read(#[from] ReadError),
+    /// A watch lists its partitions wrongly.
+    #[error(
+        r#"'partitions' must be a JSON list of one or more partition keys, such as ["notes","tags"], and cannot be combined with 'prefix'"#
+    )]
+    WatchedPartitions,
     /// A take asks for no items, or for too many.
     #[error("the 'limit' of a take must be 1 to {TAKE_ITEMS_MAX}")]
     TakeLimit,
@@ -221,6 +227,7 @@ impl ApiError {
             | E::Base64
             | E::IfField
             | E::TakeLimit
+            | E::WatchedPartitions
             | E::ConditionalBatch { .. }
             | E::TooManyElements { .. }
             | E::BodyIncomplete => INVALID,
@@ -305,6 +312,10 @@ impl ApiError {
         if let ApiError::BatchPreconditionFailed { failed } = self {
             body.extend_from_slice(br#","failed":"#);
             body.extend_from_slice(failed);
+        }
+        if matches!(self, ApiError::Signature(SigV4Error::TimeTooSkewed { .. } | SigV4Error::Expired)) {
+            body.extend_from_slice(br#","serverTime":"#);
+            push_number(&mut body, wall_now().0 / 1000);
         }
         body.push(b'}');
         let mut response = HttpResponse::build(status);

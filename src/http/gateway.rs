@@ -17,7 +17,9 @@ use super::denial;
 use super::error::ApiError;
 use super::grant::{Grant, Requester, check_serving, live_key};
 use super::k2v::{self, Admitted, Outcome, Service};
-use super::limits::{BATCH_ITEMS_MAX, BATCH_QUERIES_MAX, ELEMENT_BYTES, UNUSED_BODY_BYTES_MAX};
+use super::limits::{
+    BATCH_ITEMS_MAX, BATCH_QUERIES_MAX, ELEMENT_BYTES, UNUSED_BODY_BYTES_MAX, WATCH_BODY_BYTES_MAX,
+};
 use super::preconditions;
 use super::query::Query;
 use super::request_log::{self, RequestInfo};
@@ -113,8 +115,6 @@ impl Gateway {
                 if trail.is_poll {
                     // Polls wait in their thousands, and the headers are the largest part of what one would hold.
                     *request.headers_mut() = HeaderMap::new();
-                    // Only a range and a marker remain of the body, and both are short.
-                    trail.share = None;
                 }
                 let answer = later.await;
                 match trail.grant.clone() {
@@ -209,7 +209,8 @@ impl Gateway {
             first_partition: &trail.first_partition,
         };
         let begun = k2v::serve(&self.service, &admitted);
-        trail.share = Some(body.share);
+        // A poll keeps only a short range and a marker of its body, and a watch counts what it keeps.
+        trail.share = (!call.is_poll()).then_some(body.share);
         begun
     }
 
@@ -321,12 +322,11 @@ impl Gateway {
             Call::InsertBatch | Call::ReadBatch | Call::DeleteBatch | Call::PollRange => {
                 (body, ApiError::BodyTooLarge { bytes_max: body })
             }
-            Call::Take
-            | Call::ReadItem
-            | Call::PollItem
-            | Call::DeleteItem
-            | Call::ReadIndex
-            | Call::Watch => {
+            Call::Watch => {
+                let bytes_max = WATCH_BODY_BYTES_MAX.min(body);
+                (bytes_max, ApiError::BodyTooLarge { bytes_max })
+            }
+            Call::Take | Call::ReadItem | Call::PollItem | Call::DeleteItem | Call::ReadIndex => {
                 let unused = UNUSED_BODY_BYTES_MAX.min(body);
                 (unused, ApiError::BodyTooLarge { bytes_max: unused })
             }
@@ -372,8 +372,8 @@ fn bytes_when_parsed(call: Call, body: &[u8]) -> usize {
             let bounds = (2 * body.len()).min(queries * 2 * SORT_KEY_BYTES_MAX);
             body.len() + bounds + queries * ELEMENT_BYTES
         }
-        Call::InsertItem | Call::PollRange | Call::Take => body.len(),
-        Call::ReadItem | Call::PollItem | Call::DeleteItem | Call::ReadIndex | Call::Watch => 0,
+        Call::InsertItem | Call::PollRange | Call::Take | Call::Watch => body.len(),
+        Call::ReadItem | Call::PollItem | Call::DeleteItem | Call::ReadIndex => 0,
     }
 }
 

@@ -61,6 +61,9 @@ pub(crate) const POLL_TIMEOUT_S_MAX: u64 = 600;
 /// 5 KiB and passes the header limits of proxies. Beyond it: 400.
 pub(crate) const WATCH_PARTITIONS_MAX: usize = 64;
 
+/// The body of a watch, in bytes: enough for the longest keys with every byte escaped, and an event id. Beyond it: 413.
+pub(crate) const WATCH_BODY_BYTES_MAX: usize = 512 << 10;
+
 /// What a listed partition of a watch takes in memory besides its key, in bytes: its subscriptions and its marker.
 pub(crate) const WATCHED_PARTITION_BYTES: usize = 2 << 10;
 

@@ -95,7 +95,7 @@ pub(crate) enum RouteError {
     #[error("{method} on a partition needs '?poll_range' or '?take': send a batch to /<bucket>")]
     BatchOnPartition { method: String },
     /// A watch with another method, or of a path that names a partition.
-    #[error("'?watch' needs GET /<bucket>: name partitions in the parameter 'partitions'")]
+    #[error("'?watch' needs GET or POST /<bucket>, and no other keyword: name partitions in 'partitions'")]
     Watch,
     /// No call has this method.
     #[error("{method} is not a K2V method: use GET, HEAD, PUT, DELETE, POST or SEARCH")]
@@ -127,11 +127,11 @@ pub(crate) fn route(method: &str, target: &Target<'_>, query: &Query<'_>) -> Res
         Some("") => query.sort_key.is_some() || query.has_poll_range,
         Some(_) => true,
     };
-    let has_other_keyword = query.has_poll_range || query.has_search || query.has_delete || query.has_watch;
+    let has_other_keyword = query.has_poll_range || query.has_search || query.has_delete;
     match (method, has_partition) {
-        ("POST", true) if query.has_take && !has_other_keyword => Ok(Call::Take),
+        ("POST", true) if query.has_take && !query.has_watch && !has_other_keyword => Ok(Call::Take),
         _ if query.has_take => Err(RouteError::Take),
-        ("GET", false) if query.has_watch => Ok(Call::Watch),
+        ("GET" | "POST", false) if query.has_watch && !has_other_keyword => Ok(Call::Watch),
         _ if query.has_watch => Err(RouteError::Watch),
         ("GET" | "HEAD", true) if query.causality_token.is_some() => Ok(Call::PollItem),
         ("GET" | "HEAD", true) => Ok(Call::ReadItem),
@@ -176,6 +176,7 @@ mod tests {
         check("GET /b", Ok(Call::ReadIndex));
         check("GET /b/?prefix=x", Ok(Call::ReadIndex));
         check("GET /b?watch=&prefix=x", Ok(Call::Watch));
+        check("POST /b?watch", Ok(Call::Watch));
         check("POST /b", Ok(Call::InsertBatch));
         check("SEARCH /b", Ok(Call::ReadBatch));
         check("POST /b?search", Ok(Call::ReadBatch));
@@ -194,6 +195,7 @@ mod tests {
         check("POST /b/pk", Err(RouteError::BatchOnPartition { method: "POST".to_owned() }));
         check("SEARCH /b/pk", Err(RouteError::BatchOnPartition { method: "SEARCH".to_owned() }));
         check("HEAD /b?watch", Err(RouteError::Watch));
+        check("POST /b?watch&delete", Err(RouteError::Watch));
         check("GET /b/pk?watch", Err(RouteError::Watch));
         check("PUT /b", Err(RouteError::NoPartition));
         check("SEARCH /b?poll_range", Err(RouteError::NoPartition));

@@ -204,8 +204,9 @@ fn a_batch_that_cannot_be_decided_in_one_step_is_refused() {
     let (client, pk) = (node.client(), unique("undecidable"));
     let item = |sk: usize| json!({ "pk": pk, "sk": sk.to_string(), "v": "", "if": "absent" });
     for batch in [
-        json!([item(0), { "pk": "other", "sk": "1" }]),
-        json!([item(0), { "pk": pk, "sk": "0" }]),
+        json!([item(0), { "pk": "other", "sk": "1", "v": "" }]),
+        json!([item(0), { "pk": pk, "sk": "1" }]),
+        json!([item(0), { "pk": pk, "sk": "0", "v": "" }]),
         json!([{ "pk": pk, "sk": "0", "v": "", "if": "absnet" }]),
         (0..1001).map(item).collect(),
     ] {
@@ -226,7 +227,7 @@ fn a_condition_needs_the_permissions_to_read_and_to_write() {
         let client = node.client().in_bucket(&bucket).with_key(&key);
         put_if(&client, "pk", "sk", ("if-match", "*"), "x").expect(status);
         call_if(&client, "DELETE", "pk", ("if-match", "*")).expect(status);
-        client.insert_batch(&json!([{ "pk": "pk", "sk": "sk", "if": "exists" }])).expect(status);
+        client.insert_batch(&json!([{ "pk": "pk", "sk": "sk", "v": null, "if": "exists" }])).expect(status);
     }
 }
 

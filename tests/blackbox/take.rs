@@ -119,7 +119,9 @@ fn a_take_or_a_condition_needs_a_partition_within_the_prefixes_of_both_permissio
         for (pk, of_take, of_write) in [("u/ann/jobs", 200, 412), ("u/bob/jobs", 403, 403)] {
             take(&client, pk, &json!({})).expect(of_take);
             client.call(client.put_request(pk, "sk", None, "x").with("if-match", "*")).expect(of_write);
-            client.insert_batch(&json!([{ "pk": pk, "sk": "sk", "if": "exists" }])).expect(of_write);
+            client
+                .insert_batch(&json!([{ "pk": pk, "sk": "sk", "v": null, "if": "exists" }]))
+                .expect(of_write);
         }
     }
 }

@@ -15,6 +15,7 @@ pub(crate) fn now_s() -> u64 {
 pub(crate) fn delegate(parent: &Client, changes: &Value) -> Client {
     let mut policy =
         json!({ "expires": now_s() + 3600, "bucket": parent.bucket, "read": true, "write": true });
+    policy["allPartitions"] = changes.get("prefix").is_none().into();
     policy.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
     parent.delegated(&policy)
 }
@@ -118,6 +119,9 @@ fn mistakes_of_a_backend_are_named() {
     refusal(json!({ "expires": now_s() }), 403, "ExpiredToken");
     assert!(refusal(json!({ "prefixes": [ANN] }), 400, "InvalidToken").contains("unknown field `prefixes`"));
     assert!(refusal(json!({ "bucket": "b".repeat(7000) }), 400, "InvalidToken").contains("8192"));
+    for prefix in [json!(null), json!("")] {
+        assert!(refusal(json!({ "prefix": prefix }), 400, "InvalidToken").contains("allPartitions"));
+    }
     let mut stray = parent.clone();
     stray.session_token = Some("left-over".to_owned());
     assert!(check_error(&stray.index(&[]), 403, "AccessDenied").contains("AWS_SESSION_TOKEN"));

@@ -89,9 +89,9 @@ fn prefixes_and_temporary_credentials_hold_at_every_node() {
 fn check_a_late_refusal_reveals_nothing(cluster: &Cluster) {
     let now_s = || SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs();
     let expires = now_s() + 2;
-    let user = cluster
-        .client(0)
-        .delegated(&json!({ "expires": expires, "bucket": BUCKET, "read": true, "write": true }));
+    let user = cluster.client(0).delegated(
+        &json!({ "expires": expires, "bucket": BUCKET, "prefix": "a", "read": true, "write": true }),
+    );
     let request = user.sign(user.put_request("a", "sk", None, "y").with("if-none-match", "*"));
     let mut connection = Connection::open_at(user.addr).unwrap();
     (1..3).for_each(|at| cluster.signal(at, "STOP"));

@@ -22,6 +22,7 @@ pub(crate) fn parse_bodies(body: &[u8], bucket: BucketId, tokens: &TokenKey) {
         .map_err(|e| e.to_string());
     let _ = parse_read_batch(body, grant).map_err(|e| e.to_string());
     let _ = parse_delete_batch(body, grant).map_err(|e| e.to_string());
+    super::watch::parse_untrusted(&Query::default(), body);
     if let Ok(partition) = grant.partition("pk") {
         let _ = parse_poll_range(body, &partition, tokens).map_err(|e| e.to_string());
         let _ = parse_take(body, partition).map_err(|e| e.to_string());
@@ -35,7 +36,7 @@ pub(crate) fn parse_request_line(raw_path: &str, raw_query: &str, accept: &str) 
     for method in ["GET", "PUT", "POST", "SEARCH", "DELETE", "HEAD", accept] {
         let _ = route(method, &target, &query).map_err(|error| error.to_string());
     }
-    super::watch::parse_untrusted(&query);
+    super::watch::parse_untrusted(&query, b"");
     if let Ok(listing) = parse_read_index(&query) {
         let _ = listing.range().map_err(|error| error.to_string());
     }

@@ -3,7 +3,7 @@
 
 use super::ItemVersion;
 use super::expiry::requested_expiry;
-use super::request::{Text, parse_list};
+use super::request::{Nullable, Text, parse_list};
 use super::service::{Admitted, JSON, Outcome, Service};
 use crate::http::base64::BASE64;
 use crate::http::error::ApiError;
@@ -90,9 +90,10 @@ pub(super) struct InsertItem<'b> {
     /// The causality token of the values to replace.
     #[serde(borrow, default)]
     ct: Option<Text<'b>>,
-    /// The value in standard base64 with padding. Without one, the write deletes.
+    /// The value in standard base64 with padding. `null` deletes. A batch with a condition needs it in every item.
     #[serde(borrow, default)]
-    v: Option<Text<'b>>,
+    #[schemars(with = "Option<String>")]
+    v: Nullable<Text<'b>>,
     /// A condition: `absent`, `exists`, or the ETag that the item must have.
     #[serde(borrow, default, rename = "if")]
     condition: Option<Text<'b>>,
@@ -140,7 +141,7 @@ pub(super) fn parse_insert_batch(
         let write = ItemWrite {
             sort_key,
             context,
-            value: value(item.v.as_ref(), expiry, value_bytes_max).map_err(in_element)?,
+            value: value(&item.v, expiry, value_bytes_max).map_err(in_element)?,
             partition: partition.clone(),
             condition,
         };
@@ -161,6 +162,8 @@ fn check_conditional(items: &[InsertItem<'_>]) -> Result<(), ApiError> {
         })
     } else if !items.iter().all(|item| sort_keys.insert(&item.sk.0)) {
         Err(ApiError::ConditionalBatch { rule: "name each item once" })
+    } else if items.iter().any(|item| item.v == Nullable::Absent) {
+        Err(ApiError::ConditionalBatch { rule: "have 'v' in every item: the value, or null to delete" })
     } else {
         Ok(())
     }
@@ -215,11 +218,11 @@ fn outcome_of_parts(parts: Vec<Result<Vec<Receipt>, WriteError>>) -> Result<Vec<
 }
 
 fn value(
-    base64: Option<&Text<'_>>,
+    base64: &Nullable<Text<'_>>,
     expiry: Option<Expiry>,
     bytes_max: usize,
 ) -> Result<Value<'static>, ApiError> {
-    let Some(base64) = base64 else { return Ok(Value::Tombstone) };
+    let Nullable::Given(base64) = base64 else { return Ok(Value::Tombstone) };
     if base64.0.len() / 4 * 3 > bytes_max + 2 {
         return Err(ApiError::ValueTooLarge { bytes_max });
     }

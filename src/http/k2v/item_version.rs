@@ -4,9 +4,12 @@ use super::service::TOKEN_HEADER;
 use crate::http::json::push_string;
 use actix_web::HttpResponseBuilder;
 use actix_web::http::StatusCode;
-use actix_web::http::header::{ETAG, HeaderValue};
+use actix_web::http::header::{ETAG, HeaderName, HeaderValue};
 use troupe_actors::causality::{Context, ETag, Item, TokenKey};
 use troupe_actors::ids::{ItemKey, PartitionHash, SortKey};
+
+/// Repeats `ETag`, which a proxy rewrites or drops when it compresses the response.
+const ETAG_COPY: HeaderName = HeaderName::from_static("x-troupe-etag");
 
 /// What a client needs in order to overwrite an item, plainly or on a condition.
 #[derive(Debug)]
@@ -31,12 +34,13 @@ impl ItemVersion {
         ItemVersion { token: tokens.seal_token(partition, sort_key.as_str(), context), etag }
     }
 
-    /// Begins a response with both headers.
+    /// Begins a response with the headers of both.
     pub(crate) fn response(&self, status: StatusCode) -> HttpResponseBuilder {
         let header = |text: &[u8]| HeaderValue::from_bytes(text).expect("both are visible ASCII");
         let mut response = HttpResponseBuilder::new(status);
         response.insert_header((TOKEN_HEADER, header(self.token.as_bytes())));
-        response.insert_header((ETAG, header(&self.etag.to_ascii())));
+        let etag = header(&self.etag.to_ascii());
+        response.insert_header((ETAG, etag.clone())).insert_header((ETAG_COPY, etag));
         response
     }
 

@@ -20,7 +20,7 @@ K2V stores items under a partition key and a sort key. An item may hold several 
 those that its causality token covers.
 
 K2V tells some calls apart by a keyword in the query, which OpenAPI cannot express. Such a keyword is therefore written \
-as part of the path, as in `/{bucket}?search`, and the operation has no other query parameter. Watch has some, so it uses \
+as part of the path, as in `/{bucket}?search`, and the operation has no other query parameter. Watch by `GET` has some, so it uses \
 the equivalent path `/{bucket}/`. ReadItem and PollItem are one operation. The method `SEARCH`, which OpenAPI 3.1 \
 lacks, is an alternative to `POST` for ReadBatch and PollRange.
 

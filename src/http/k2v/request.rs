@@ -67,6 +67,21 @@ pub(super) fn null_is_false<'de, D: Deserializer<'de>>(deserializer: D) -> Resul
     Ok(Option::deserialize(deserializer)?.unwrap_or(false))
 }
 
+/// A field for which `null` and absence differ. It needs `#[serde(default)]`.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) enum Nullable<T> {
+    #[default]
+    Absent,
+    Null,
+    Given(T),
+}
+
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for Nullable<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Nullable<T>, D::Error> {
+        Ok(Option::deserialize(deserializer)?.map_or(Nullable::Null, Nullable::Given))
+    }
+}
+
 /// Text that is borrowed from the body unless it holds an escape.
 #[derive(Debug, Clone, PartialEq, Eq, schemars::JsonSchema)]
 #[schemars(inline)]

@@ -41,12 +41,12 @@ impl CanonicalParts<'_> {
 /// sealed, so a relay can only remove it or substitute an older one of the same item. `x-amz-content-sha256` may be
 /// omitted too, because its value always ends the canonical request.
 ///
-/// A presigned write must also sign its condition. Otherwise the holder of the URL could replace values that it has not
-/// seen, with `If-Match: *` or with the token of a 412.
-pub(super) fn check_all_signed(headers: &Headers<'_>, is_presigned_write: bool) -> Result<(), SigV4Error> {
+/// A write must also sign its condition. Otherwise the holder of a presigned URL or of a captured request could replace
+/// values that it has not seen, with `If-Match: *` or with the token of a 412.
+pub(super) fn check_all_signed(headers: &Headers<'_>, is_write: bool) -> Result<(), SigV4Error> {
     let must_be_signed = |name: &str| match name {
         "host" => true,
-        "if-match" | "if-none-match" => is_presigned_write,
+        "if-match" | "if-none-match" => is_write,
         "x-amz-content-sha256" => false,
         _ => name.starts_with("x-amz-"),
     };

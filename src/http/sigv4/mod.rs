@@ -12,7 +12,7 @@
 //!
 //! Guarantees:
 //! - The path is signed as received, encoded once more. It is never normalised or decoded.
-//! - The signature covers every authentication header (`host`, `x-amz-*`).
+//! - The signature covers every authentication header (`host`, `x-amz-*`), and the condition of a write.
 //! - With a session token, only the secret that is derived from that token is accepted.
 //! - An unknown key and a wrong signature get the same response for the same work, so keys cannot be enumerated. A
 //!   client that already knows a key id can see that it exists, because only then does the server wait for a long body
@@ -141,7 +141,7 @@ fn verify<'a, H: HeaderSource + ?Sized, K: SignerKey>(
         signed_headers: &claim.signed_headers,
     };
     parts.write(&mut headers, &mut scratch.canonical)?;
-    check_all_signed(&headers, claim.expires_s.is_some() && matches!(head.method, "PUT" | "DELETE"))?;
+    check_all_signed(&headers, matches!(head.method, "PUT" | "DELETE"))?;
 
     let key = lookup(key_id);
     let proof = Proof {

@@ -62,7 +62,12 @@ pub(crate) fn check_error(response: &Response, status: u16, code: &str) -> Strin
     assert_eq!(response.header("content-type"), Some("application/json"), "{response}");
     let body = response.json();
     let fields: Vec<_> = body.as_object().expect("an object").keys().cloned().collect();
-    assert_eq!(fields.len(), 4, "{response}");
+    let has_time = code == "RequestTimeTooSkewed";
+    assert_eq!(
+        (fields.len(), body["serverTime"].is_u64()),
+        (4 + usize::from(has_time), has_time),
+        "{response}"
+    );
     for field in ["code", "message", "region", "path"] {
         assert!(body[field].is_string(), "{field}: {response}");
     }

@@ -79,6 +79,7 @@ impl Response {
 
     /// The ETag, which must be there.
     pub(crate) fn etag(&self) -> String {
+        assert_eq!(self.header("x-troupe-etag"), self.header("etag"), "{self}");
         self.header("etag").unwrap_or_else(|| panic!("no ETag: {self}")).to_owned()
     }
 

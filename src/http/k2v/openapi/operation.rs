@@ -5,7 +5,7 @@ use super::responses::{
     Base64, DeleteResult, ErrorResponse, IndexResult, ItemEvent, PollResult, ReadResult, ReadyEvent,
     ResetEvent, TakeResult, WrittenItem,
 };
-use crate::http::k2v::{delete_batch, insert_batch, poll_range, read_batch, take};
+use crate::http::k2v::{delete_batch, insert_batch, poll_range, read_batch, take, watch};
 use crate::http::limits::{
     BATCH_ITEMS_MAX, BATCH_QUERIES_MAX, POLL_TIMEOUT_S_DEFAULT, POLL_TIMEOUT_S_MAX, POLL_TIMEOUT_S_MIN,
     WATCH_PARTITIONS_MAX,
@@ -75,14 +75,21 @@ pub(super) fn all(schemas: &mut SchemaGenerator) -> Vec<Operation> {
             .query("limit", "The maximum number of partitions", unsigned())
             .query("reverse", "Whether keys descend from `start`", json!({ "type": "boolean" }))
             .returns::<IndexResult>(schemas, "The partitions"),
-        watch(schemas),
+        watch_by_url(schemas),
+        watch_operation("post", "/{bucket}?watch", schemas)
+            .named("WatchWithBody")
+            .json_body(schemas.subschema_for::<watch::WatchQuery>().into()),
     ]
 }
 
 /// The headers that name the version of an item.
 pub(super) fn version_headers(are_required: bool) -> Value {
     let header = |meaning| json!({ "description": meaning, "required": are_required, "schema": text() });
-    json!({ TOKEN: header("The causality token for the next write"), "ETag": header("For `If-Match`") })
+    json!({
+        TOKEN: header("The causality token for the next write"),
+        "ETag": header("For `If-Match`"),
+        "x-troupe-etag": header("The same as `ETag`, which a compressing proxy may rewrite"),
+    })
 }
 
 fn read_item(method: &'static str, name: &str) -> Operation {
@@ -119,17 +126,30 @@ fn write_item(call: Call, method: &'static str, summary: &str) -> Operation {
         .with_version(204, false)
 }
 
-fn watch(schemas: &mut SchemaGenerator) -> Operation {
-    let partitions =
-        format!("A JSON list of 1 to {WATCH_PARTITIONS_MAX} partition keys. Without it, the whole bucket");
+fn watch_operation(method: &'static str, path: &'static str, schemas: &mut SchemaGenerator) -> Operation {
     let events = json!({
         "item": schemas.subschema_for::<ItemEvent>(),
         "reset": schemas.subschema_for::<ResetEvent>(),
         "ready": schemas.subschema_for::<ReadyEvent>(),
         "error": schemas.subschema_for::<ErrorResponse>(),
     });
-    Operation::new(Call::Watch, "get", "/{bucket}/", "Follow partitions or a whole bucket")
+    Operation::new(Call::Watch, method, path, "Follow partitions or a whole bucket")
         .about("The response does not end, so read it as a stream. `x-events` has the data of each event.")
+        .header(
+            "Last-Event-ID",
+            "The id to resume from. It takes precedence over one in the query or the body",
+        )
+        .responds(
+            200,
+            "Server-sent events",
+            json!({ "text/event-stream": { "schema": text(), "x-events": events } }),
+        )
+}
+
+fn watch_by_url(schemas: &mut SchemaGenerator) -> Operation {
+    let partitions =
+        format!("A JSON list of 1 to {WATCH_PARTITIONS_MAX} partition keys. Without it, the whole bucket");
+    watch_operation("get", "/{bucket}/", schemas)
         .parameter(
             "query",
             "watch",
@@ -140,12 +160,6 @@ fn watch(schemas: &mut SchemaGenerator) -> Operation {
         .query("partitions", &partitions, json!({ "type": "string", "examples": [r#"["notes","tags"]"#] }))
         .query("prefix", "Instead of `partitions`: only partition keys that begin with it", text())
         .query("last_event_id", "The id of the last event that was received, to resume from", text())
-        .header("Last-Event-ID", "Takes precedence over `last_event_id`")
-        .responds(
-            200,
-            "Server-sent events",
-            json!({ "text/event-stream": { "schema": text(), "x-events": events } }),
-        )
 }
 
 impl Operation {

@@ -24,6 +24,9 @@ pub(super) struct ErrorResponse {
     /// Only in the 412 of a batch: the items whose conditions failed.
     #[serde(default)]
     failed: Vec<FailedItem>,
+    /// Only with `RequestTimeTooSkewed`: the node's clock in Unix seconds, by which a client can sign again.
+    #[serde(default, rename = "serverTime")]
+    server_time: u64,
 }
 
 /// An item whose condition failed, as it is now.
