@@ -10,7 +10,7 @@ use crate::error::Error;
 use crate::index::{self, PartitionCounts};
 use crate::item::{Entry, Item};
 use crate::poll::{self, Changes, PollRange};
-use crate::range::{KeyRange, Page};
+use crate::range::{KeyRange, Page, check_bounds};
 use crate::token::{CausalityToken, SeenMarker};
 use crate::value::IntoData;
 
@@ -212,6 +212,9 @@ impl Bucket {
     /// [`RepeatWrites::Always`](crate::RepeatWrites). A retry would return other counts, and would also delete items
     /// that were written in between.
     ///
+    /// # Errors
+    /// [`Error::InvalidArgument`] if a prefix, start or end is empty. [`BatchDelete::all`] alone is a whole partition.
+    ///
     /// ```no_run
     /// # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
     /// use k2v_client::BatchDelete;
@@ -221,6 +224,14 @@ impl Bucket {
     /// # }
     /// ```
     pub async fn delete_batch(&self, queries: &[BatchDelete]) -> Result<Vec<u64>, Error> {
+        for query in queries {
+            check_bounds([&query.prefix, &query.start, &query.end])?;
+        }
+        self.delete_batch_unchecked(queries).await
+    }
+
+    /// Accepts empty bounds, as the protocol does.
+    pub(crate) async fn delete_batch_unchecked(&self, queries: &[BatchDelete]) -> Result<Vec<u64>, Error> {
         let call = Call::delete_batch(&self.name, queries)?;
         self.client.write(&call, |answer| answer.json(|body| parse_deleted(body, queries.len()))).await
     }

@@ -8,7 +8,7 @@ use http::{HeaderName, HeaderValue, Method};
 use crate::batch::{BatchDelete, BatchInsert, BatchRead};
 use crate::condition::Condition;
 use crate::error::InvalidArgument;
-use crate::events::Watched;
+use crate::events::WireWatch;
 use crate::expiry::Expiry;
 use crate::limits;
 use crate::percent;
@@ -47,7 +47,6 @@ pub struct Call {
     pub(crate) accept: Option<HeaderValue>,
     pub(crate) content_type: Option<HeaderValue>,
     pub(crate) token: Option<HeaderValue>,
-    pub(crate) condition: Option<(HeaderName, HeaderValue)>,
     pub(crate) body: Bytes,
     pub(crate) safety: Safety,
     /// How long the server may hold the response back, for a poll.
@@ -60,7 +59,7 @@ const OCTET_STREAM: HeaderValue = HeaderValue::from_static("application/octet-st
 const ANY_VALUES: HeaderValue = HeaderValue::from_static("application/octet-stream, application/json");
 
 /// The partition key and sort key of the item that probes read. It need not exist.
-const PROBE_KEY: &str = "k2v-client-trial";
+pub(crate) const PROBE_KEY: &str = "k2v-client-trial";
 
 impl Call {
     /// Reads one item.
@@ -113,7 +112,13 @@ impl Call {
     }
 
     /// Writes or deletes one item, with the token, condition and expiry of `op`.
+    ///
+    /// With a condition it is a batch of one write, which is a `POST`. A proxy may repeat a `PUT` or `DELETE` whose
+    /// answer was lost, and the repetition would be refused because of the first attempt.
     pub fn write(bucket: &str, op: &BatchInsert) -> Result<Self, InvalidArgument> {
+        if op.condition.is_some() {
+            return Ok(Self::insert_batch(bucket, std::slice::from_ref(op))?.asking_for_tokens());
+        }
         let method = if op.value.is_tombstone() { Method::DELETE } else { Method::PUT };
         let mut call = Self::new(method, partition_path(bucket, &op.partition_key)?, write_safety([op]));
         let expiry = op.expiry.map(Expiry::parameter).map(|(name, seconds)| (name, seconds.to_string()));
@@ -122,7 +127,6 @@ impl Call {
         pairs.sort_unstable();
         call.query = query(pairs);
         call.token = op.token.as_ref().map(token_header).transpose()?;
-        call.condition = op.condition.as_ref().map(Condition::header).transpose()?;
         if let Value::Data(data) = &op.value {
             call.content_type = Some(OCTET_STREAM);
             call.body = data.clone();
@@ -154,7 +158,7 @@ impl Call {
             partition_key(&op.partition_key)?;
             sort_key(&op.sort_key)?;
             op.token.as_ref().map(token_text).transpose()?;
-            op.condition.as_ref().map(Condition::header).transpose()?;
+            op.condition.as_ref().map(Condition::check).transpose()?;
         }
         let call = Self::new(Method::POST, bucket_path(bucket)?, write_safety(ops));
         call.with_json(&ops)
@@ -211,22 +215,14 @@ impl Call {
         call.with_json(take)
     }
 
-    /// Opens a stream of events, or resumes one after the event `last_id`.
-    pub(crate) fn watch(
-        bucket: &str,
-        watched: &Watched,
-        last_id: Option<&str>,
-    ) -> Result<Self, InvalidArgument> {
-        let (name, value) = match watched {
-            Watched::Partitions(keys) => {
-                ("partitions", serde_json::to_string(keys).map_err(InvalidArgument::Json)?)
-            }
-            Watched::Prefix(prefix) => ("prefix", prefix.clone()),
-        };
-        let mut call = Self::new(Method::GET, bucket_path(bucket)?, Safety::Read);
-        let resumed = last_id.map(|id| ("last_event_id", id));
-        call.query = query(resumed.into_iter().chain([(name, value.as_str()), ("watch", "")]));
-        Ok(call)
+    /// Opens or resumes a stream of events. Keys and id are in the body, because together they may not fit in a URL.
+    pub(crate) fn watch(bucket: &str, watch: &WireWatch) -> Result<Self, InvalidArgument> {
+        if watch.prefix.as_deref() == Some("") {
+            return Err(InvalidArgument::EmptyPrefix);
+        }
+        let mut call = Self::new(Method::POST, bucket_path(bucket)?, Safety::Read);
+        call.query = query([("watch", "")]);
+        call.with_json(watch)
     }
 
     /// Makes an InsertBatch answer with the token and ETag of each write.
@@ -242,7 +238,6 @@ impl Call {
             accept: None,
             content_type: None,
             token: None,
-            condition: None,
             body: Bytes::new(),
             safety,
             held: None,
@@ -345,6 +340,12 @@ mod tests {
         check(Call::poll_item("b", "p", "s", &token, None), "GET", "/b/p?causality_token=tok&sort_key=s", "");
         check(Call::insert_item("b", "p", "s", "v", None), "PUT", "/b/p?sort_key=s", "v");
         check(Call::delete_item("b", "p", "s", &token), "DELETE", "/b/p?sort_key=s", "");
+        check(
+            Call::write("b", &BatchInsert::new("p", "s", Value::Tombstone).if_exists()),
+            "POST",
+            "/b?tokens=",
+            r#"[{"pk":"p","sk":"s","ct":null,"v":null,"if":"exists"}]"#,
+        );
         check(Call::read_index("b", &KeyRange::all()), "GET", "/b", "");
         check(
             Call::read_index("b", &KeyRange::all().prefix("p/").start("p/1").end("").limit(0).reverse()),

@@ -1,7 +1,5 @@
 //! The condition of a write.
 
-use http::header::{IF_MATCH, IF_NONE_MATCH};
-use http::{HeaderName, HeaderValue};
 use serde::{Serialize, Serializer};
 
 use crate::error::InvalidArgument;
@@ -22,26 +20,19 @@ pub enum Condition {
 }
 
 impl Condition {
-    /// The header of a write of one item.
-    pub(crate) fn header(&self) -> Result<(HeaderName, HeaderValue), InvalidArgument> {
-        Ok(match self {
-            Self::Absent => (IF_NONE_MATCH, HeaderValue::from_static("*")),
-            Self::Exists => (IF_MATCH, HeaderValue::from_static("*")),
-            Self::Matches(etag) => (IF_MATCH, quoted(etag)?),
-        })
+    /// Refuses an ETag that no server has issued, which usually comes from a failed read.
+    pub(crate) fn check(&self) -> Result<(), InvalidArgument> {
+        let Self::Matches(etag) = self else { return Ok(()) };
+        let bare = etag.as_str().trim_matches('"');
+        if bare.is_empty() || bare.contains(|c: char| c == '"' || c.is_control()) {
+            return Err(InvalidArgument::ETag);
+        }
+        Ok(())
     }
 }
 
-/// An ETag in the quotes that a shell may have removed. They keep `*` and `absent` from becoming other conditions.
-fn quoted(etag: &ETag) -> Result<HeaderValue, InvalidArgument> {
-    let bare = etag.as_str().trim_matches('"');
-    if bare.is_empty() || bare.contains('"') {
-        return Err(InvalidArgument::ETag);
-    }
-    HeaderValue::from_str(&format!("\"{bare}\"")).map_err(|_| InvalidArgument::ETag)
-}
-
-/// The field `if` of an entry of a batch.
+/// The field `if` of an entry of a batch. An ETag gets back the quotes that a shell may have removed. They keep `exists`
+/// and `absent` from becoming other conditions.
 impl Serialize for Condition {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self {
@@ -85,11 +76,10 @@ mod tests {
     #[test]
     fn an_etag_never_becomes_another_condition() {
         let matches = |etag: &str| Condition::Matches(etag.into());
-        assert_eq!(matches("*").header().unwrap().1, "\"*\"");
-        assert_eq!(matches("\"3f\"").header().unwrap().1, "\"3f\"");
+        assert_eq!(serde_json::to_value(matches("\"3f\"")).unwrap(), "\"3f\"");
         assert_eq!(serde_json::to_value(matches("absent")).unwrap(), "\"absent\"");
         for etag in ["", "\"\"", "\"a\", \"b\"", "a\nb"] {
-            assert!(matches!(matches(etag).header(), Err(InvalidArgument::ETag)), "{etag:?}");
+            assert!(matches!(matches(etag).check(), Err(InvalidArgument::ETag)), "{etag:?}");
         }
     }
 }

@@ -6,7 +6,7 @@
 //! ```
 
 use std::fmt;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -22,32 +22,34 @@ use crate::poll::whole_seconds;
 pub struct Delegation {
     /// How long they are valid from now, rounded up to whole seconds.
     pub expires_in: Duration,
-    /// Only partition keys that begin with this.
-    pub prefix: Option<String>,
+    /// The partitions that they open.
+    pub scope: Scope,
     /// Whether they allow reads.
     pub read: bool,
     /// Whether they allow writes.
     pub write: bool,
 }
 
+/// The partitions that temporary credentials open.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// Those whose keys begin with this, which must not be empty. End it with a separator: `u/ann` opens `u/anna` too.
+    Prefix(String),
+    /// The whole bucket.
+    AllPartitions,
+}
+
 impl Delegation {
-    /// Reads of the whole bucket.
+    /// Reads within `scope`.
     #[must_use]
-    pub fn read(expires_in: Duration) -> Self {
-        Self { expires_in, prefix: None, read: true, write: false }
+    pub fn read(scope: Scope, expires_in: Duration) -> Self {
+        Self { expires_in, scope, read: true, write: false }
     }
 
-    /// Reads and writes of the whole bucket.
+    /// Reads and writes within `scope`.
     #[must_use]
-    pub fn read_write(expires_in: Duration) -> Self {
-        Self { write: true, ..Self::read(expires_in) }
-    }
-
-    /// Only partition keys that begin with `prefix`.
-    #[must_use]
-    pub fn prefix(mut self, prefix: impl Into<String>) -> Self {
-        self.prefix = Some(prefix.into());
-        self
+    pub fn read_write(scope: Scope, expires_in: Duration) -> Self {
+        Self { write: true, ..Self::read(scope, expires_in) }
     }
 }
 
@@ -73,28 +75,33 @@ impl fmt::Debug for TemporaryCredentials {
 }
 
 #[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
 struct Policy<'a> {
     expires: u64,
     bucket: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     prefix: Option<&'a str>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    all_partitions: bool,
     read: bool,
     write: bool,
 }
 
 impl Bucket {
     /// Derives temporary credentials for this bucket from the client's key. Nothing is sent. They cannot be revoked one
-    /// by one: they end at their time, or with the key's permission.
+    /// by one: they end at their time, or with the key's permission. Their time is counted from
+    /// [`K2vClient::now`](crate::K2vClient::now).
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] if the client's own credentials are temporary.
+    /// [`Error::InvalidArgument`] if the prefix is empty, or if the client's own credentials are temporary.
     ///
     /// ```
     /// use std::time::Duration;
-    /// use k2v_client::{Delegation, K2vClient};
+    /// use k2v_client::{Delegation, K2vClient, Scope};
     /// # fn main() -> Result<(), k2v_client::Error> {
     /// # let bucket = K2vClient::new("garage", "http://localhost:3902", "GK1", "secret")?.bucket("app");
-    /// let ann = bucket.delegate(&Delegation::read_write(Duration::from_secs(3600)).prefix("u/ann/"))?;
+    /// let scope = Scope::Prefix("u/ann/".into());
+    /// let ann = bucket.delegate(&Delegation::read_write(scope, Duration::from_secs(3600)))?;
     /// let client = K2vClient::builder("garage", "http://localhost:3902", ann.access_key_id, ann.secret_access_key)
     ///     .session_token(&ann.session_token)
     ///     .build()?;
@@ -103,10 +110,16 @@ impl Bucket {
     /// # }
     /// ```
     pub fn delegate(&self, delegation: &Delegation) -> Result<TemporaryCredentials, Error> {
+        let prefix = match &delegation.scope {
+            Scope::Prefix(prefix) if prefix.is_empty() => return Err(InvalidArgument::EmptyPrefix.into()),
+            Scope::Prefix(prefix) => Some(prefix.as_str()),
+            Scope::AllPartitions => None,
+        };
         let policy = Policy {
-            expires: unix_seconds(SystemTime::now()).saturating_add(whole_seconds(delegation.expires_in)),
+            expires: unix_seconds(self.client.now()).saturating_add(whole_seconds(delegation.expires_in)),
             bucket: &self.name,
-            prefix: delegation.prefix.as_deref(),
+            prefix,
+            all_partitions: prefix.is_none(),
             read: delegation.read,
             write: delegation.write,
         };

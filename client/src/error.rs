@@ -30,7 +30,8 @@ pub enum Error {
     /// expired.
     #[error("access denied ({0})")]
     AccessDenied(Box<RemoteError>),
-    /// The client's clock and the server's are too far apart.
+    /// The client's clock and the server's are too far apart. If the server names its time, as Troupe does, the client
+    /// first [adopts it](crate::K2vClient::now) and sends the request once more.
     #[error("the clocks of client and server are too far apart ({0})")]
     ClockSkew(Box<RemoteError>),
     /// The request was signed for another region or service than the server's.

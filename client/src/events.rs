@@ -4,17 +4,18 @@ use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
 use crate::bucket::Bucket;
-use crate::call::Call;
+use crate::call::{Call, PROBE_KEY};
 use crate::error::{Error, InvalidResponse};
 use crate::event_parser::{EventParser, RawEvent};
+use crate::http_client::HttpClient;
 use crate::item::{Entry, WireEntry};
 use crate::limits;
 
-/// What [`Bucket::watch_partitions`] and [`Bucket::watch_prefix`] report.
+/// What [`Bucket::watch_partitions`] and its variants report.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// An item as it is now. It may be a tombstone, and may be reported twice.
@@ -33,10 +34,16 @@ pub enum Event {
     Ready,
 }
 
-/// The partitions that a stream follows.
-pub(crate) enum Watched {
-    Partitions(Vec<String>),
-    Prefix(String),
+/// The body of a request. With neither partitions nor a prefix, it follows the whole bucket.
+#[derive(Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct WireWatch {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    partitions: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) prefix: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    last_event_id: Option<String>,
 }
 
 impl Bucket {
@@ -62,21 +69,26 @@ impl Bucket {
         &self,
         partition_keys: impl IntoIterator<Item = impl Into<String>>,
     ) -> BoxStream<'static, Result<Event, Error>> {
-        self.events(Watched::Partitions(partition_keys.into_iter().map(Into::into).collect()))
+        let partitions = Some(partition_keys.into_iter().map(Into::into).collect());
+        self.events(WireWatch { partitions, ..WireWatch::default() })
     }
 
-    /// Like [`watch_partitions`](Self::watch_partitions), for all partitions whose keys begin with `prefix`. The empty
-    /// prefix is the whole bucket.
+    /// Like [`watch_partitions`](Self::watch_partitions), for all partitions whose keys begin with `prefix`. The stream
+    /// fails with [`Error::InvalidArgument`] if that is empty.
     pub fn watch_prefix(&self, prefix: impl Into<String>) -> BoxStream<'static, Result<Event, Error>> {
-        self.events(Watched::Prefix(prefix.into()))
+        self.events(WireWatch { prefix: Some(prefix.into()), ..WireWatch::default() })
     }
 
-    fn events(&self, watched: Watched) -> BoxStream<'static, Result<Event, Error>> {
+    /// Like [`watch_partitions`](Self::watch_partitions), for the whole bucket.
+    pub fn watch_all_partitions(&self) -> BoxStream<'static, Result<Event, Error>> {
+        self.events(WireWatch::default())
+    }
+
+    fn events(&self, request: WireWatch) -> BoxStream<'static, Result<Event, Error>> {
         let follower = Follower {
             bucket: self.clone(),
-            watched,
+            request,
             connection: None,
-            last_id: None,
             is_established: false,
             failures_in_a_row: 0,
         };
@@ -88,12 +100,34 @@ impl Bucket {
 /// A stream of events across its connections.
 struct Follower {
     bucket: Bucket,
-    watched: Watched,
-    connection: Option<(Incoming, EventParser)>,
-    last_id: Option<String>,
+    request: WireWatch,
+    connection: Option<EventConnection>,
     /// Whether any event has arrived. Before that, a failure may mean a wrong address, and attempts are limited.
     is_established: bool,
     failures_in_a_row: u32,
+}
+
+/// An open stream of events.
+struct EventConnection {
+    body: Incoming,
+    parser: EventParser,
+    /// Keeps the stream counted in its pool.
+    _pool: HttpClient,
+}
+
+impl EventConnection {
+    async fn open(bucket: &Bucket, request: &WireWatch) -> Result<Self, Error> {
+        let pool = bucket.client.http_client().for_waiting_call();
+        match bucket.client.open_events(&pool, &Call::watch(&bucket.name, request)?).await {
+            Ok(body) => Ok(Self { body, parser: EventParser::default(), _pool: pool }),
+            // A server without events takes the request for a malformed InsertBatch.
+            Err(refusal @ Error::InvalidRequest(_)) => match bucket.get(PROBE_KEY, PROBE_KEY).await {
+                Err(Error::Unsupported) => Err(Error::Unsupported),
+                Ok(_) | Err(_) => Err(refusal),
+            },
+            Err(error) => Err(error),
+        }
+    }
 }
 
 impl Follower {
@@ -119,9 +153,8 @@ impl Follower {
     /// Does one step: connects, reads a chunk, or parses an event.
     async fn receive(&mut self) -> Result<Option<Event>, Error> {
         let client = &self.bucket.client;
-        let Some((body, parser)) = &mut self.connection else {
-            let call = Call::watch(&self.bucket.name, &self.watched, self.last_id.as_deref())?;
-            self.connection = Some((client.open_events(&call).await?, EventParser::default()));
+        let Some(EventConnection { body, parser, .. }) = &mut self.connection else {
+            self.connection = Some(EventConnection::open(&self.bucket, &self.request).await?);
             return Ok(None);
         };
         if let Some(raw) = parser.pop() {
@@ -151,7 +184,7 @@ impl Follower {
             self.failures_in_a_row = 0;
         }
         if let Some(id) = raw.id {
-            self.last_id = Some(id).filter(|id| !id.is_empty());
+            self.request.last_event_id = Some(id).filter(|id| !id.is_empty());
         }
         Ok(event)
     }

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -28,6 +28,32 @@ use crate::limits;
 #[derive(Clone)]
 pub struct HttpClient {
     transport: Arc<dyn Transport>,
+    /// `None` if the caller has provided the hyper client.
+    waiting: Option<Arc<WaitingPools>>,
+}
+
+/// The pools for polls and watches. A hyper client opens one HTTP/2 connection to a server, and queues the calls that
+/// exceed the server's limit of streams. So calls that wait have other pools than the rest, and as many as they need.
+struct WaitingPools {
+    builder: legacy::Builder,
+    connector: TimeoutConnector,
+    /// Each call holds a reference to its pool, so the count of references is the pool's load.
+    pools: Mutex<Vec<Arc<dyn Transport>>>,
+}
+
+impl WaitingPools {
+    fn one_with_room(&self) -> Arc<dyn Transport> {
+        let mut pools = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
+        let has_room = |pool: &&Arc<dyn Transport>| {
+            Arc::strong_count(pool) <= usize::from(limits::WAITING_CALLS_PER_POOL)
+        };
+        if let Some(pool) = pools.iter().find(has_room) {
+            return Arc::clone(pool);
+        }
+        let pool: Arc<dyn Transport> = Arc::new(self.builder.build::<_, Full<Bytes>>(self.connector.clone()));
+        pools.push(Arc::clone(&pool));
+        pool
+    }
 }
 
 type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response<Incoming>, legacy::Error>> + Send>>;
@@ -47,12 +73,19 @@ where
 }
 
 impl HttpClient {
-    /// Uses a hyper client, over whichever connector it has.
+    /// Uses a hyper client, over whichever connector it has. All calls then share its pool. With HTTP/2, that is one
+    /// connection to each server, and a hundred polls or watches make every other call wait.
     pub fn from_hyper<C>(client: legacy::Client<C, Full<Bytes>>) -> Self
     where
         C: Connect + Clone + Send + Sync + 'static,
     {
-        Self { transport: Arc::new(client) }
+        Self { transport: Arc::new(client), waiting: None }
+    }
+
+    /// A client for one poll or watch. Keep it until the response has ended.
+    pub(crate) fn for_waiting_call(&self) -> Self {
+        let pool = self.waiting.as_deref().map(WaitingPools::one_with_room);
+        pool.map_or_else(|| self.clone(), |transport| Self { transport, waiting: None })
     }
 
     /// Sends a request as it is: no retry, no timeout, nothing signed.
@@ -102,7 +135,16 @@ impl Connecting {
             .http2_keep_alive_interval(limits::HTTP2_PING_INTERVAL)
             .http2_keep_alive_timeout(limits::HTTP2_PING_TIMEOUT)
             .http2_only(self.http2_only);
-        Ok(HttpClient::from_hyper(builder.build(self.connector(roots)?)))
+        let connector = self.connector(roots)?;
+        let transport = Arc::new(builder.build::<_, Full<Bytes>>(connector.clone()));
+        // Each stream has its own share of the connection's window, so a watch that is not read stops no other.
+        builder
+            .http2_initial_stream_window_size(limits::WAITING_WINDOW_BYTES)
+            .http2_initial_connection_window_size(
+                limits::WAITING_WINDOW_BYTES * u32::from(limits::WAITING_CALLS_PER_POOL),
+            );
+        let waiting = WaitingPools { builder, connector, pools: Mutex::default() };
+        Ok(HttpClient { transport, waiting: Some(Arc::new(waiting)) })
     }
 
     fn connector(&self, roots: RootCertStore) -> Result<TimeoutConnector, InvalidArgument> {

@@ -178,7 +178,7 @@ mod tests {
     proptest! {
         #[test]
         fn every_value_survives_a_round_trip(data in any::<Option<Vec<u8>>>()) {
-            let value = Value::from(data);
+            let value = data.map_or(Value::Tombstone, Value::from);
             let json = serde_json::to_vec(&[&value]).unwrap();
             prop_assert_eq!(parse_values(&json).unwrap(), [value]);
         }

@@ -82,6 +82,13 @@ pub const PRESIGNED_VALIDITY_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 /// How long an idle connection is kept for the next call.
 pub const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// How many polls and watches share one HTTP/2 connection; further ones get another. Servers and proxies commonly allow
+/// 100 streams.
+pub const WAITING_CALLS_PER_POOL: u16 = 64;
+
+/// How much a server may send over HTTP/2 to a poll or watch that its caller does not read.
+pub const WAITING_WINDOW_BYTES: u32 = 512 * 1024;
+
 /// The idle time after which TCP keepalive probes start, so that a vanished peer is noticed even during a poll.
 pub const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
 

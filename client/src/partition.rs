@@ -7,10 +7,10 @@ use http::Method;
 use crate::batch::{BatchDelete, BatchInsert};
 use crate::bucket::Bucket;
 use crate::call::Call;
-use crate::error::Error;
+use crate::error::{Error, InvalidArgument};
 use crate::item::Item;
 use crate::pages::Items;
-use crate::range::KeyRange;
+use crate::range::{KeyRange, check_bounds};
 use crate::take::{self, Taken, WireTake};
 use crate::token::{CausalityToken, ETag};
 use crate::value::{IntoData, Value};
@@ -96,8 +96,11 @@ impl Partition {
         self.write(sk.into(), Value::Tombstone)
     }
 
-    /// Deletes the items whose sort keys begin with `prefix`, and returns their number. For other ranges, see
-    /// [`Bucket::delete_batch`].
+    /// Deletes the items whose sort keys begin with `prefix`, and returns their number. For other ranges and the whole
+    /// partition, see [`Bucket::delete_batch`].
+    ///
+    /// # Errors
+    /// [`Error::InvalidArgument`] if the prefix is empty.
     pub async fn delete_prefix(&self, prefix: impl Into<String>) -> Result<u64, Error> {
         let deleted = self.bucket.delete_batch(&[BatchDelete::all(&self.key).prefix(prefix)]).await?;
         Ok(deleted.into_iter().sum())
@@ -110,7 +113,9 @@ impl Partition {
     ///
     /// # Errors
     /// After [`Error::OutcomeUnknown`], items may be deleted that no client has received.
+    /// [`Error::InvalidArgument`] if the prefix, start or end of the range is empty.
     pub async fn take(&self, range: &KeyRange) -> Result<Vec<Taken>, Error> {
+        check_bounds([&range.prefix, &range.start, &range.end])?;
         self.send_take(&WireTake { range, single_item: false }).await
     }
 
@@ -119,6 +124,7 @@ impl Partition {
     /// # Errors
     /// As [`take`](Self::take).
     pub async fn take_item(&self, sk: impl Into<String>) -> Result<Option<Taken>, Error> {
+        let sk = Some(sk.into()).filter(|sk| !sk.is_empty()).ok_or(InvalidArgument::EmptySortKey)?;
         let range = KeyRange::all().start(sk);
         Ok(self.send_take(&WireTake { range: &range, single_item: true }).await?.pop())
     }
@@ -164,8 +170,8 @@ impl Partition {
         self.presign(Method::GET, sk.as_ref(), valid_for)
     }
 
-    /// A URL at which any HTTP client can `PUT` any value without credentials. The client may add the header of a token
-    /// or of a condition. Nothing is sent.
+    /// A URL at which any HTTP client can `PUT` any value without credentials. The client may add the header of a
+    /// token. Nothing is sent.
     ///
     /// # Errors
     /// As [`presign_get`](Self::presign_get).

@@ -2,6 +2,8 @@
 
 use serde::Serialize;
 
+use crate::error::InvalidArgument;
+
 /// The methods that set the bounds of a type with the fields `prefix`, `start` and `end`.
 macro_rules! bound_methods {
     () => {
@@ -79,6 +81,15 @@ impl KeyRange {
     pub fn reverse(mut self) -> Self {
         self.reverse = true;
         self
+    }
+}
+
+/// Refuses an empty prefix, start or end of a range whose items will be deleted. It could select more than was meant.
+pub(crate) fn check_bounds(bounds: [&Option<String>; 3]) -> Result<(), InvalidArgument> {
+    let mut named = ["prefix", "start", "end"].into_iter().zip(bounds);
+    match named.find(|(_, bound)| bound.as_deref() == Some("")) {
+        Some((name, _)) => Err(InvalidArgument::EmptyBound { name }),
+        None => Ok(()),
     }
 }
 

@@ -140,11 +140,11 @@ mod tests {
     }
 
     fn value() -> impl Strategy<Value = Value> {
-        any::<Option<Vec<u8>>>().prop_map(Value::from)
+        any::<Option<Vec<u8>>>().prop_map(|data| data.map_or(Value::Tombstone, Value::from))
     }
 
     fn text() -> impl Strategy<Value = Value> {
-        prop::option::of("[ab\n]{0,6}").prop_map(Value::from)
+        prop::option::of("[ab\n]{0,6}").prop_map(|text| text.map_or(Value::Tombstone, Value::from))
     }
 
     #[test]

@@ -1,14 +1,13 @@
 //! AWS Signature Version 4, in a header or in a presigned URL, for service `k2v`.
 //!
-//! The signature covers `host`, every `x-amz-*` and `x-garage-*` header, and the digest of the payload. It covers a
-//! condition too, so a write whose condition a proxy has dropped is refused. The canonical URI is the path as sent,
-//! percent-encoded once more and never normalised.
+//! The signature covers `host`, every `x-amz-*` and `x-garage-*` header, and the digest of the payload. The canonical
+//! URI is the path as sent, percent-encoded once more and never normalised.
 
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
 use hmac::{Hmac, KeyInit, Mac};
-use http::header::{AUTHORIZATION, HOST, IF_MATCH, IF_NONE_MATCH};
+use http::header::{AUTHORIZATION, HOST};
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use sha2::{Digest, Sha256};
 
@@ -196,9 +195,7 @@ fn canonical_headers(headers: &HeaderMap) -> (String, String) {
 }
 
 fn must_be_signed(name: &HeaderName) -> bool {
-    [HOST, IF_MATCH, IF_NONE_MATCH].contains(name)
-        || name.as_str().starts_with("x-amz-")
-        || name.as_str().starts_with("x-garage-")
+    name == HOST || name.as_str().starts_with("x-amz-") || name.as_str().starts_with("x-garage-")
 }
 
 /// Appends a header value, trimmed and with runs of spaces collapsed.

@@ -11,28 +11,51 @@ use crate::batch::BatchInsert;
 use crate::error::Error;
 use crate::expiry::{Expiry, expiry_methods};
 use crate::item::Item;
+use crate::json::to_json;
 use crate::limits;
 use crate::partition::Partition;
 use crate::resolve::Resolver;
 use crate::retry::jittered_pause;
-use crate::value::{Value, to_json};
+use crate::value::Value;
 
 /// Computes the value to write, and the result of the update if that write succeeds.
 type Change<'a, T> = Box<dyn FnMut(&Item) -> Result<(Value, T), Error> + Send + 'a>;
 
+/// The expiry of a value that is computed from an item.
+#[derive(Clone, Copy, Debug, Default)]
+struct NewExpiry {
+    given: Option<Expiry>,
+    /// Whether the item's expiry is dropped if none is given.
+    is_permanent: bool,
+}
+
+impl NewExpiry {
+    const NEVER: Self = Self { given: None, is_permanent: true };
+
+    fn of(self, value: &Value, replaced: &Item) -> Option<Expiry> {
+        let kept = replaced.expires_at().filter(|_| !self.is_permanent).map(Expiry::At);
+        self.given.or(kept).filter(|_| !value.is_tombstone())
+    }
+}
+
 /// An update of one item, made by [`Partition::update`] or [`Partition::update_json`]. Set its options, then await it.
 ///
-/// Like every write, it gives the value only the expiry that it names.
+/// The new value expires when the old one would have, unless an option says otherwise.
 #[must_use = "an update does nothing until it is awaited"]
 pub struct Update<'a, T> {
     partition: &'a Partition,
     sk: String,
     change: Change<'a, T>,
-    expiry: Option<Expiry>,
+    expiry: NewExpiry,
 }
 
 impl<T> Update<'_, T> {
-    expiry_methods!(expiry);
+    expiry_methods!(expiry.given);
+
+    /// The new value does not expire, even if the old one would have.
+    pub fn never_expires(self) -> Self {
+        Self { expiry: NewExpiry::NEVER, ..self }
+    }
 
     async fn run(mut self) -> Result<T, Error> {
         for round in 0..limits::UPDATE_ROUNDS_MAX {
@@ -41,7 +64,7 @@ impl<T> Update<'_, T> {
             let etag = item.etag()?;
             let (value, result) = (self.change)(&item)?;
             let mut write = self.partition.write(self.sk.clone(), value).if_match(etag);
-            write.op.expiry = self.expiry;
+            write.op.expiry = self.expiry.of(&write.op.value, &item);
             match write.await {
                 Ok(_) => return Ok(result),
                 // Only this error proves that another writer was faster. After an unknown outcome, another round could
@@ -72,10 +95,68 @@ impl<T> fmt::Debug for Update<'_, T> {
     }
 }
 
+/// A merge of the concurrent values of one item, made by [`Partition::resolve`]. Set its options, then await it.
+///
+/// The merged value expires with the last of the values that it replaces, and never if one of them is permanent, unless
+/// an option says otherwise. An item without a conflict is not written, so it keeps its expiry.
+#[must_use = "a merge does nothing until it is awaited"]
+pub struct Resolve<'a> {
+    partition: &'a Partition,
+    sk: String,
+    resolver: &'a (dyn Resolver + Sync),
+    expiry: NewExpiry,
+}
+
+impl Resolve<'_> {
+    expiry_methods!(expiry.given);
+
+    /// The merged value does not expire, even if all that it replaces would have.
+    pub fn never_expires(self) -> Self {
+        Self { expiry: NewExpiry::NEVER, ..self }
+    }
+
+    async fn run(self) -> Result<Value, Error> {
+        let Partition { bucket, key } = self.partition;
+        for round in 0..limits::UPDATE_ROUNDS_MAX {
+            let mut item = match bucket.read_item(key, &self.sk).await {
+                Err(Error::NoSuchKey(_)) => return Ok(Value::Tombstone),
+                read => read?,
+            };
+            if !item.is_conflict() {
+                return Ok(item.values.pop().unwrap_or(Value::Tombstone));
+            }
+            pause_before(round).await;
+            let mut merged =
+                BatchInsert::new(key, &self.sk, self.resolver.resolve(&item.values)).token(&item.token);
+            merged.expiry = self.expiry.of(&merged.value, &item);
+            bucket.insert_batch(&[merged]).await?;
+        }
+        Err(Error::StillConflicting { rounds: limits::UPDATE_ROUNDS_MAX })
+    }
+}
+
+impl<'a> IntoFuture for Resolve<'a> {
+    type Output = Result<Value, Error>;
+    type IntoFuture = BoxFuture<'a, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.run())
+    }
+}
+
+impl fmt::Debug for Resolve<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Resolve")
+            .field("pk", &self.partition.key)
+            .field("sk", &self.sk)
+            .finish_non_exhaustive()
+    }
+}
+
 impl Partition {
     /// Changes an item exactly once: reads it, calls `change` with its [value](Item::value), and writes the result if
     /// the item is still unchanged. Otherwise it starts again after a random pause. So `change` may be called several
-    /// times, but only its last result is stored and returned. A [`Value::Tombstone`] or `None` deletes.
+    /// times, but only its last result is stored and returned. Only a [`Value::Tombstone`] deletes.
     ///
     /// # Errors
     /// After [`Error::OutcomeUnknown`], the change was applied once or not at all. After any other error it was not
@@ -97,7 +178,7 @@ impl Partition {
             let value: Value = change(item.value()?).into();
             Ok((value.clone(), value))
         });
-        Update { partition: self, sk: sk.into(), change, expiry: None }
+        Update { partition: self, sk: sk.into(), change, expiry: NewExpiry::default() }
     }
 
     /// Like [`update`](Self::update), for a value in JSON.
@@ -120,14 +201,15 @@ impl Partition {
             let changed = change(item.json()?);
             Ok((Value::Data(to_json(&changed)?), changed))
         });
-        Update { partition: self, sk: sk.into(), change, expiry: None }
+        Update { partition: self, sk: sk.into(), change, expiry: NewExpiry::default() }
     }
 
-    /// Merges an item's concurrent values, if it has several, and returns its final value. The merged value expires
-    /// with the last of the values that it replaces. This works with every K2V server.
+    /// Merges an item's concurrent values, if it has several, and returns its final value. This works with every
+    /// K2V server.
     ///
     /// # Errors
     /// [`Error::StillConflicting`] if other writers keep adding values for [64 rounds](limits::UPDATE_ROUNDS_MAX).
+    /// The item is read again after each merge, so a merge may be stored whatever the error is.
     ///
     /// ```no_run
     /// # async fn example(notes: k2v_client::Partition) -> Result<(), k2v_client::Error> {
@@ -136,27 +218,8 @@ impl Partition {
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn resolve(
-        &self,
-        sk: impl AsRef<str>,
-        resolver: &(impl Resolver + Sync),
-    ) -> Result<Value, Error> {
-        let sk = sk.as_ref();
-        for round in 0..limits::UPDATE_ROUNDS_MAX {
-            let mut item = match self.bucket.read_item(&self.key, sk).await {
-                Err(Error::NoSuchKey(_)) => return Ok(Value::Tombstone),
-                read => read?,
-            };
-            if !item.is_conflict() {
-                return Ok(item.values.pop().unwrap_or(Value::Tombstone));
-            }
-            pause_before(round).await;
-            let mut merged =
-                BatchInsert::new(&self.key, sk, resolver.resolve(&item.values)).token(&item.token);
-            merged.expiry = item.expires_at().filter(|_| !merged.value.is_tombstone()).map(Expiry::At);
-            self.bucket.insert_batch(&[merged]).await?;
-        }
-        Err(Error::StillConflicting { rounds: limits::UPDATE_ROUNDS_MAX })
+    pub fn resolve<'a>(&'a self, sk: impl Into<String>, resolver: &'a (impl Resolver + Sync)) -> Resolve<'a> {
+        Resolve { partition: self, sk: sk.into(), resolver, expiry: NewExpiry::default() }
     }
 }
 

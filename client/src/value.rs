@@ -1,9 +1,6 @@
 //! A value of an item: bytes or a tombstone.
 
 use bytes::Bytes;
-use serde::Serialize;
-
-use crate::error::Error;
 
 /// One value of an item.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -29,14 +26,6 @@ impl Value {
     pub fn is_tombstone(&self) -> bool {
         matches!(self, Self::Tombstone)
     }
-}
-
-/// A value in JSON, for any write. [`Item::json`](crate::Item::json) reads it.
-///
-/// # Errors
-/// [`Error::Json`] if `value` has no JSON form, such as a map whose keys are not strings.
-pub fn to_json(value: &(impl Serialize + ?Sized)) -> Result<Bytes, Error> {
-    serde_json::to_vec(value).map(Bytes::from).map_err(Error::Json)
 }
 
 /// Types that can be inserted as a value: anything that owns or borrows bytes.
@@ -88,12 +77,5 @@ impl<const N: usize> IntoData for [u8; N] {
 impl<T: IntoData> From<T> for Value {
     fn from(data: T) -> Self {
         Self::Data(data.into_data())
-    }
-}
-
-/// `None` deletes.
-impl<T: IntoData> From<Option<T>> for Value {
-    fn from(data: Option<T>) -> Self {
-        data.map_or(Self::Tombstone, Self::from)
     }
 }

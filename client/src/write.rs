@@ -30,7 +30,8 @@ pub struct Written {
 ///
 /// # Errors
 /// [`Error::PreconditionFailed`] if it has a condition that does not hold. [`Error::OutcomeUnknown`] if the answer was
-/// lost and the write is not one that may be [repeated](crate::RetryPolicy).
+/// lost and the write is not one that may be [repeated](crate::RetryPolicy). A write whose future is dropped may be
+/// applied too.
 #[derive(Debug)]
 #[must_use = "a write does nothing until it is awaited"]
 pub struct Write<'a> {
@@ -56,8 +57,22 @@ impl Write<'_> {
             op.token = Some(bucket.get(&op.partition_key, &op.sort_key).await?.token);
         }
         let call = Call::write(&bucket.name, &op)?;
-        bucket.require_extensions(&op).await?;
-        bucket.client.write(&call, CallResponse::written).await
+        bucket.require_extensions(std::slice::from_ref(&op)).await?;
+        if op.condition.is_none() {
+            return bucket.client.write(&call, CallResponse::written).await;
+        }
+        let parse =
+            |body: &[u8]| -> Result<[Written; 1], InvalidResponse> { Ok(serde_json::from_slice(body)?) };
+        match bucket.client.write(&call, |answer| answer.json(parse)).await {
+            Ok([written]) => Ok(written),
+            Err(Error::PreconditionFailed(mut remote)) => {
+                if let Some(item) = remote.failed.first().cloned() {
+                    (remote.token, remote.etag) = (Some(item.token), Some(item.etag));
+                }
+                Err(Error::PreconditionFailed(remote))
+            }
+            Err(error) => Err(error),
+        }
     }
 }
 
@@ -89,9 +104,11 @@ impl Bucket {
     /// # }
     /// ```
     pub async fn write_batch(&self, ops: &[BatchInsert]) -> Result<Vec<Written>, Error> {
-        let Some(first) = ops.first() else { return Ok(Vec::new()) };
+        if ops.is_empty() {
+            return Ok(Vec::new());
+        }
         let call = Call::insert_batch(&self.name, ops)?.asking_for_tokens();
-        self.require_extensions(first).await?;
+        self.require_extensions(ops).await?;
         let parse = |body: &[u8]| -> Result<_, InvalidResponse> {
             let written: Vec<Written> = serde_json::from_slice(body)?;
             check_count(ops.len(), written.len())?;
@@ -100,15 +117,16 @@ impl Bucket {
         self.client.write(&call, |answer| answer.json(parse)).await
     }
 
-    /// Fails if a read of the item of `op` shows that the server lacks the extensions.
-    async fn require_extensions(&self, op: &BatchInsert) -> Result<(), Error> {
-        if self.client.has_seen_etag() {
-            return Ok(());
-        }
-        match self.get(&op.partition_key, &op.sort_key).await {
+    /// Fails if a read of the first item shows that the server lacks the extensions.
+    async fn require_extensions(&self, ops: &[BatchInsert]) -> Result<(), Error> {
+        let Some(first) = ops.first().filter(|_| !self.client.has_seen_etag()) else { return Ok(()) };
+        match self.get(&first.partition_key, &first.sort_key).await {
             Ok(item) => item.etag().map(drop),
-            // The key may only write, or the item is too large to read. The answer to the write is checked anyway.
-            Err(Error::AccessDenied(_) | Error::ResponseTooLarge { .. }) => Ok(()),
+            // The head of the answer has arrived.
+            Err(Error::ResponseTooLarge { .. }) if self.client.has_seen_etag() => Ok(()),
+            Err(Error::ResponseTooLarge { .. }) => Err(Error::Unsupported),
+            // A key that may only write can set an expiry, but no condition. The answer to the write is checked anyway.
+            Err(Error::AccessDenied(_)) if ops.iter().all(|op| op.condition.is_none()) => Ok(()),
             Err(error) => Err(error),
         }
     }

@@ -111,8 +111,9 @@ async fn concurrent_updates_lose_nothing() {
     let (bucket, pk) = (bucket(&node), unique("updates"));
     let updates = (0..8).map(|n| {
         let partition = bucket.partition(&pk);
-        let add_line =
-            move |lines: Option<&Bytes>| Union::lines().resolve(&[lines.into(), format!("{n}\n").into()]);
+        let add_line = move |lines: Option<&Bytes>| {
+            Union::lines().resolve(&[lines.map_or(Value::Tombstone, Value::from), format!("{n}\n").into()])
+        };
         tokio::spawn(async move { partition.update("s", add_line).await })
     });
     for update in updates.collect::<Vec<_>>() {

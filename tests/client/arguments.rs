@@ -86,6 +86,39 @@ fn an_empty_variable_writes_nothing() {
 }
 
 #[test]
+fn an_empty_variable_does_not_widen_a_command() {
+    let program = Program::shared("widened");
+    program.ok_args(&["put", "carts", "ann", KEPT]);
+    for (command, words) in [
+        ("rm carts --prefix '' --yes", "--prefix is empty"),
+        ("rm carts --prefix '' --end z", "--prefix is empty"),
+        ("rm carts --start '' --end z", "--start is empty"),
+        ("rm carts ann ''", "sort key is empty"),
+        ("rm carts --yes", "say what to delete"),
+        ("rm --all --yes", "<PK>"),
+        ("rm '' --all --yes", "partition key is empty"),
+        ("delete-range carts --start '' --end z", "--start is empty"),
+        ("take carts", "say what to take"),
+        ("take carts ''", "sort key is empty"),
+        ("take carts --prefix ''", "--prefix is empty"),
+        ("take carts --reverse --end ''", "--end is empty"),
+        ("resolve --all --keep 1", "<PK>"),
+        ("export --prefix ''", "--prefix"),
+        ("copy --to-bucket other --prefix ''", "--prefix"),
+    ] {
+        check_refused(&program, &program.shell(&format!("k2v-cli {command}")), words);
+    }
+    let home = Home::new();
+    let program = program.with("XDG_CONFIG_HOME", home.path().to_str().unwrap());
+    program.ok("profile add home");
+    let by_default = Program::nowhere().with("XDG_CONFIG_HOME", home.path().to_str().unwrap());
+    for name in ["K2V_PROFILE", "K2V_ENDPOINT", "K2V_BUCKET"] {
+        let ran = by_default.with(name, "").run("rm --all-partitions --yes");
+        check_refused(&program, &ran, &format!("{name} is empty"));
+    }
+}
+
+#[test]
 fn resolving_what_is_no_conflict_does_not_pretend() {
     let program = Program::shared("no-conflict");
     program.ok_args(&["put", "carts", "ann", KEPT]);

@@ -10,8 +10,8 @@ use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, TryStreamExt};
 use http_body_util::{BodyExt, Full};
 use k2v_client::{
-    BatchInsert, BatchRead, Bucket, Delegation, Error, ErrorClass, Event, Items, K2vClient, KeyRange,
-    Partition, Union, Value, to_json,
+    BatchDelete, BatchInsert, BatchRead, Bucket, Delegation, Error, ErrorClass, Event, Items, K2vClient,
+    KeyRange, Partition, Scope, Union, Value, to_json,
 };
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -45,6 +45,15 @@ async fn the_library_has_the_behaviours_of_every_client() {
         watch_yields_content_then_changes();
         watch_follows_several_partitions(&bucket);
         errors_have_classes(&cluster);
+        widest_action_must_be_spelt_out(&bucket, &endpoints[1]);
+        update_keeps_the_expiry();
+        poll_waits_for_a_change();
+        conditional_write_is_not_repeated_by_a_proxy(&cluster);
+        etag_survives_a_compressing_proxy(&cluster);
+        watch_of_many_partitions_resumes(&cluster, &bucket);
+        wrong_clock_is_corrected(&cluster);
+        watches_do_not_block_other_calls(&bucket);
+        cancelled_calls_leave_the_client_usable();
     }
     let (kill, is_time) = tokio::sync::mpsc::channel(2);
     let (calls, watched) = (bucket.partition("calls"), bucket.partition("watched"));
@@ -318,7 +327,7 @@ async fn until_seen(events: &mut BoxStream<'_, Result<Event, Error>>, wanted: &[
 
 async fn watch_follows_several_partitions(_: &Partition, bucket: &Bucket) {
     bucket.insert_item("notes", "old", "v", None).await.unwrap();
-    let (mut two, mut all) = (bucket.watch_partitions(["notes", "tags"]), bucket.watch_prefix(""));
+    let (mut two, mut all) = (bucket.watch_partitions(["notes", "tags"]), bucket.watch_all_partitions());
     for events in [&mut two, &mut all] {
         assert!(matches!(events.try_next().await.unwrap(), Some(Event::Reset { .. })));
         until_seen(events, &["notes old"]).await;
@@ -346,18 +355,22 @@ async fn presigned_urls_need_no_credentials(partition: &Partition, bucket: &Buck
     assert_eq!(class(partition.presign_get("s", HOUR * 24 * 8)), ErrorClass::InvalidRequest);
 }
 
+/// The bucket, for a client with temporary credentials.
+fn delegated(bucket: &Bucket, delegation: &Delegation, endpoint: &str) -> Bucket {
+    let key = bucket.delegate(delegation).unwrap();
+    let builder = K2vClient::builder("garage", endpoint, &key.access_key_id, &key.secret_access_key);
+    builder.session_token(&key.session_token).build().unwrap().bucket(BUCKET)
+}
+
 async fn delegated_credentials_are_confined(partition: &Partition, bucket: &Bucket, endpoint: &str) {
-    let delegated = |delegation: Delegation| {
-        let key = bucket.delegate(&delegation.prefix(partition.key())).unwrap();
-        let builder = K2vClient::builder("garage", endpoint, &key.access_key_id, &key.secret_access_key);
-        builder.session_token(&key.session_token).build().unwrap().bucket(BUCKET)
-    };
-    let (writer, reader) = (delegated(Delegation::read_write(HOUR)), delegated(Delegation::read(HOUR)));
+    let scope = || Scope::Prefix(partition.key().into());
+    let writer = delegated(bucket, &Delegation::read_write(scope(), HOUR), endpoint);
+    let reader = delegated(bucket, &Delegation::read(scope(), HOUR), endpoint);
     writer.partition(partition.key()).create("s", "v").await.unwrap();
     assert_eq!(text(&reader.partition(partition.key()), "s").await.unwrap(), "v");
     assert_eq!(class(reader.partition(partition.key()).put("s", "w").await), ErrorClass::Denied);
     assert_eq!(class(writer.partition("elsewhere").get("s").await), ErrorClass::Denied);
-    assert_eq!(class(writer.delegate(&Delegation::read(HOUR))), ErrorClass::InvalidRequest);
+    assert_eq!(class(writer.delegate(&Delegation::read(scope(), HOUR))), ErrorClass::InvalidRequest);
     presigned_urls_need_no_credentials(&writer.partition(partition.key()), &writer).await;
 }
 
@@ -404,6 +417,167 @@ async fn update_stops_at_an_unknown_outcome(partition: &Partition, cluster: &Clu
     });
     assert_eq!(class(update.await), ErrorClass::OutcomeUnknown);
     assert_eq!((calls, text(partition, "count").await.unwrap()), (1, "1".to_owned()));
+}
+
+async fn widest_action_must_be_spelt_out(partition: &Partition, bucket: &Bucket, endpoint: &str) {
+    for sk in ["a", "b"] {
+        partition.insert(sk, "1.5").await.unwrap();
+    }
+    let all = || BatchDelete::all(partition.key());
+    for result in [
+        partition.delete_prefix("").await.map(drop),
+        bucket.delete_batch(&[all().prefix("a"), all().prefix("")]).await.map(drop),
+        bucket.delete_batch(&[all().start("")]).await.map(drop),
+        partition.take(&KeyRange::all().prefix("")).await.map(drop),
+        partition.take(&KeyRange::all().start("")).await.map(drop),
+        partition.take(&KeyRange::all().reverse().end("")).await.map(drop),
+        partition.take_item("").await.map(drop),
+        partition.replace("a", "w", &"".into()).await.map(drop),
+        bucket.delegate(&Delegation::read(Scope::Prefix(String::new()), HOUR)).map(drop),
+        bucket.watch_prefix("").try_next().await.map(drop),
+    ] {
+        assert!(matches!(result, Err(Error::InvalidArgument(_))), "{result:?}");
+    }
+    assert_eq!(class(bucket.watch_partitions([""; 0]).try_next().await), ErrorClass::InvalidRequest);
+    assert!(matches!(partition.update_json("a", |_| f64::NAN).await, Err(Error::Json(_))));
+    let everything = delegated(bucket, &Delegation::read(Scope::AllPartitions, HOUR), endpoint);
+    assert_eq!(text(&everything.partition(partition.key()), "a").await.unwrap(), "1.5");
+    assert_eq!(bucket.delete_batch(&[all()]).await.unwrap(), [2]);
+}
+
+async fn update_keeps_the_expiry(partition: &Partition) {
+    let [early, late] = [1, 2].map(|hours| SystemTime::UNIX_EPOCH + HOUR * (1_000_000 + hours));
+    let expiry = async |sk| partition.get(sk).await.unwrap().expires_at();
+    partition.put("s", "v").expires_at(early).await.unwrap();
+    partition.update("s", |_| "kept").await.unwrap();
+    assert_eq!(expiry("s").await, Some(early));
+    partition.update("s", |_| "given").expires_at(late).await.unwrap();
+    assert_eq!(expiry("s").await, Some(late));
+    partition.update("s", |_| "permanent").never_expires().await.unwrap();
+    assert_eq!(expiry("s").await, None);
+    partition.put("s", "v").expires_at(early).await.unwrap();
+    partition.update("s", |_| Value::Tombstone).await.unwrap();
+    partition.update("s", |_| "new").await.unwrap();
+    assert_eq!(expiry("s").await, None);
+
+    let lines = Union::lines();
+    for (sk, merge, expected) in [
+        ("kept", partition.resolve("kept", &lines), Some(late)),
+        ("given", partition.resolve("given", &lines).expires_at(early), Some(early)),
+        ("never", partition.resolve("never", &lines).never_expires(), None),
+    ] {
+        partition.insert(sk, "a\n").expires_at(late).await.unwrap();
+        partition.insert(sk, "b\n").expires_at(early).await.unwrap();
+        merge.await.unwrap();
+        assert_eq!(expiry(sk).await, expected, "{sk}");
+    }
+    partition.insert("kept", "permanent\n").await.unwrap();
+    partition.resolve("kept", &lines).await.unwrap();
+    assert_eq!(expiry("kept").await, None);
+}
+
+async fn poll_waits_for_a_change(partition: &Partition) {
+    let old = partition.put("s", "old").await.unwrap();
+    assert_eq!(partition.poll("s", &old.token, Duration::from_secs(1)).await.unwrap(), None);
+    let (polled, new) =
+        tokio::join!(partition.poll("s", &old.token, HOUR), partition.put("s", "new").into_future());
+    assert_eq!(polled.unwrap().unwrap().values, ["new".into()]);
+    let new = new.unwrap();
+    let (polled, _) =
+        tokio::join!(partition.poll("s", &new.token, HOUR), partition.delete("s").into_future());
+    assert!(polled.unwrap().unwrap().is_tombstone());
+}
+
+async fn conditional_write_is_not_repeated_by_a_proxy(partition: &Partition, cluster: &Cluster) {
+    let (repeating, proxy) = behind_proxy(partition, cluster, |_| Fate::LoseAnswerAndRepeat).await;
+    // The proxy does repeat a plain write.
+    let plain = repeating.insert("plain", "v").await.unwrap();
+    assert_eq!(proxy.writes(), 1);
+    assert_eq!(class(increment(&repeating).await), ErrorClass::OutcomeUnknown);
+    assert_eq!(text(partition, "count").await.unwrap(), "1");
+    assert_eq!(class(repeating.create("lock", "mine").await), ErrorClass::OutcomeUnknown);
+    assert_eq!(class(repeating.replace("plain", "w", &plain.etag).await), ErrorClass::OutcomeUnknown);
+    assert_eq!(class(repeating.delete("lock").if_exists().await), ErrorClass::OutcomeUnknown);
+    assert_eq!((proxy.writes(), text(partition, "lock").await), (5, None));
+}
+
+async fn etag_survives_a_compressing_proxy(partition: &Partition, cluster: &Cluster) {
+    let mark = |line: &str| match line.strip_prefix("etag: ") {
+        Some(etag) => Some(format!("etag: W/\"{}-gzip\"", etag.trim_matches('"'))),
+        None => Some(line.to_owned()),
+    };
+    let proxy = LossyProxy::start_rewriting(cluster.members[1].k2v_addr, |_| Fate::Pass, mark).await;
+    let compressed = bucket_at(cluster, &proxy.endpoint).partition(partition.key());
+    let written = compressed.put("count", "1").await.unwrap();
+    assert_eq!(partition.get("count").await.unwrap().etag, Some(written.etag));
+    assert_eq!(increment(&compressed).await.unwrap(), 2);
+}
+
+async fn watch_of_many_partitions_resumes(partition: &Partition, cluster: &Cluster, bucket: &Bucket) {
+    // Encoded, these keys are longer than a URL can be.
+    let keys: Vec<_> =
+        (0..64).map(|number| format!("{}{number}{}", partition.key(), "é".repeat(200))).collect();
+    bucket
+        .insert_batch(&keys.iter().map(|pk| BatchInsert::new(pk, "old", "v")).collect::<Vec<_>>())
+        .await
+        .unwrap();
+    let proxy = LossyProxy::start(cluster.members[1].k2v_addr, |_| Fate::Pass).await;
+    let mut events = bucket_at(cluster, &proxy.endpoint).watch_partitions(&keys);
+    while events.try_next().await.unwrap() != Some(Event::Ready) {}
+    proxy.cut().await;
+    bucket.insert_item(&keys[63], "new", "v", None).await.unwrap();
+    loop {
+        match events.try_next().await.unwrap().unwrap() {
+            Event::Item { entry, .. } if entry.sort_key == "new" => break,
+            event => assert!(!matches!(event, Event::Reset { .. }), "the watch has started again"),
+        }
+    }
+}
+
+/// The proxy makes the client's clock wrong, and a node corrects it.
+async fn wrong_clock_is_corrected(partition: &Partition, cluster: &Cluster) {
+    let twice = |number| if number < 2 { Fate::RefuseForItsTime } else { Fate::Pass };
+    let proxy = LossyProxy::start(cluster.members[1].k2v_addr, twice).await;
+    let bucket = bucket_at(cluster, &proxy.endpoint);
+    let misled = bucket.partition(partition.key());
+    assert!(matches!(misled.create("s", "v").await, Err(Error::ClockSkew(_))));
+    let derived_are_valid = async || {
+        let url = misled.presign_get("s", HOUR / 2).unwrap();
+        let request = http::Request::get(url).body(Full::default()).unwrap();
+        let answer = bucket.client().http_client().send(request).await.unwrap();
+        let reader = delegated(&bucket, &Delegation::read(Scope::AllPartitions, HOUR / 2), &proxy.endpoint);
+        (answer.status() != 403, reader.partition(partition.key()).get("s").await.is_ok())
+    };
+    assert_eq!(derived_are_valid().await, (false, false));
+    misled.create("s", "v").await.unwrap();
+    assert_eq!(proxy.writes(), 4);
+    assert_eq!(derived_are_valid().await, (true, true));
+}
+
+/// The library's own tests show the same for HTTP/2.
+async fn watches_do_not_block_other_calls(partition: &Partition, bucket: &Bucket) {
+    let mut watches: Vec<_> = (0..120).map(|_| bucket.watch_partitions([partition.key()])).collect();
+    for events in &mut watches {
+        while events.try_next().await.unwrap() != Some(Event::Ready) {}
+    }
+    assert_eq!(increment(partition).await.unwrap(), 1);
+    for events in &mut watches {
+        until_seen(events, &[&format!("{} count", partition.key())]).await;
+    }
+}
+
+async fn cancelled_calls_leave_the_client_usable(partition: &Partition) {
+    let written = partition.put("s", "mine").await.unwrap();
+    partition.put("other", "not mine").await.unwrap();
+    // Each call is dropped at another stage, and its answer must not reach the next one.
+    for turns in (0..20).cycle().take(200) {
+        tokio::select! {
+            _ = async { tokio::join!(partition.get("other"), partition.poll("s", &written.token, HOUR)) } => panic!("nothing has changed"),
+            () = async { for _ in 0..turns { tokio::task::yield_now().await } } => {}
+        }
+        assert_eq!(text(partition, "s").await.unwrap(), "mine");
+    }
+    assert_eq!(increment(partition).await.unwrap(), 1);
 }
 
 async fn calls_survive_a_killed_node(partition: &Partition, mut half_way: HalfWay) {

@@ -1,8 +1,9 @@
 //! Conditions, expiry, `take` and temporary credentials on the command line.
 
 use crate::harness::{shared_node, unique};
+use crate::lossy_proxy::{Fate, LossyProxy};
 use crate::program::Program;
-use k2v_client::{Delegation, K2vClient};
+use k2v_client::{Delegation, K2vClient, Scope};
 use serde_json::json;
 use std::time::Duration;
 
@@ -83,19 +84,67 @@ fn expiry_is_shown_and_kept_by_export_import_copy_and_resolve() {
 }
 
 #[test]
+fn put_and_resolve_take_a_time_of_expiry_and_the_editor_keeps_it() {
+    let program = Program::shared("expires-at").with("VISUAL", "sed -i /^b$/d");
+    let expires = || program.ok("get p s -o json").json()["expires"].clone();
+    program.ok("put p s v --expires-at 2100-01-01T01:00:00+01:00");
+    assert_eq!(expires(), json!([4_102_444_800_u64]));
+    for refused in ["3600", "2100-01-01", "4102444800000", "4102444800 --ttl 1h"] {
+        assert_eq!(program.run(&format!("put p s w --expires-at {refused}")).code, 2, "{refused}");
+    }
+    for (options, expected) in [
+        ("--edit", json!([4_102_444_802_u64])),
+        ("--keep 1 --expires-at 4102444803", json!([4_102_444_803_u64])),
+        ("--keep 1 --never-expires", json!(null)),
+    ] {
+        program.ok("put p s a --expires-at 4102444801");
+        program.ok("put p s b --expires-at 4102444802 --blind");
+        program.ok(&format!("resolve p s {options}"));
+        assert_eq!(expires(), expected, "{options}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lock_that_was_won_behind_a_repeating_proxy_is_not_reported_as_lost() {
+    let node = shared_node();
+    let program = Program::at(&node, &unique("repeated"));
+    let proxy = LossyProxy::start(node.addr, |_| Fate::LoseAnswerAndRepeat).await;
+    let ran = program.with("K2V_ENDPOINT", &proxy.endpoint).run("put locks backup mine --if-absent");
+    assert!(ran.code == 6 && ran.err.contains("may have been applied"), "{ran:?}");
+    assert_eq!(program.ok("get locks backup").text(), "mine");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_expiring_value_is_not_moved_to_a_server_that_would_keep_it_for_ever() {
+    let node = shared_node();
+    let [source, target] = ["expiring", "for-ever"].map(|what| Program::at(&node, &unique(what)));
+    let plain_k2v = |line: &str| (!line.starts_with("x-troupe-")).then(|| line.to_owned());
+    let proxy = LossyProxy::start_rewriting(node.addr, |_| Fate::Pass, plain_k2v).await;
+    source.ok("put p s v --ttl 1h");
+    let export = source.ok("export").out;
+    for ran in [
+        target.with("K2V_ENDPOINT", &proxy.endpoint).run_with_input(&["import"], &export),
+        source.run(&format!("copy --to-endpoint {} --to-bucket {}", proxy.endpoint, target.bucket())),
+    ] {
+        assert!(ran.code == 1 && ran.err.contains("nor expiry"), "{ran:?}");
+    }
+    assert_eq!(proxy.writes(), 0);
+}
+
+#[test]
 fn take_prints_every_value_that_it_deletes() {
     let program = Program::shared("take");
     for arguments in ["a 1", "b 2", "b 3 --blind", "c 4", "d 5 --ttl 1h", "e 6"] {
         program.ok(&format!("put q {arguments}"));
     }
-    assert_eq!(program.run("take q -o table").code, 2);
-    assert_eq!(program.ok("take q").text(), "1");
+    assert_eq!(program.run("take q a -o table").code, 2);
+    assert_eq!(program.ok("take q --first").text(), "1");
     assert_eq!(program.ok("take q --reverse").text(), "6");
     assert!(["2\n3", "3\n2"].contains(&program.ok("take q b").text().as_str()));
     let rest = program.ok("take q --limit 10").json_lines();
     assert_eq!(rest[0], json!({"pk": "q", "sk": "c", "v": ["NA=="]}));
     assert!(rest.len() == 2 && rest[1]["expires"][0].is_u64(), "{rest:?}");
-    assert_eq!((program.run("take q").code, program.run("take q b").code), (3, 3));
+    assert_eq!((program.run("take q --first").code, program.run("take q b").code), (3, 3));
 }
 
 #[test]
@@ -104,7 +153,7 @@ fn a_session_token_goes_only_with_the_secret_of_the_environment() {
     let program = Program::at(&node, &unique("delegated"));
     let key = &node.credentials;
     let client = K2vClient::new(&key.region, "http://unused", &key.key_id, &key.secret).unwrap();
-    let delegation = Delegation::read_write(Duration::from_secs(3600)).prefix("ann/");
+    let delegation = Delegation::read_write(Scope::Prefix("ann/".into()), Duration::from_secs(3600));
     let ann = client.bucket(program.bucket()).delegate(&delegation).unwrap();
     let ann = program
         .with("AWS_SECRET_ACCESS_KEY", &ann.secret_access_key)

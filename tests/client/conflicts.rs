@@ -40,10 +40,10 @@ fn a_hundred_conflicts_among_ten_thousand_items_are_found_and_resolved() {
 
     let (pk, sk) = &found[0];
     program.ok_args(&["resolve", pk, sk, "--keep", "1"]);
-    let dry = program.ok("resolve --all --keep 1 --dry-run");
+    let dry = program.ok("resolve --all-partitions --keep 1 --dry-run");
     assert!(dry.err.contains("99 conflicts would be resolved"), "{}", dry.err);
     program.ok_args(&["resolve", "--all", pk, "--merge", "printf merged"]);
-    program.ok("resolve --all --keep 2");
+    program.ok("resolve --all-partitions --keep 2");
     assert_eq!(program.ok("du -o json").json()["total"]["conflicts"], 0);
     assert_eq!(program.ok("conflicts ls -o json").json(), serde_json::json!([]));
     let entries = program.ok("du -o json").json()["total"]["entries"].as_u64().unwrap();

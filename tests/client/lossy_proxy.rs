@@ -1,10 +1,13 @@
-//! A proxy in front of one node, which loses the answers to chosen writes or refuses them.
+//! A proxy in front of one node, which loses the answers to chosen writes, repeats or refuses them, and changes
+//! headers.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::UNIX_EPOCH;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Mutex;
 use tokio::task::{JoinHandle, JoinSet};
 
 /// What happens to a write.
@@ -15,34 +18,65 @@ pub(crate) enum Fate {
     LoseAnswer,
     /// The node does not get the write, and the client is told so with a 503.
     RefuseUnapplied,
+    /// The node's answer is lost. As nginx does, the proxy then repeats the write unless it is a `POST`.
+    LoseAnswerAndRepeat,
+    /// The node does not get the write, and the client is told that it is an hour earlier.
+    RefuseForItsTime,
 }
 
-const REFUSAL: &[u8] =
-    b"HTTP/1.1 503 Service Unavailable\r\nx-troupe-applied: no\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
+/// Changes a line of the head of an answer, or drops it.
+pub(crate) type Rewrite = fn(&str) -> Option<String>;
+
+impl Fate {
+    /// The answer that the proxy gives instead of the node.
+    fn refusal(self) -> Option<String> {
+        let (head, body) = match self {
+            Self::RefuseUnapplied => ("503 Service Unavailable\r\nx-troupe-applied: no", String::new()),
+            Self::RefuseForItsTime => {
+                let time = UNIX_EPOCH.elapsed().unwrap().as_secs() - 3600;
+                ("403 Forbidden", format!(r#"{{"code":"RequestTimeTooSkewed","serverTime":{time}}}"#))
+            }
+            Self::Pass | Self::LoseAnswer | Self::LoseAnswerAndRepeat => return None,
+        };
+        Some(format!("HTTP/1.1 {head}\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}", body.len()))
+    }
+}
 
 /// A running proxy for HTTP/1.1. It stops when it is dropped.
 pub(crate) struct LossyProxy {
     pub(crate) endpoint: String,
     writes: Arc<AtomicUsize>,
+    connections: Arc<Mutex<JoinSet<std::io::Result<()>>>>,
     task: JoinHandle<()>,
 }
 
 impl LossyProxy {
     /// `fate` gets the number of each write, counted from 0.
     pub(crate) async fn start(node: SocketAddr, fate: fn(usize) -> Fate) -> Self {
+        Self::start_rewriting(node, fate, |line| Some(line.to_owned())).await
+    }
+
+    pub(crate) async fn start_rewriting(node: SocketAddr, fate: fn(usize) -> Fate, rewrite: Rewrite) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint = format!("http://{}", listener.local_addr().unwrap());
         let writes = Arc::new(AtomicUsize::new(0));
         let counter = Arc::clone(&writes);
+        let connections = Arc::new(Mutex::new(JoinSet::new()));
+        let relays = Arc::clone(&connections);
         let task = tokio::spawn(async move {
-            let mut connections = JoinSet::new();
             loop {
                 let (client, _) = listener.accept().await.unwrap();
                 let counter = Arc::clone(&counter);
-                connections.spawn(relay(client, node, move || fate(counter.fetch_add(1, Ordering::Relaxed))));
+                let next_fate = move || fate(counter.fetch_add(1, Ordering::Relaxed));
+                relays.lock().await.spawn(relay(client, node, next_fate, rewrite));
             }
         });
-        Self { endpoint, writes, task }
+        Self { endpoint, writes, connections, task }
+    }
+
+    /// Closes the connections that are open.
+    pub(crate) async fn cut(&self) {
+        self.connections.lock().await.shutdown().await;
     }
 
     /// How many writes have arrived.
@@ -58,10 +92,16 @@ impl Drop for LossyProxy {
 }
 
 /// The client sends a request only after the last answer, so a request begins at the start of a chunk.
-async fn relay(mut client: TcpStream, node: SocketAddr, next_fate: impl Fn() -> Fate) -> std::io::Result<()> {
-    let mut node = TcpStream::connect(node).await?;
+async fn relay(
+    mut client: TcpStream,
+    address: SocketAddr,
+    next_fate: impl Fn() -> Fate,
+    rewrite: Rewrite,
+) -> std::io::Result<()> {
+    let mut node = TcpStream::connect(address).await?;
     client.set_nodelay(true).and(node.set_nodelay(true))?;
     let (mut request, mut answer, mut fate) = (vec![0; 65_536], vec![0; 65_536], Fate::Pass);
+    let mut to_repeat = Vec::new();
     loop {
         tokio::select! {
             length = client.read(&mut request) => {
@@ -69,26 +109,41 @@ async fn relay(mut client: TcpStream, node: SocketAddr, next_fate: impl Fn() -> 
                 if is_write(chunk) {
                     fate = next_fate();
                 }
-                match fate {
+                if fate == Fate::LoseAnswerAndRepeat {
+                    to_repeat.extend_from_slice(chunk);
+                }
+                match fate.refusal() {
                     _ if chunk.is_empty() => return Ok(()),
-                    Fate::RefuseUnapplied if is_write(chunk) => client.write_all(REFUSAL).await?,
-                    Fate::RefuseUnapplied => {}
-                    Fate::Pass | Fate::LoseAnswer => node.write_all(chunk).await?,
+                    Some(refusal) if is_write(chunk) => client.write_all(refusal.as_bytes()).await?,
+                    Some(_) => {}
+                    None => node.write_all(chunk).await?,
                 }
             }
             length = node.read(&mut answer) => {
                 let chunk = &answer[..length?];
-                if chunk.is_empty() || fate == Fate::LoseAnswer {
+                if chunk.is_empty() || fate == Fate::LoseAnswer || to_repeat.starts_with(b"POST") {
                     return Ok(());
                 }
-                client.write_all(chunk).await?;
+                if fate == Fate::LoseAnswerAndRepeat {
+                    (node, fate) = (TcpStream::connect(address).await?, Fate::Pass);
+                    node.write_all(&std::mem::take(&mut to_repeat)).await?;
+                } else {
+                    client.write_all(&rewritten(chunk, rewrite)).await?;
+                }
             }
         }
     }
 }
 
+fn rewritten(chunk: &[u8], rewrite: Rewrite) -> Vec<u8> {
+    let end = memchr::memmem::find(chunk, b"\r\n\r\n").filter(|_| chunk.starts_with(b"HTTP/1.1 "));
+    let Some((head, rest)) = end.map(|end| chunk.split_at(end)) else { return chunk.to_vec() };
+    let lines: Vec<String> = String::from_utf8_lossy(head).lines().filter_map(rewrite).collect();
+    [lines.join("\r\n").as_bytes(), rest].concat()
+}
+
 fn is_write(chunk: &[u8]) -> bool {
     let line = String::from_utf8_lossy(chunk.split(|&byte| byte == b'\r').next().unwrap_or_default());
-    let is_query = line.contains("?search") || line.contains("?poll_range");
+    let is_query = ["?search", "?poll_range", "?watch"].iter().any(|keyword| line.contains(keyword));
     ["PUT /", "DELETE /", "POST /"].iter().any(|start| line.starts_with(start)) && !is_query
 }

@@ -7,7 +7,7 @@ use crate::harness::rounds;
 use crate::lossy_proxy::{Fate, LossyProxy};
 use crate::program::{Running, built};
 use futures_util::TryStreamExt;
-use k2v_client::{Bucket, Entry};
+use k2v_client::{BatchInsert, Bucket, Entry, to_json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
@@ -76,6 +76,41 @@ async fn each_pattern_keeps_its_promise_among_ten_racers_and_a_killed_node() {
     check_rate_limit(&log);
     check_session(&log);
     check_index(&log, &bucket).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_pattern_is_stopped_by_what_others_have_left_behind() {
+    let cluster = Cluster::start(1);
+    let endpoint = format!("http://{}", cluster.members[0].k2v_addr);
+    let bucket = bucket_at(&cluster, &endpoint);
+    let job = |number: u32, value| BatchInsert::new("jobs", format!("{number:03}"), value);
+    let mut writes: Vec<_> = (1..=100).map(|number| job(number, "no width")).collect();
+    writes.extend([job(101, "640"), job(102, "640"), job(102, "800")]);
+    // Users whose entries in the index are gone, and the lock of a dead holder.
+    let address = to_json("lost@example.org").unwrap();
+    writes.extend((0..3).map(|user| BatchInsert::new("users", format!("user/{user}"), &address)));
+    writes.push(BatchInsert::new("lock", "fence", "7"));
+    writes.push(BatchInsert::new("lock", "lease", r#"["dead",7]"#).expires_in(Duration::from_secs(3)));
+    bucket.insert_batch(&writes).await.unwrap();
+    let lease = bucket.partition("lock").get("lease").await.unwrap().expires_at();
+
+    let (sender, lines) = mpsc::channel();
+    let arguments = ["ann", "1", "work_queue", "lock", "index", "rate_limit"];
+    let _racer = start_racer(&cluster, &endpoint, &arguments, &sender);
+    drop(sender);
+    let log = Log(std::iter::from_fn(|| next_line(&lines)).collect());
+
+    let ran = BTreeSet::from_iter(log.subjects("work_queue", "ran"));
+    assert_eq!(ran, BTreeSet::from(["000000-ann", "101", "102"]));
+    assert_eq!((log.of("work_queue", "postponed").len(), entries(&bucket, "jobs").await.len()), (100, 100));
+    let held = log.of("lock", "holds")[0];
+    assert!(
+        held.details[1] == "8"
+            && lease.is_none_or(|end| end <= UNIX_EPOCH + Duration::from_micros(held.time + SECOND)),
+        "{held:?}"
+    );
+    assert_eq!(log.of("index", "set").len(), 1);
+    assert!(entries(&bucket, "requests/ann").await[0].item.expires_at().is_some(), "counts expire");
 }
 
 /// A line that a racer printed.

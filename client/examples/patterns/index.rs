@@ -16,7 +16,12 @@ async fn set_email(bucket: &Bucket, user: &str, email: &str) -> Result<bool, Err
             BatchInsert::new("users", &email_key, to_json(user)?).if_absent(),
         ];
         if let Some(old) = record.json::<String>()?.filter(|old| old != email) {
-            writes.push(BatchInsert::new("users", format!("email/{old}"), Value::Tombstone).if_exists());
+            // If the old entry was removed by hand, a condition on it must not fail for ever.
+            let (old_key, owner) = (format!("email/{old}"), to_json(user)?);
+            let entry = users.get(&old_key).await?;
+            if entry.value()? == Some(&owner) {
+                writes.push(BatchInsert::new("users", old_key, Value::Tombstone).if_match(entry.etag()?));
+            }
         }
         match bucket.write_batch(&writes).await {
             Ok(_) => return Ok(true),

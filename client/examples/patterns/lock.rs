@@ -9,6 +9,7 @@ const LEASE: Duration = Duration::from_secs(5);
 struct Lease {
     fence: u64,
     etag: ETag,
+    /// By the cluster's clock.
     until: SystemTime,
 }
 
@@ -17,13 +18,13 @@ async fn acquire(bucket: &Bucket, name: &str, claim: &str) -> Result<Lease, Erro
     let lock = bucket.partition(name);
     loop {
         let lease = lock.get("lease").await?;
-        match lease.json::<(String, u64)>()?.zip(lease.expires_at()) {
-            Some(((holder, fence), until)) if holder == claim => {
+        match (lease.json::<(String, u64)>()?, lease.expires_at()) {
+            (Some((holder, fence)), Some(until)) if holder == claim => {
                 return Ok(Lease { fence, etag: lease.etag()?.clone(), until });
             }
             // A release wakes the poll, and so does the end of the lease.
-            Some(_) => _ = lock.poll("lease", &lease.token, LEASE).await?,
-            None => {
+            (Some(_), _) => _ = lock.poll("lease", &lease.token, LEASE).await?,
+            (None, _) => {
                 let last = lock.get("fence").await?;
                 let fence = last.json()?.unwrap_or(0_u64) + 1;
                 let both = [

@@ -33,7 +33,8 @@ pub(crate) async fn round(me: &Racer<'_>) -> Result<(), Error> {
     // The id of a real session is random and secret.
     let (sessions, id) = (me.bucket.partition("sessions"), me.id());
     me.report("opens");
-    sessions.insert(&id, me.name).expires_in(IDLE).await?;
+    // A proxy may repeat an `insert`, whose first copy could then arrive after the session was closed.
+    sessions.create(&id, me.name).expires_in(IDLE).await?;
     // A request in another process's session, which may be closing just now.
     if let Some(other) = sessions.items().reverse().limit(1).try_next().await? {
         touch(&sessions, &other.sort_key).await?;

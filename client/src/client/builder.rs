@@ -1,7 +1,7 @@
 //! Building a client.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicI64};
 use std::time::Duration;
 
 use http::HeaderValue;
@@ -220,6 +220,7 @@ impl ClientBuilder {
                 response_bytes_max: self.response_bytes_max,
                 retry: self.retry,
                 has_seen_etag: AtomicBool::new(false),
+                clock_offset_s: AtomicI64::new(0),
             }),
         })
     }

@@ -9,7 +9,7 @@ pub use builder::ClientBuilder;
 pub(crate) use send::CallResponse;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
@@ -21,9 +21,13 @@ use crate::call::{CAUSALITY_TOKEN, Call};
 use crate::endpoint::Endpoint;
 use crate::endpoint_pool::EndpointPool;
 use crate::error::Error;
+use crate::expiry::unix_seconds;
 use crate::http_client::HttpClient;
 use crate::retry::RetryPolicy;
 use crate::sign::{Signer, ToSign};
+
+/// The last day that the date of a signature can name, in Unix seconds: 9999-12-31.
+const TIME_MAX: u64 = 253_402_214_400;
 
 /// A client of one K2V server, with one access key. Clones are cheap and share their connections.
 ///
@@ -45,6 +49,8 @@ struct Inner {
     retry: RetryPolicy,
     /// Whether an answer has shown that the server has conditions and expiry.
     has_seen_etag: AtomicBool,
+    /// How far the server's clock was ahead of this machine's when it last refused a request for its time.
+    clock_offset_s: AtomicI64,
 }
 
 impl K2vClient {
@@ -52,6 +58,20 @@ impl K2vClient {
     #[must_use]
     pub fn http_client(&self) -> &HttpClient {
         &self.inner.http
+    }
+
+    /// The time that signatures, presigned URLs and temporary credentials start from. It is this machine's until a server
+    /// refuses a request because the clocks are too far apart. From then on it follows that server's clock.
+    #[must_use]
+    pub fn now(&self) -> SystemTime {
+        let (now, offset_s) = (SystemTime::now(), self.inner.clock_offset_s.load(Ordering::Relaxed));
+        let offset = Duration::from_secs(offset_s.unsigned_abs());
+        if offset_s < 0 { now.checked_sub(offset) } else { now.checked_add(offset) }.unwrap_or(now)
+    }
+
+    fn adopt_server_time(&self, server_time: u64) {
+        let offset_s = server_time.min(TIME_MAX).checked_signed_diff(unix_seconds(SystemTime::now()));
+        self.inner.clock_offset_s.store(offset_s.unwrap_or(0), Ordering::Relaxed);
     }
 
     pub(crate) fn retry_policy(&self) -> &RetryPolicy {
@@ -74,18 +94,18 @@ impl K2vClient {
     pub(crate) fn presign(&self, call: &Call, valid_for: Duration) -> Result<String, Error> {
         let endpoint = self.inner.endpoints.preferred();
         let to_sign = ToSign { method: &call.method, path: &call.path, query: &call.query, body: &[] };
-        let query = self.inner.signer.presign(&to_sign, &endpoint.host, SystemTime::now(), valid_for)?;
+        let query = self.inner.signer.presign(&to_sign, &endpoint.host, self.now(), valid_for)?;
         Ok(endpoint.uri(&call.path, &query)?.to_string())
     }
 
-    /// Signs a call with the current time, for the currently preferred endpoint. Servers accept a signature for at
+    /// Signs a call with the [current time](Self::now), for the currently preferred endpoint. Servers accept a signature for at
     /// least 15 minutes.
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] if the address gets too long for a URL, or if the access key cannot be sent
     /// in a header.
     pub fn signed_request(&self, call: &Call) -> Result<Request<Full<Bytes>>, Error> {
-        self.signed_request_at(call, SystemTime::now())
+        self.signed_request_at(call, self.now())
     }
 
     /// Signs a call with the given time.
@@ -115,7 +135,6 @@ impl K2vClient {
                 headers.insert(name, value.clone());
             }
         }
-        headers.extend(call.condition.clone());
         let to_sign = ToSign { method: &call.method, path: &call.path, query: &call.query, body: &call.body };
         inner.signer.sign(&to_sign, &mut headers, now)?;
 

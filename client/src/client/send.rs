@@ -2,10 +2,9 @@
 
 use std::error::Error as StdError;
 use std::sync::atomic::Ordering;
-use std::time::SystemTime;
 
 use bytes::{Bytes, BytesMut};
-use http::header::{CONTENT_TYPE, ETAG};
+use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, Response, StatusCode};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
@@ -18,6 +17,7 @@ use crate::endpoint::Endpoint;
 use crate::endpoint_pool::ChosenEndpoint;
 use crate::error::{Error, FailedCondition, InvalidResponse, RemoteError};
 use crate::expiry;
+use crate::http_client::HttpClient;
 use crate::item::{Item, parse_values};
 use crate::limits;
 use crate::retry::{Attempts, Safety, Verdict};
@@ -25,6 +25,8 @@ use crate::token::{CausalityToken, ETag};
 use crate::value::Value;
 use crate::write::Written;
 
+/// A copy of `ETag`, which proxies change when they compress, and may add to any answer.
+const ETAG: HeaderName = HeaderName::from_static("x-troupe-etag");
 const EXPIRES: HeaderName = HeaderName::from_static("x-troupe-expires");
 const APPLIED: HeaderName = HeaderName::from_static("x-troupe-applied");
 
@@ -79,14 +81,13 @@ impl K2vClient {
     }
 
     /// Makes one attempt to open a stream of events, at an endpoint that responds.
-    pub(crate) async fn open_events(&self, call: &Call) -> Result<Incoming, Error> {
+    pub(crate) async fn open_events(&self, http: &HttpClient, call: &Call) -> Result<Incoming, Error> {
         let chosen = self.answering_endpoint(call).await?;
         let after = self.inner.request_timeout;
-        let opened = tokio::time::timeout(after, self.open(chosen, call)).await;
+        let opened = tokio::time::timeout(after, self.open(http, chosen, call)).await;
         let opened = opened.unwrap_or(Err(Error::Timeout { after }));
         self.record_health(chosen, opened.as_ref().err());
         let (head, body) = opened?.into_parts();
-        // A server without events ignores the parameter, and lists the partitions.
         match content_type(&head.headers) {
             Some("text/event-stream") => Ok(body),
             Some(_) | None => Err(Error::Unsupported),
@@ -135,21 +136,44 @@ impl K2vClient {
         chosen: ChosenEndpoint<'_>,
         call: &Call,
     ) -> Result<CallResponse, Error> {
-        let (head, body) = self.open(chosen, call).await?.into_parts();
+        let waiting = call.held.map(|_| self.inner.http.for_waiting_call());
+        let (head, body) =
+            self.open(waiting.as_ref().unwrap_or(&self.inner.http), chosen, call).await?.into_parts();
         let record_activity = || self.inner.endpoints.record_activity(&chosen);
         let body = read_body(body, self.inner.response_bytes_max, record_activity).await?;
         Ok(CallResponse { status: head.status, headers: head.headers, body })
     }
 
-    /// Sends a call once, and returns a successful response before its body is read.
-    async fn open(&self, chosen: ChosenEndpoint<'_>, call: &Call) -> Result<Response<Incoming>, Error> {
-        let request = self.signed_for(chosen.endpoint, call, SystemTime::now())?;
-        let response = self.inner.http.send(request).await;
+    /// Sends a call, and returns a successful response before its body is read. A call that is refused for its time has
+    /// had no effect, so it is signed with the server's time and sent once more, whatever the retry policy is.
+    async fn open(
+        &self,
+        http: &HttpClient,
+        chosen: ChosenEndpoint<'_>,
+        call: &Call,
+    ) -> Result<Response<Incoming>, Error> {
+        match self.open_once(http, chosen, call).await {
+            Err(Error::ClockSkew(remote)) => {
+                let Some(server_time) = remote.server_time else { return Err(Error::ClockSkew(remote)) };
+                self.adopt_server_time(server_time);
+            }
+            opened => return opened,
+        }
+        self.open_once(http, chosen, call).await
+    }
+
+    async fn open_once(
+        &self,
+        http: &HttpClient,
+        chosen: ChosenEndpoint<'_>,
+        call: &Call,
+    ) -> Result<Response<Incoming>, Error> {
+        let request = self.signed_for(chosen.endpoint, call, self.now())?;
+        let response = http.send(request).await;
         let response = response.map_err(|error| transport_error(chosen.endpoint, error))?;
         let record_activity = || self.inner.endpoints.record_activity(&chosen);
         record_activity();
-        // A proxy's own pages may have an ETag, but no token.
-        if response.headers().contains_key(ETAG) && response.headers().contains_key(CAUSALITY_TOKEN) {
+        if response.headers().contains_key(ETAG) {
             self.inner.has_seen_etag.store(true, Ordering::Relaxed);
         }
         let bytes_max = match response.status() {
@@ -239,9 +263,8 @@ fn token_of(headers: &HeaderMap) -> Option<CausalityToken> {
     Some(headers.get(CAUSALITY_TOKEN)?.to_str().ok()?.into())
 }
 
-/// A proxy that compresses a response marks its ETag as weak, although the item is the same.
 fn etag_of(headers: &HeaderMap) -> Option<ETag> {
-    Some(headers.get(ETAG)?.to_str().ok()?.trim_start_matches("W/").into())
+    Some(headers.get(ETAG)?.to_str().ok()?.into())
 }
 
 /// Reads a response body to its end, calling `record_activity` for each chunk.
@@ -268,17 +291,19 @@ async fn read_body(mut body: Incoming, bytes_max: usize, record_activity: impl F
 }
 
 #[derive(Default, Deserialize)]
-#[serde(default)]
+#[serde(default, rename_all = "camelCase")]
 struct WireError {
     code: String,
     message: String,
     path: String,
     failed: Vec<FailedCondition>,
+    server_time: Option<u64>,
 }
 
 /// Parses an error response. A proxy's response is not JSON and yields only a status.
 fn remote_error(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> RemoteError {
-    let WireError { code, message, path, failed } = serde_json::from_slice(body).unwrap_or_default();
+    let WireError { code, message, path, failed, server_time } =
+        serde_json::from_slice(body).unwrap_or_default();
     let is_unapplied = headers.get(APPLIED).is_some_and(|applied| applied == "no");
     RemoteError {
         status,
@@ -289,6 +314,7 @@ fn remote_error(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> RemoteE
         etag: etag_of(headers),
         failed,
         is_unapplied,
+        server_time,
     }
 }
 

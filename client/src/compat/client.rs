@@ -210,6 +210,6 @@ impl K2vClient {
     /// Deletes several ranges or items: the number of deleted items for each.
     pub async fn delete_batch(&self, operations: &[BatchDeleteOp<'_>]) -> Result<Vec<u64>, Error> {
         let queries: Vec<_> = operations.iter().map(BatchDelete::from).collect();
-        Ok(self.bucket.delete_batch(&queries).await?)
+        Ok(self.bucket.delete_batch_unchecked(&queries).await?)
     }
 }

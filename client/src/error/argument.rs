@@ -61,6 +61,17 @@ pub enum InvalidArgument {
     /// A sort key is empty.
     #[error("the sort key is empty")]
     EmptySortKey,
+    /// A bound of a range to delete or to take from is empty, which usually comes from a variable that was not set.
+    #[error("the {name} of the range is empty: leave it out if the range has none")]
+    EmptyBound {
+        /// `prefix`, `start` or `end`.
+        name: &'static str,
+    },
+    /// The prefix of a delegation or of a watch of partitions is empty.
+    #[error(
+        "the prefix is empty: for the whole bucket, use `Scope::AllPartitions` or `watch_all_partitions`"
+    )]
+    EmptyPrefix,
     /// A causality token is empty.
     #[error("the causality token is empty: the read that it should come from may have failed")]
     EmptyToken,

@@ -27,6 +27,8 @@ pub struct RemoteError {
     pub failed: Vec<FailedCondition>,
     /// Whether the server has stated that it stored nothing (`x-troupe-applied: no`).
     pub is_unapplied: bool,
+    /// The server's time in Unix seconds, if it refused the request because the clocks are too far apart.
+    pub server_time: Option<u64>,
 }
 
 /// An item of a batch whose condition failed.

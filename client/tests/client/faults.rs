@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use k2v_client::{
     BatchDelete, Bucket, CausalityToken, Error, InvalidResponse, K2vClient, KeyRange, PollRange,
     RepeatWrites, RetryPolicy, limits,
@@ -172,4 +173,45 @@ async fn a_poll_that_is_dropped_leaves_nothing_at_the_server() {
         }
     }
     server.until_in_flight(0).await;
+}
+
+#[tokio::test]
+async fn more_polls_than_an_http_2_connection_carries_block_no_call_and_free_their_connections() {
+    let server = Server::start().await;
+    let bucket = server.builder().http2_only().build().unwrap().bucket(BUCKET);
+    let range = PollRange::all();
+    let mut connections = Vec::new();
+    for _ in 0..2 {
+        server.inject(&[Fault::Stall; 250]);
+        let polls = join_all((0..250).map(|_| bucket.poll_range("p", &range, None, None)));
+        let others = async {
+            server.until_in_flight(250).await;
+            bucket.insert_item("p", "s", "v", None).await.unwrap();
+            bucket.poll_range("p", &range, None, None).await.unwrap();
+        };
+        tokio::select! {
+            _ = polls => panic!("the server stays silent"),
+            done = tokio::time::timeout(limits::REQUEST_TIMEOUT * 4, others) => done.unwrap(),
+        }
+        server.until_in_flight(0).await;
+        connections.push(server.connections());
+    }
+    assert_eq!(connections, [5, 5], "four for the polls, and one for the rest");
+}
+
+#[tokio::test]
+async fn polls_that_are_not_read_stop_no_other_on_their_http_2_connection() {
+    let server = Server::start().await;
+    let bucket = server.builder().http2_only().build().unwrap().bucket(BUCKET);
+    server.store().write("p", "s", 0, Some(vec![7; 3_000_000]));
+    let (token, patience) = (CausalityToken::from("t0"), Some(limits::WATCH_POLL_TIMEOUT));
+    server.freeze(true);
+    let mut unread = join_all((0..4).map(|_| bucket.poll_item("p", "s", &token, patience)));
+    tokio::select! {
+        _ = &mut unread => panic!("the server is frozen"),
+        () = server.until_in_flight(4) => {}
+    }
+    server.freeze(false);
+    server.until_in_flight(0).await;
+    assert!(bucket.poll_item("p", "s", &token, patience).await.unwrap().is_some());
 }

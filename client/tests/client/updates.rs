@@ -1,9 +1,10 @@
 //! What a partition does at a server without conditions, such as the one in memory or Garage.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
-use k2v_client::{BatchInsert, Error, InvalidResponse, Union, Value};
+use k2v_client::{BatchInsert, Error, InvalidResponse, Union, Value, to_json};
 
 use crate::server::{Fault, Server};
 
@@ -22,7 +23,7 @@ async fn nothing_is_written_whose_condition_or_expiry_the_server_would_ignore() 
             partition.update(sk, |_| -> Value { panic!("the change cannot be applied") }).await.map(drop),
             bucket.insert_batch(&[BatchInsert::new("p", sk, "2").if_absent()]).await,
             bucket.insert_batch(&[BatchInsert::new("p", sk, "2").expires_in(hour)]).await,
-            bucket.watch_prefix("").try_next().await.map(drop),
+            bucket.watch_all_partitions().try_next().await.map(drop),
         ] {
             assert!(matches!(result, Err(Error::Unsupported)), "{result:?}");
         }
@@ -38,6 +39,34 @@ async fn a_key_that_cannot_read_learns_from_the_answer_that_the_expiry_was_ignor
     let error = partition.insert("s", "v").expires_in(Duration::from_secs(1)).await.unwrap_err();
     let Error::OutcomeUnknown(cause) = error else { panic!("{error:?}") };
     assert!(matches!(*cause, Error::InvalidResponse(InvalidResponse::NoETag)), "{cause:?}");
+}
+
+#[tokio::test]
+async fn a_key_that_cannot_read_sends_no_condition_that_may_be_ignored() {
+    let server = Server::start().await;
+    server.inject(&[Fault::Refuse(403, "AccessDenied")]);
+    let error = server.bucket().partition("p").create("s", "v").await.unwrap_err();
+    assert!(matches!(error, Error::AccessDenied(_)), "{error:?}");
+    assert_eq!(server.store().count(), 0);
+}
+
+#[test]
+fn a_number_that_json_lacks_is_refused_at_any_depth() {
+    #[derive(serde::Serialize)]
+    enum Reading {
+        Plain(f32),
+        Pair(u8, Option<f64>),
+        Named { series: BTreeMap<u8, Vec<(f64,)>> },
+    }
+    let readings = |number: f64| {
+        let series = BTreeMap::from([(1, vec![(0.5,), (number,)])]);
+        [Reading::Plain(number as f32), Reading::Pair(1, Some(number)), Reading::Named { series }]
+    };
+    for reading in [f64::NAN, f64::INFINITY, f64::NEG_INFINITY].into_iter().flat_map(readings) {
+        assert!(matches!(to_json(&reading), Err(Error::Json(_))), "{:?}", serde_json::to_string(&reading));
+    }
+    let finite = (readings(1.5), None::<f64>, u128::MAX, "NaN");
+    assert_eq!(to_json(&finite).unwrap(), serde_json::to_vec(&finite).unwrap());
 }
 
 #[tokio::test]

@@ -100,7 +100,8 @@ async fn every_final_state_is_seen_though_the_server_is_killed_meanwhile() {
     let final_states = server.store().partition("p");
     assert_eq!(final_states.len(), 11);
     for (sk, item) in final_states {
-        let values: Vec<Value> = item.values().into_iter().map(Value::from).collect();
+        let values: Vec<Value> =
+            item.values().into_iter().map(|value| value.map_or(Value::Tombstone, Value::from)).collect();
         assert_eq!(states[&sk], values, "{sk}");
     }
 }

@@ -3,6 +3,8 @@
 use clap::Args;
 use k2v_client::{BatchDelete, BatchRead, KeyRange, PollRange};
 
+use crate::failure::Failure;
+
 /// Options for a range of keys.
 #[derive(Clone, Debug, Default, Args)]
 #[command(next_help_heading = "Filter")]
@@ -19,11 +21,20 @@ pub(crate) struct Span {
 }
 
 impl Span {
-    /// Whether no option restricts the range. An empty value is no restriction, so that a script with an empty variable
-    /// is refused instead of deleting everything.
+    /// Whether no option restricts the range.
     pub(crate) fn is_everything(&self) -> bool {
-        let is_empty = |text: &Option<String>| text.as_ref().is_none_or(String::is_empty);
-        is_empty(&self.prefix) && is_empty(&self.start) && self.end.is_none()
+        self.prefix.is_none() && self.start.is_none() && self.end.is_none()
+    }
+
+    /// For a command that deletes: a script with an empty variable must not delete more than was meant.
+    pub(crate) fn refuse_empty_bounds(&self) -> Result<(), Failure> {
+        let bounds = [("--prefix", &self.prefix), ("--start", &self.start), ("--end", &self.end)];
+        match bounds.into_iter().find(|(_, bound)| bound.as_deref() == Some("")) {
+            Some((option, _)) => Err(Failure::usage(format!(
+                "{option} is empty, so nothing was deleted: check the variable that it comes from, or leave it out"
+            ))),
+            None => Ok(()),
+        }
     }
 
     pub(crate) fn key_range(&self) -> KeyRange {

@@ -2,7 +2,7 @@
 
 use k2v_client::Bucket;
 
-use crate::connection::{self, Connection, NAMES};
+use crate::connection::{self, Connection, NAMES, Origin};
 use crate::failure::Failure;
 use crate::globals::Globals;
 use crate::output::{Format, Out};
@@ -30,6 +30,7 @@ impl Session {
         let resolved = connection::resolve(&options, NAMES, &connection::environment, &mut |remark| {
             terminal.remark(&remark);
         })?;
+        refuse_empty_variables(&resolved)?;
         self.debug(&resolved);
         Ok(resolved)
     }
@@ -53,7 +54,7 @@ impl Session {
         if !self.globals.debug {
             return;
         }
-        let line = |what: &str, value: &str, origin: connection::Origin| {
+        let line = |what: &str, value: &str, origin: Origin| {
             self.terminal.remark(&format!("debug: {what} is {value}, {}", origin.describe()));
         };
         line("the endpoint", &resolved.endpoint.value, resolved.endpoint.origin);
@@ -64,4 +65,19 @@ impl Session {
             line("the bucket", &bucket.value, bucket.origin);
         }
     }
+}
+
+/// An empty variable counts as unset, but must not send a command to the default profile's server or bucket: in
+/// `K2V_BUCKET=$name k2v-cli rm …`, another one was meant.
+fn refuse_empty_variables(resolved: &Connection) -> Result<(), Failure> {
+    let (endpoint, bucket) =
+        (Some(resolved.endpoint.origin), resolved.bucket.as_ref().map(|bucket| bucket.origin));
+    for (name, origin) in [(NAMES.profile, endpoint), (NAMES.endpoint, endpoint), (NAMES.bucket, bucket)] {
+        let is_empty = std::env::var_os(name).is_some() && connection::environment(name).is_none();
+        if is_empty && origin == Some(Origin::DefaultProfile) {
+            let message = format!("{name} is empty: give it a value, or unset it to use the default profile");
+            return Err(Failure::Settings(message));
+        }
+    }
+    Ok(())
 }

@@ -198,7 +198,8 @@ where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let service = service_fn(move |request| serve(request, Arc::clone(&shared)));
-    let builder = auto::Builder::new(TokioExecutor::new());
+    let mut builder = auto::Builder::new(TokioExecutor::new());
+    builder.http2().max_concurrent_streams(100);
     // An injected fault ends the connection with an error, which the client has to notice.
     let _ended = builder.serve_connection(TokioIo::new(stream), service).await;
 }

@@ -125,7 +125,7 @@ impl Pool {
         keys: &Keyspace,
         numbers: Range<u64>,
     ) -> Result<Self, Failure> {
-        let now = SystemTime::now();
+        let now = client.now();
         let template = Template::new(client, bucket, kind, keys, numbers.start, now)?;
         let signing = |number| -> Result<Signing, Failure> {
             let call = kind.call(bucket, keys, number).map_err(k2v_client::Error::from)?;

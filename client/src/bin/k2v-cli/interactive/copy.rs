@@ -45,7 +45,7 @@ pub(crate) struct Copy {
     #[arg(long, value_name = "NAME")]
     to_bucket: Option<String>,
     /// Only partitions whose key begins with this
-    #[arg(short, long, value_name = "TEXT")]
+    #[arg(short, long, value_name = "TEXT", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     prefix: Option<String>,
     /// Only report the differences
     #[arg(short = 'n', long)]

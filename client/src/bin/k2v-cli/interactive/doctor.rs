@@ -202,7 +202,7 @@ fn check_clock(here: SystemTime, there: SystemTime) -> Finding {
     Finding::odd(
         "clock",
         message,
-        "Signatures carry the time: servers refuse them when the clocks are a quarter of an hour apart. Run a time service such as NTP on both machines.",
+        "Signatures carry the time: servers refuse them when the clocks are a quarter of an hour apart, and not every client corrects for that. Run a time service such as NTP on both machines.",
     )
 }
 

@@ -27,7 +27,7 @@ pub(crate) struct Export {
     /// Only these partitions
     pk: Vec<String>,
     /// Only partitions whose key begins with this
-    #[arg(short, long, value_name = "TEXT", conflicts_with = "pk")]
+    #[arg(short, long, value_name = "TEXT", conflicts_with = "pk", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     prefix: Option<String>,
     /// Include deleted items (only of partitions with at least one value: K2V lists no others)
     #[arg(short, long)]

@@ -4,6 +4,7 @@ pub(crate) mod conflicts;
 pub(crate) mod copy;
 pub(crate) mod doctor;
 pub(crate) mod du;
+mod expiry;
 pub(crate) mod export;
 pub(crate) mod get;
 pub(crate) mod import;

@@ -2,14 +2,14 @@
 
 use std::io::IsTerminal;
 use std::path::Path;
-use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
-use k2v_client::{Bucket, CausalityToken, ETag, Error, Item};
+use k2v_client::{Bucket, CausalityToken, ETag, Error, Expiry, Item};
 use serde_json::json;
 
+use super::expiry::ExpiryOptions;
 use super::siblings::refused_write;
 use crate::failure::Failure;
 use crate::input::read_input;
@@ -23,7 +23,7 @@ use crate::session::Session;
 /// If the item already holds concurrent values, nothing is written, and the exit code is 4. Put a value that looks like
 /// an option after `--`.
 ///
-/// With a condition (--if-…), exactly one of several racing writers succeeds, and the others exit with 8. `-o json`
+/// With a condition (--if-…), at most one of several racing writers succeeds, and the others exit with 8. `-o json`
 /// then prints the new causality token and ETag. After exit code 6 or 7, the value may have been written.
 #[derive(Debug, Args)]
 pub(crate) struct Put {
@@ -55,12 +55,11 @@ pub(crate) struct Put {
     /// Write only if the item has this ETag, which `get -o json` prints
     #[arg(long, value_name = "ETAG", group = "mode")]
     if_match: Option<ETag>,
-    /// Write only if the item has not changed since this command read it, so that no concurrent value results
+    /// Write only if the item has not changed since this command read it
     #[arg(long, group = "mode")]
     if_unchanged: bool,
-    /// The value expires after this time: seconds, or a number with s, m, h or d
-    #[arg(long, value_name = "TIME", value_parser = parse_ttl)]
-    ttl: Option<Duration>,
+    #[command(flatten)]
+    expiry: ExpiryOptions,
 }
 
 impl Put {
@@ -79,22 +78,24 @@ impl Put {
             None if !self.blind && !is_conditional => self.current_token(&bucket).await?,
             token => token,
         };
-        if !is_conditional && self.ttl.is_none() {
+        if !is_conditional && self.expiry.given().is_none() {
             // This works with every server.
             return bucket
                 .insert_item(&self.pk, &self.sk, value, token.as_ref())
                 .await
                 .map_err(Failure::write);
         }
-        let mut write = match (&self.if_match, &token) {
+        let write = match (&self.if_match, &token) {
             (Some(etag), _) => partition.replace(&self.sk, value, etag),
             (None, Some(token)) => partition.put(&self.sk, value).token(token),
             (None, None) if self.if_absent => partition.create(&self.sk, value),
             (None, None) => partition.insert(&self.sk, value),
         };
-        if let Some(ttl) = self.ttl {
-            write = write.expires_in(ttl);
-        }
+        let write = match self.expiry.given() {
+            Some(Expiry::In(ttl)) => write.expires_in(ttl),
+            Some(Expiry::At(time)) => write.expires_at(time),
+            None => write,
+        };
         let written = write.await.map_err(Failure::write)?;
         if is_conditional && session.out.format().is_some_and(Format::is_json) {
             session.out.json_line(&json!({"ct": written.token, "etag": written.etag}))?;
@@ -149,30 +150,8 @@ impl Put {
     }
 }
 
-fn parse_ttl(text: &str) -> Result<Duration, &'static str> {
-    let units = [("s", 1), ("m", 60), ("h", 3_600), ("d", 86_400), ("", 1)];
-    let seconds = units.into_iter().find_map(|(unit, seconds)| {
-        text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(seconds).filter(|&seconds| seconds > 0)
-    });
-    seconds
-        .map(Duration::from_secs)
-        .ok_or("give a positive whole number of seconds, or one with s, m, h or d")
-}
-
 /// The existing file that a value seems to name, including in the notations that other programs use for file input.
 fn named_file(value: &str) -> Option<&str> {
     let path = ["@", "file://"].into_iter().find_map(|before| value.strip_prefix(before)).unwrap_or(value);
     Path::new(path).is_file().then_some(path)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_time_to_live_is_positive_and_may_have_a_unit() {
-        let seconds = |text| parse_ttl(text).ok().map(|ttl| ttl.as_secs());
-        assert_eq!(["90", "90s", "2m", "1h", "7d"].map(seconds), [90, 90, 120, 3_600, 604_800].map(Some));
-        assert_eq!(["", "0", "0h", "-5", "1.5h", "1w", "h", "999999999999999999d"].map(seconds), [None; 8]);
-    }
 }

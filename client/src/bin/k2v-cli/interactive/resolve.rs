@@ -2,9 +2,10 @@
 
 use bytes::Bytes;
 use clap::Args;
-use k2v_client::{Bucket, Item, Value};
+use k2v_client::{BatchInsert, Bucket, Expiry, Item, Value};
 
 use super::conflicts::{conflicts_of, partitions_with_conflicts};
+use super::expiry::ExpiryOptions;
 use super::siblings::conflict;
 use super::{editor, merge_command};
 use crate::connection;
@@ -18,22 +19,30 @@ use crate::terminal;
 /// The siblings are numbered as `get` and `conflicts ls` print them. Without an option, at a terminal, all of them are
 /// opened in the editor that VISUAL or EDITOR names, and the edited text is written; an empty or unchanged file changes
 /// nothing. If neither variable is set, the command asks for a number. If all siblings expire, the result expires
-/// with the last of them.
+/// with the last of them, unless an option gives another expiry.
 ///
 /// An item without concurrent values is left unchanged; the exit code is 1 if it differs from the requested value.
 #[derive(Debug, Args)]
 pub(crate) struct Resolve {
     /// The partition key
-    #[arg(required_unless_present = "all")]
+    #[arg(required_unless_present = "all_partitions")]
     pk: Option<String>,
     /// The sort key
-    #[arg(required_unless_present = "all", conflicts_with = "all")]
+    #[arg(required_unless_present_any = ["all", "all_partitions"], conflicts_with = "all")]
     sk: Option<String>,
-    /// Resolve every conflict of the partition, or of the whole bucket
+    /// Resolve every conflict of the partition
     #[arg(short, long, requires = "decision", conflicts_with_all = ["value", "delete"])]
     all: bool,
+    /// Resolve every conflict of the bucket
+    #[arg(long, requires = "decision", conflicts_with_all = ["pk", "sk", "all", "value", "delete"])]
+    all_partitions: bool,
     #[command(flatten)]
     choice: Choice,
+    #[command(flatten)]
+    expiry: ExpiryOptions,
+    /// The value does not expire, even if all siblings would have
+    #[arg(long, conflicts_with_all = ["ttl", "expires_at"])]
+    never_expires: bool,
     /// Only report what would be written
     #[arg(short = 'n', long)]
     dry_run: bool,
@@ -127,14 +136,10 @@ impl Resolve {
                 let (sk, value) = (key(sk), preview(&value));
                 return session.out.line(&format!("would write {sk}: {value}"));
             }
-            match (&value, item.expires_at()) {
-                (Value::Data(data), None) => bucket.insert_item(pk, sk, data, Some(&item.token)).await,
-                (Value::Data(data), Some(time)) => {
-                    bucket.partition(pk).put(sk, data).token(&item.token).expires_at(time).await.map(drop)
-                }
-                (Value::Tombstone, _) => bucket.delete_item(pk, sk, &item.token).await,
-            }
-            .map_err(Failure::write)?;
+            let kept = item.expires_at().filter(|_| !self.never_expires).map(Expiry::At);
+            let expiry = self.expiry.given().or(kept).filter(|_| !value.is_tombstone());
+            let write = BatchInsert { expiry, ..BatchInsert::new(pk, sk, value).token(&item.token) };
+            bucket.insert_batch(&[write]).await.map_err(Failure::write)?;
             item = bucket.read_item(pk, sk).await?;
             if !item.is_conflict() {
                 return Ok(());

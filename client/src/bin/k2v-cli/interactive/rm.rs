@@ -2,7 +2,7 @@
 
 use clap::Args;
 use futures_util::TryStreamExt;
-use k2v_client::{Bucket, ETag, Error, KeyRange};
+use k2v_client::{Bucket, ETag, Error, InvalidArgument, KeyRange};
 
 use super::deleted::report;
 use super::{empty, ls};
@@ -62,6 +62,9 @@ impl Rm {
 
     /// Deletes the named items. A missing item does not stop the others from being deleted.
     async fn delete_items(&self, session: &mut Session, pk: &str) -> Result<(), Failure> {
+        if self.sk.iter().any(String::is_empty) {
+            return Err(Error::from(InvalidArgument::EmptySortKey).into());
+        }
         let bucket = session.bucket()?;
         let mut missing = Vec::new();
         for sk in &self.sk {
@@ -81,6 +84,7 @@ impl Rm {
 
     /// Deletes the range of a partition that the options select.
     async fn delete_range(&self, session: &mut Session, pk: &str) -> Result<(), Failure> {
+        self.span.refuse_empty_bounds()?;
         if self.span.is_everything() && !self.all {
             return Err(Failure::usage(
                 "say what to delete: sort keys, --prefix, --start, --end, or --all for the whole partition",

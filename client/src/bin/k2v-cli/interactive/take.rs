@@ -11,9 +11,9 @@ use crate::session::Session;
 
 /// Print and delete an item in one step
 ///
-/// Each value goes to at most one taker, however many there are. Without a sort key, the first item of the range is
-/// taken. The exit code is 3 if there is nothing to take. After exit code 6 or 7, an item may be deleted that no taker
-/// has received.
+/// Each value goes to at most one taker, however many there are. With --first or a filter instead of a sort key, the
+/// first item of the range is taken. The exit code is 3 if there is nothing to take. After exit code 6 or 7, an item may
+/// be deleted that no taker has received.
 ///
 /// The value is printed as `get` prints it, and concurrent values with a line feed between them. With --limit, the
 /// items are printed as JSON lines, which `import` reads.
@@ -22,10 +22,13 @@ pub(crate) struct Take {
     /// The partition key
     pk: String,
     /// The sort key
-    #[arg(conflicts_with_all = ["prefix", "start", "end", "limit", "reverse"])]
+    #[arg(conflicts_with_all = ["prefix", "start", "end", "first", "limit", "reverse"])]
     sk: Option<String>,
     #[command(flatten)]
     span: Span,
+    /// Take the first item, whichever it is
+    #[arg(long, conflicts_with = "limit", help_heading = "Filter")]
+    first: bool,
     /// Take up to this many items, at most 1000
     #[arg(short, long, value_name = "N", help_heading = "Filter", value_parser = clap::value_parser!(u64).range(1..))]
     limit: Option<u64>,
@@ -36,6 +39,18 @@ pub(crate) struct Take {
 
 impl Take {
     pub(crate) async fn run(self, session: &mut Session) -> Result<(), Failure> {
+        self.span.refuse_empty_bounds()?;
+        // The sort key may be missing because its variable is empty.
+        if self.sk.is_none()
+            && self.span.is_everything()
+            && !self.first
+            && self.limit.is_none()
+            && !self.reverse
+        {
+            return Err(Failure::usage(
+                "say what to take: a sort key, --first, --limit, --prefix, --start or --end",
+            ));
+        }
         let format = session.out.format_or(if self.limit.is_some() { Format::Jsonl } else { Format::Raw });
         if format == Format::Table {
             return Err(Failure::usage(

@@ -26,6 +26,7 @@ pub(crate) struct DeleteRange {
 impl DeleteRange {
     pub(crate) async fn run(self, session: &mut Session) -> Result<(), Failure> {
         let Keys { span, all } = &self.keys;
+        span.refuse_empty_bounds()?;
         if span.is_everything() && !all {
             return Err(Failure::usage(
                 "say what to delete: --prefix, --start, --end, or --all for the whole partition",

@@ -1,0 +1,55 @@
+//! The options that give a written value its expiry.
+
+use std::time::{Duration, SystemTime};
+
+use clap::Args;
+use jiff::Timestamp;
+use k2v_client::Expiry;
+
+#[derive(Debug, Args)]
+pub(super) struct ExpiryOptions {
+    /// The value expires after this time: seconds, or a number with s, m, h or d
+    #[arg(long, value_name = "TIME", value_parser = parse_ttl)]
+    ttl: Option<Duration>,
+    /// The value expires at this future time: Unix seconds, or a date such as 2100-01-31T12:00:00Z
+    #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "ttl")]
+    expires_at: Option<SystemTime>,
+}
+
+impl ExpiryOptions {
+    pub(super) fn given(&self) -> Option<Expiry> {
+        self.ttl.map(Expiry::In).or(self.expires_at.map(Expiry::At))
+    }
+}
+
+fn parse_ttl(text: &str) -> Result<Duration, &'static str> {
+    let units = [("s", 1), ("m", 60), ("h", 3_600), ("d", 86_400), ("", 1)];
+    let seconds = units.into_iter().find_map(|(unit, seconds)| {
+        text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(seconds).filter(|&seconds| seconds > 0)
+    });
+    seconds
+        .map(Duration::from_secs)
+        .ok_or("give a positive whole number of seconds, or one with s, m, h or d")
+}
+
+/// Refuses the past: a duration that is given here by mistake would delete the item.
+fn parse_time(text: &str) -> Result<SystemTime, &'static str> {
+    let time = text.parse().map_or_else(|_| text.parse(), Timestamp::from_second);
+    let time =
+        time.map_err(|_| "give Unix seconds, or a date with its zone, such as 2100-01-31T12:00:00Z")?;
+    Some(SystemTime::from(time))
+        .filter(|time| *time > SystemTime::now())
+        .ok_or("this time has passed: --ttl takes a duration, and `rm` deletes")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_to_live_is_positive_and_may_have_a_unit() {
+        let seconds = |text| parse_ttl(text).ok().map(|ttl| ttl.as_secs());
+        assert_eq!(["90", "90s", "2m", "1h", "7d"].map(seconds), [90, 90, 120, 3_600, 604_800].map(Some));
+        assert_eq!(["", "0", "0h", "-5", "1.5h", "1w", "h", "999999999999999999d"].map(seconds), [None; 8]);
+    }
+}
