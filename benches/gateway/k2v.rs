@@ -26,15 +26,15 @@ impl Client {
         Client { address, bucket: node.bucket.clone(), signer }
     }
 
-    /// For a replacement or a PollItem, this writes the item first, to get an ETag or an outdated token.
+    /// For a replacement or a PollItem, this writes the item first, so that it exists or to get an outdated token.
     pub(crate) fn request(&self, operation: &Operation) -> Vec<u8> {
         match operation {
             Operation::Read(key) => self.read(key),
             Operation::Insert(key) => self.insert(key),
-            Operation::Create(key) => with_header(&self.insert(key), "if-none-match: *"),
+            Operation::Create(key) => self.insert_if(Some("if-none-match"), key),
             Operation::Replace(key) => {
-                let etag = header_of(self.address, &self.insert(key), "etag");
-                with_header(&self.insert(key), &format!("if-match: {etag}"))
+                head_of(self.address, &self.insert(key));
+                self.insert_if(Some("if-match"), key)
             }
             Operation::Batch(keys) | Operation::SortedBatch(keys) => {
                 let value = STANDARD.encode(VALUE);
@@ -86,7 +86,12 @@ impl Client {
     }
 
     fn insert(&self, key: &Key) -> Vec<u8> {
-        self.signer.request("PUT", &self.path(key), &format!("sort_key={}", key.sort), "*/*", &VALUE)
+        self.insert_if(None, key)
+    }
+
+    fn insert_if(&self, condition: Option<&str>, key: &Key) -> Vec<u8> {
+        let query = format!("sort_key={}", key.sort);
+        self.signer.request_if(condition, "PUT", &self.path(key), &query, "*/*", &VALUE)
     }
 
     fn path(&self, key: &Key) -> String {
@@ -102,10 +107,4 @@ pub(crate) fn store(node: &Node, batches: impl Iterator<Item = Operation>) {
         let requests = batches.by_ref().take(STORED_BATCHES_MAX).map(|batch| client.request(&batch));
         send_all(client.address, Protocol::Http, requests.collect());
     }
-}
-
-/// Adds a header that the signature does not cover.
-fn with_header(request: &[u8], header: &str) -> Vec<u8> {
-    let line_end = memchr::memchr(b'\n', request).expect("a request line") + 1;
-    [&request[..line_end], header.as_bytes(), b"\r\n", &request[line_end..]].concat()
 }

@@ -32,8 +32,8 @@ pub(crate) enum Order {
     Once,
     /// Round and round.
     Repeated,
-    /// Each connection repeats one request of its own, with the ETag of the last response in its `if-match`.
-    Chained,
+    /// Each connection repeats one request of its own.
+    Own,
 }
 
 pub(crate) struct Measured {
@@ -133,14 +133,13 @@ async fn connection(address: SocketAddr, number: usize, shared: Rc<Shared>) {
     let mut stream = TcpStream::connect(address).await.expect("the server accepts");
     stream.set_nodelay(true).expect("TCP_NODELAY");
     let mut buffer = Vec::with_capacity(BUFFER_BYTES);
-    let mut chained = (*order == Order::Chained).then(|| requests[number].clone());
     loop {
         let (n, started) = (shared.sent.get(), Instant::now());
         if started >= shared.end || (*order == Order::Once && n >= requests.len()) {
             return;
         }
         shared.sent.set(n + 1);
-        let request = chained.as_ref().unwrap_or(&requests[n % requests.len()]);
+        let request = &requests[if *order == Order::Own { number } else { n % requests.len() }];
         stream.write_all(request).await.expect("the server reads");
         buffer.clear();
         let response = loop {
@@ -155,11 +154,6 @@ async fn connection(address: SocketAddr, number: usize, shared: Rc<Shared>) {
             response.head,
             String::from_utf8_lossy(response.body),
         );
-        if let Some(request) = &mut chained {
-            let (name, etag) = (b"if-match: ", header(response.head, "etag").expect("a write has an ETag"));
-            let at = memchr::memmem::find(request, name).expect("a condition") + name.len();
-            request[at..at + etag.len()].copy_from_slice(etag.as_bytes());
-        }
         let ended = Instant::now();
         if ended >= shared.begin && ended < shared.end {
             let micros = u32::try_from((ended - started).as_micros()).unwrap_or(u32::MAX);

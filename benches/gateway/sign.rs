@@ -34,18 +34,33 @@ impl Signer {
         accept: &str,
         body: &[u8],
     ) -> Vec<u8> {
+        self.request_if(None, method, path, query, accept, body)
+    }
+
+    /// Like [`Signer::request`]. `condition` names a header that is sent and signed with the value `*`.
+    pub(crate) fn request_if(
+        &self,
+        condition: Option<&str>,
+        method: &str,
+        path: &str,
+        query: &str,
+        accept: &str,
+        body: &[u8],
+    ) -> Vec<u8> {
         let body_hash = hex::encode(Sha256::digest(body));
         let (host, date_time) = (&self.host, &self.date_time);
-        let signed = "host;x-amz-content-sha256;x-amz-date";
+        let around = |after: &str| condition.map_or_else(String::new, |name| format!("{name}{after}"));
+        let signed = format!("host;{}x-amz-content-sha256;x-amz-date", around(";"));
+        let (signed_line, sent_line) = (around(":*\n"), around(": *\r\n"));
         let canonical = format!(
-            "{method}\n{path}\n{query}\nhost:{host}\nx-amz-content-sha256:{body_hash}\nx-amz-date:{date_time}\n\n\
-             {signed}\n{body_hash}"
+            "{method}\n{path}\n{query}\nhost:{host}\n{signed_line}x-amz-content-sha256:{body_hash}\n\
+             x-amz-date:{date_time}\n\n{signed}\n{body_hash}"
         );
         let canonical = hex::encode(Sha256::digest(canonical));
         let to_sign = format!("AWS4-HMAC-SHA256\n{date_time}\n{}\n{canonical}", self.scope);
         let signature = hex::encode(self.key.clone().chain_update(to_sign).finalize().into_bytes());
         let mut request = format!(
-            "{method} {path}?{query} HTTP/1.1\r\nhost: {host}\r\nx-amz-date: {date_time}\r\n\
+            "{method} {path}?{query} HTTP/1.1\r\nhost: {host}\r\n{sent_line}x-amz-date: {date_time}\r\n\
              x-amz-content-sha256: {body_hash}\r\naccept: {accept}\r\ncontent-length: {}\r\n\
              authorization: AWS4-HMAC-SHA256 Credential={}, SignedHeaders={signed}, Signature={signature}\r\n\r\n",
             body.len(),

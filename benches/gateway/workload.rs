@@ -23,7 +23,7 @@ pub(crate) enum Workload {
     Insert,
     /// Inserts with `If-None-Match: *`; also runs `insert`, in the same rounds
     Create,
-    /// Each connection overwrites an item of its own with `If-Match`; also runs `insert`, in the same rounds
+    /// Each connection overwrites an item of its own with `If-Match: *`; also runs `insert`, in the same rounds
     Replace,
     /// Inserts whose keys grow, as those of a log or a mailbox
     Log,
@@ -103,7 +103,7 @@ impl Workload {
     /// Writes without a token are sent once, because they would pile up siblings.
     pub(crate) fn order(self) -> Order {
         match self {
-            Workload::Replace => Order::Chained,
+            Workload::Replace => Order::Own,
             _ if self.body_bytes_min() > 0 => Order::Repeated,
             _ => Order::Once,
         }

@@ -32,7 +32,8 @@ pub(super) async fn run(client: &Client, args: JsonApiArgs) -> Result<Report, Cl
         }
         payload => payload.map(str::to_owned),
     };
-    let given = payload.filter(|text| !text.trim().is_empty()).map(|text| serde_json::from_str(&text));
+    // An empty text is an error, not an omitted one: `CreateAdminToken "$UNSET"` would allow every call.
+    let given = payload.map(|text| serde_json::from_str(&text));
     let given = given.transpose().map_err(CliError::Payload)?.unwrap_or(Value::Null);
     let (query, body) = split(&parameters(endpoint), given);
     let takes_body = method != Method::GET;

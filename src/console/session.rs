@@ -41,9 +41,10 @@ pub(super) fn check_origin(request: &HttpRequest) -> Result<(), CallFailure> {
 /// The secrets in the request's cookies. There can be several, because other servers of the host can set cookies too.
 pub(super) fn secrets<'r>(console: &Console, request: &'r HttpRequest) -> impl Iterator<Item = &'r str> {
     let name = cookie_name(console);
-    let cookies = request.headers().get_all(COOKIE).filter_map(|header| header.to_str().ok());
+    // The header is split as bytes, because a foreign cookie may hold anything.
     let cookies =
-        cookies.flat_map(|header| header.split(';')).filter_map(|cookie| cookie.trim().split_once('='));
+        request.headers().get_all(COOKIE).flat_map(|header| header.as_bytes().split(|byte| *byte == b';'));
+    let cookies = cookies.filter_map(|cookie| str::from_utf8(cookie).ok()?.trim().split_once('='));
     cookies.filter(move |(found, _)| *found == name).map(|(_, secret)| secret).take(COOKIES_MAX)
 }
 

@@ -6,7 +6,7 @@ use super::k2v::ItemVersion;
 use super::k2v::accept::NotAcceptable;
 use super::k2v::listing::ListingError;
 use super::query::QueryError;
-use super::route::{Access, RouteError};
+use super::route::{Access, Call, RouteError};
 use super::sigv4::{Mismatch, SigV4Error};
 use crate::edge::NOT_APPLIED;
 use actix_web::HttpResponse;
@@ -72,9 +72,21 @@ pub(crate) enum ApiError {
     /// One header is not what it should be.
     #[error("the header '{name}' {rule}")]
     Header { name: &'static str, rule: &'static str },
+    /// A word of the API that this call would not honour.
+    #[error("{call:?} does not take the {kind} '{name}': nothing was done, send the request without it")]
+    UnusedWord { call: Call, kind: &'static str, name: String },
+    /// A body that this call would not read.
+    #[error("{call:?} takes no body with this method: nothing was done, send the request without it")]
+    UnusedBody { call: Call },
+    /// A condition would replace more than the token covers.
+    #[error("a write takes a causality token or a condition, which replaces all values: send one of them")]
+    TokenAndCondition,
+    /// A batch item has an expiry and no value.
+    #[error("a deletion takes neither 'ttl' nor 'expires': to change an expiry, send the value in 'v' again")]
+    ExpiringDeletion,
     /// A condition that would not be kept.
     #[error(
-        "the header '{name}' is not supported on this call: nothing was done. Single items take 'if-match' and \
+        "the header '{name}' is not supported: nothing was done. Single items take 'if-match' and \
          'if-none-match', and the items of a batch take \"if\""
     )]
     Condition { name: HeaderName },
@@ -221,6 +233,10 @@ impl ApiError {
             E::Element { cause, .. } => cause.status_and_code(),
             E::Parameter { .. }
             | E::Header { .. }
+            | E::UnusedWord { .. }
+            | E::UnusedBody { .. }
+            | E::TokenAndCondition
+            | E::ExpiringDeletion
             | E::Marker(_)
             | E::Listing(ListingError::StartOutsidePrefix { .. } | ListingError::SingleItem)
             | E::Json(_)

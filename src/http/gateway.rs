@@ -26,8 +26,10 @@ use super::request_log::{self, RequestInfo};
 use super::response_budget::hold;
 use super::route::{Call, Target, route};
 use super::sigv4::{
-    self, Authenticated, Authentication, RequestHead, SigV4Error, VerifierConfig, authenticate, diagnose,
+    self, Authenticated, Authentication, PayloadCheck, RequestHead, SigV4Error, VerifierConfig, authenticate,
+    diagnose,
 };
+use super::words;
 use crate::budget::limits::UNCOUNTED_BYTES_MAX;
 use crate::budget::{BudgetExhausted, Owner, Share};
 use crate::edge::{self, Principal, Purpose, ShareUsedUp};
@@ -165,14 +167,15 @@ impl Gateway {
         // Parsed at once, reported later: an unsigned request learns nothing of what is wrong with it.
         let routed = Routed::parse(&head);
         trail.call = routed.as_ref().ok().map(|routed| routed.call);
-        let (routed, requester, mut body) = match self.authenticate(&head)? {
+        let (routed, requester, mut body, is_body_open) = match self.authenticate(&head)? {
             Authentication::Proven(signed) => {
                 trail.key = Some(signed.key);
                 let routed = routed?;
                 let requester = self.admit(request, &routed, &signed)?;
                 let body = self.read_body(body, Some(routed.call), Owner::Key(signed.key)).await?;
                 signed.payload.check(&body.bytes)?;
-                (routed, requester, body)
+                let is_body_open = signed.url_expires_s.is_some() && signed.payload == PayloadCheck::Unsigned;
+                (routed, requester, body, is_body_open)
             }
             Authentication::Unproven(unproven) => {
                 let call = routed.as_ref().ok().map(|routed| routed.call);
@@ -184,13 +187,14 @@ impl Gateway {
                 trail.key = Some(signed.key);
                 let routed = routed?;
                 let requester = self.admit(request, &routed, &signed)?;
-                (routed, requester, body)
+                (routed, requester, body, false)
             }
         };
         check_serving(&self.service.control)?;
         let control = self.service.control.snapshot();
         let grant = routed.grant(&control, &requester)?;
         let Routed { target, query, call } = routed;
+        words::check_body(call, head.method, &body.bytes)?;
         (trail.is_poll, trail.grant) = (call.is_poll(), Some(grant.clone()));
         let bytes = body.bytes.len() + bytes_when_parsed(call, &body.bytes);
         if bytes > UNCOUNTED_BYTES_MAX {
@@ -203,6 +207,7 @@ impl Gateway {
             query,
             head: request,
             body: &body.bytes,
+            is_body_open,
             control: &control,
             top: &self.top,
             region: &self.verifier.region,
@@ -221,7 +226,7 @@ impl Gateway {
         routed: &Routed<'_>,
         signed: &Authenticated<KeyId>,
     ) -> Result<Requester, ApiError> {
-        let requester = Requester::new(signed.key, signed.session_token.as_deref())?;
+        let requester = Requester::new(signed)?;
         routed.grant(&self.service.control.snapshot(), &requester)?;
         routed.claim_place(request, requester.principal())?;
         Ok(requester)
@@ -254,7 +259,7 @@ impl Gateway {
         let call = match self.authenticate(&head)? {
             Authentication::Proven(signed) => {
                 let routed = routed?;
-                let requester = Requester::new(signed.key, signed.session_token.as_deref())?;
+                let requester = Requester::new(&signed)?;
                 routed.grant(&self.service.control.snapshot(), &requester)?;
                 Some(routed.call)
             }
@@ -273,8 +278,13 @@ impl Gateway {
         let now_s = i64::try_from(now.0 / 1000).unwrap_or(i64::MAX);
         let find_key = |id: &str| live_key(control, id.parse().ok()?, now);
         match authenticate(head, now_s, &self.verifier, find_key) {
-            Ok(Authentication::Proven(Authenticated { key, session_token, payload })) => {
-                Ok(Authentication::Proven(Authenticated { key: key.id, session_token, payload }))
+            Ok(Authentication::Proven(Authenticated { key, session_token, url_expires_s, payload })) => {
+                Ok(Authentication::Proven(Authenticated {
+                    key: key.id,
+                    session_token,
+                    url_expires_s,
+                    payload,
+                }))
             }
             Ok(Authentication::Unproven(unproven)) => {
                 Ok(Authentication::Unproven(unproven.map(|key| key.id)))
@@ -394,6 +404,7 @@ impl<'a> Routed<'a> {
         let target = Target::parse(head.raw_path)?;
         let query = Query::parse(head.raw_query)?;
         let call = route(head.method, &target, &query)?;
+        words::check_head(call, head.method, &query, head.headers)?;
         preconditions::check(call, head.headers)?;
         Ok(Routed { target, query, call })
     }

@@ -8,7 +8,7 @@ use super::delegation::Policy;
 use super::error::ApiError;
 use super::k2v::listing::Listing;
 use super::route::Access;
-use super::sigv4::SigV4Error;
+use super::sigv4::{Authenticated, SigV4Error};
 use crate::edge::Principal;
 use actix_web::HttpResponse;
 use actix_web::body::{BodySize, BoxBody, MessageBody};
@@ -20,6 +20,7 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 use troupe_actors::clock::{WallMs, wall_now};
 use troupe_actors::control::{AccessKey, Bucket, Control, ControlSnapshot, KeyId};
 use troupe_actors::ids::{BucketId, Partition, PartitionKey};
@@ -31,12 +32,14 @@ pub(crate) struct Requester {
     pub(crate) key: KeyId,
     /// The policy of temporary credentials.
     pub(crate) policy: Option<Rc<Policy>>,
+    /// For a presigned URL: the first second in which it is refused, since 1970.
+    url_expires_s: Option<u64>,
 }
 
 impl Requester {
-    /// `session_token` must have been proved by the request's signature.
-    pub(crate) fn new(key: KeyId, session_token: Option<&str>) -> Result<Requester, ApiError> {
-        Ok(Requester { key, policy: session_token.map(Policy::parse).transpose()?.map(Rc::new) })
+    pub(crate) fn new(signed: &Authenticated<KeyId>) -> Result<Requester, ApiError> {
+        let policy = signed.session_token.as_deref().map(Policy::parse).transpose()?.map(Rc::new);
+        Ok(Requester { key: signed.key, policy, url_expires_s: signed.url_expires_s })
     }
 
     /// Whose share of the connections it uses. Temporary credentials with the same bucket and prefix are one user, so
@@ -47,10 +50,13 @@ impl Requester {
         Principal::Delegate(self.key, user)
     }
 
-    /// The access key, unless it or the temporary credentials have expired.
+    /// The access key, unless it, the temporary credentials or the presigned URL have expired.
     fn live_key<'c>(&self, control: &'c ControlSnapshot) -> Result<&'c AccessKey, ApiError> {
         let now = wall_now();
         let key = live_key(control, self.key, now).ok_or(SigV4Error::AccessDenied)?;
+        if self.url_expires_s.is_some_and(|expires_s| expires_s <= now.0 / 1000) {
+            return Err(SigV4Error::Expired.into());
+        }
         match &self.policy {
             Some(policy) if policy.is_expired(now) => Err(ApiError::ExpiredToken),
             Some(_) | None => Ok(key),
@@ -137,7 +143,7 @@ impl Grant {
 
     /// A grant for running parsers without a control plane. It belongs to no key, so [`Grant::check`] refuses it.
     pub(crate) fn unrestricted(bucket: BucketId) -> Grant {
-        let requester = Requester { key: KeyId([0; 12]), policy: None };
+        let requester = Requester { key: KeyId([0; 12]), policy: None, url_expires_s: None };
         Grant::of(requester, bucket, Access::Write, String::new(), Some(String::new()))
     }
 
@@ -158,6 +164,15 @@ impl Grant {
     /// The bucket that the request's name resolved to.
     pub(crate) fn bucket(&self) -> BucketId {
         self.terms.bucket
+    }
+
+    /// `wait`, or less if the presigned URL or the temporary credentials expire before its end.
+    pub(crate) fn shorten(&self, wait: Duration) -> Duration {
+        let Requester { policy, url_expires_s, .. } = &self.terms.requester;
+        let ends_s = policy.iter().map(|policy| policy.expires).chain(*url_expires_s);
+        let left =
+            |end_s: u64| Duration::from_millis(end_s.saturating_mul(1000).saturating_sub(wall_now().0));
+        ends_s.map(left).fold(wait, Duration::min)
     }
 
     /// The partition that a client's key names.

@@ -21,3 +21,4 @@ pub(crate) mod route;
 pub mod server;
 pub mod sigv4;
 mod stop;
+mod words;

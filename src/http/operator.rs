@@ -1,5 +1,5 @@
 //! K2V reads and writes without an access key, for the console. The caller has checked the permission. The ranges, the
-//! tokens, the limits and the errors are those of the K2V calls.
+//! conditions, the limits and the errors are those of the K2V calls.
 
 use super::grant::check_serving;
 use super::limits::{OPERATOR_BYTES_MAX, OPERATOR_PAGES_MAX};
@@ -10,7 +10,7 @@ use actix_web::HttpResponse;
 use std::borrow::Cow;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
-use troupe_actors::causality::{Context, Expiry, Item, Value};
+use troupe_actors::causality::{Context, ETag, Expiry, Item, Value};
 use troupe_actors::control::Control;
 use troupe_actors::ids::{BucketId, ItemKey, Partition, SortKey};
 use troupe_actors::limits::PAGE_BYTES_MAX;
@@ -19,7 +19,7 @@ use troupe_actors::replication::index::shell::IndexEntry;
 use troupe_actors::replication::poll::shell::QuorumSubscription;
 use troupe_actors::replication::range_read::core::{ItemFilter, ItemsReader, ReadProgress};
 use troupe_actors::replication::range_read::cursor::{PageBudget, PageLimits, Selection};
-use troupe_actors::shard::{ItemWrite, Watched, WriteError};
+use troupe_actors::shard::{Condition, ItemWrite, Watched, WriteError};
 use troupe_actors::store::counters::PartitionCounters;
 
 pub(crate) use super::error::ApiError;
@@ -47,7 +47,7 @@ pub(crate) struct ListingPage<T> {
 pub(crate) struct ItemView {
     /// Its distinct values. Empty if it was never written.
     pub(crate) values: Vec<ValueView>,
-    pub(crate) token: String,
+    pub(crate) etag: ETag,
     share: Option<Share>,
 }
 
@@ -59,10 +59,10 @@ pub(crate) struct ValueView {
     pub(crate) expires: Option<u64>,
 }
 
-/// Every write changes the token.
+/// Every write of a value changes the ETag.
 impl Hash for ItemView {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
-        self.token.hash(hasher);
+        self.etag.0.hash(hasher);
         self.values.iter().for_each(|value| value.bytes.is_some().hash(hasher));
     }
 }
@@ -147,29 +147,25 @@ impl OperatorItems {
     /// ReadItem.
     pub(crate) async fn read(&self, partition: &Partition, sort_key: &SortKey) -> Result<ItemView, ApiError> {
         self.admit(partition.bucket)?;
-        let tokens = self.control.snapshot().token_key.clone();
         let key = ItemKey { partition: partition.hash, sort_key: sort_key.clone() };
         let render = |item: &Item<'_>| {
             let view = |value: &Value<'_>| ValueView {
                 bytes: value.bytes().map(<[u8]>::to_vec),
                 expires: expiry_of(value),
             };
-            (
-                item.values().into_iter().map(view).collect(),
-                tokens.seal_item(partition.hash, sort_key.as_str(), item),
-            )
+            (item.values().into_iter().map(view).collect(), item.etag())
         };
         let read = async |bytes_max| self.replicas.read_item(partition, &key, bytes_max, &render).await;
-        let (((values, token), _), share) = self.memory.read(UNCOUNTED_BYTES_MAX, read).await?;
-        Ok(ItemView { values, token, share })
+        let (((values, etag), _), share) = self.memory.read(UNCOUNTED_BYTES_MAX, read).await?;
+        Ok(ItemView { values, etag, share })
     }
 
-    /// InsertItem, or DeleteItem if the value is a tombstone.
+    /// InsertItem, or DeleteItem if the value is a tombstone. It takes effect only if the item still has `etag`.
     pub(crate) async fn write(
         &self,
         partition: &Partition,
         sort_key: &SortKey,
-        token: Option<&str>,
+        etag: ETag,
         value: ValueView,
     ) -> Result<(), ApiError> {
         self.admit(partition.bucket)?;
@@ -180,12 +176,6 @@ impl OperatorItems {
         if !is_open() {
             return Err(ApiError::BucketClosing);
         }
-        let context = match token {
-            Some(token) => {
-                self.control.snapshot().token_key.open_token(partition.hash, sort_key.as_str(), token)?
-            }
-            None => Context::empty(),
-        };
         let too_late = || ApiError::Parameter { name: "expires", rule: "must be before the year 10000" };
         let expiry = value.expires.map(|seconds| Expiry::at(seconds).ok_or_else(too_late)).transpose()?;
         let value = match (value.bytes, expiry) {
@@ -196,9 +186,9 @@ impl OperatorItems {
         let write = ItemWrite {
             partition: partition.clone(),
             sort_key: sort_key.clone(),
-            context,
+            context: Context::empty(),
             value,
-            condition: None,
+            condition: Some(Condition::Matches(etag)),
         };
         self.replicas.write(&self.replicas.layout(), partition.shard(), Arc::new(vec![write])).await?;
         if is_open() { Ok(()) } else { Err(ApiError::BucketClosedMeanwhile) }

@@ -10,15 +10,13 @@ use actix_web::http::header::{
 use troupe_actors::causality::ETag;
 use troupe_actors::shard::Condition;
 
-/// Refuses the headers that `call` would not honour. On a read, `If-None-Match` and `If-Modified-Since` only avoid a
-/// transfer, so a full response is correct, too.
+/// Refuses the headers of HTTP that no call honours. On a read, `If-Modified-Since` and `Range` only avoid a transfer, so
+/// a full response is correct, too.
 pub(super) fn check(call: Call, headers: &HeaderMap) -> Result<(), ApiError> {
-    static ALL: [HeaderName; 4] = [IF_MATCH, IF_UNMODIFIED_SINCE, CONTENT_RANGE, IF_NONE_MATCH];
-    let refused = match (call, call.access()) {
-        (Call::InsertItem | Call::DeleteItem, _) => &ALL[1..3],
-        (Call::ReadItem, _) => &ALL[1..2],
-        (_, Access::Write) => &ALL[..],
-        (_, Access::Read) => &ALL[..2],
+    static ALL: [HeaderName; 2] = [IF_UNMODIFIED_SINCE, CONTENT_RANGE];
+    let refused = match call.access() {
+        Access::Write => &ALL[..],
+        Access::Read => &ALL[..1],
     };
     if let Some(name) = refused.iter().find(|name| headers.contains_key(*name)) {
         return Err(ApiError::Condition { name: name.clone() });
@@ -176,15 +174,9 @@ mod tests {
     #[test]
     fn a_header_that_would_not_be_honoured_is_refused() {
         let refuses = |call, name, value| check(call, &headers(&[(name, value)])).is_err();
-        assert!(!refuses(Call::InsertItem, IF_NONE_MATCH, "*"));
-        assert!(!refuses(Call::DeleteItem, IF_MATCH, ONE));
-        assert!(!refuses(Call::ReadItem, IF_MATCH, "*"));
-        assert!(!refuses(Call::ReadIndex, IF_NONE_MATCH, ONE));
         assert!(refuses(Call::InsertItem, IF_UNMODIFIED_SINCE, "x"));
         assert!(refuses(Call::InsertItem, CONTENT_RANGE, "x"));
         assert!(refuses(Call::ReadItem, IF_UNMODIFIED_SINCE, "x"));
-        assert!(refuses(Call::InsertBatch, IF_NONE_MATCH, "*"));
-        assert!(refuses(Call::PollItem, IF_MATCH, "*"));
         assert!(refuses(Call::InsertItem, CONTENT_ENCODING, "gzip"));
         assert!(!refuses(Call::InsertItem, CONTENT_ENCODING, "identity"));
     }

@@ -1,6 +1,7 @@
 //! The query string: the parameters that K2V knows, each at most once.
 
 use super::percent::{PercentError, decode_query};
+use super::words::is_word;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
@@ -25,6 +26,8 @@ pub(crate) struct Query<'a> {
     pub(crate) has_poll_range: bool,
     pub(crate) has_take: bool,
     pub(crate) has_tokens: bool,
+    /// The names that are none of the above.
+    others: BTreeSet<Cow<'a, str>>,
 }
 
 /// A query string that does not parse.
@@ -45,7 +48,6 @@ impl<'a> Query<'a> {
     /// Reads what follows the `?`.
     pub(crate) fn parse(raw: &'a str) -> Result<Query<'a>, QueryError> {
         let mut query = Query::default();
-        let mut unknown = BTreeSet::new();
         for pair in raw.split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             let name = decode_query(name)?;
@@ -68,13 +70,39 @@ impl<'a> Query<'a> {
                 "poll_range" => raise(&mut query.has_poll_range, "poll_range", value)?,
                 "take" => raise(&mut query.has_take, "take", value)?,
                 "tokens" => raise(&mut query.has_tokens, "tokens", value)?,
-                _ => !unknown.insert(name.clone()),
+                _ => !query.others.insert(name.clone()),
             };
             if is_repeated {
                 return Err(QueryError::Repeated { name: name.into_owned() });
             }
         }
         Ok(query)
+    }
+
+    /// The names in the query that are words of the API.
+    pub(super) fn words(&self) -> impl Iterator<Item = &str> {
+        let known = [
+            ("sort_key", self.sort_key.is_some()),
+            ("causality_token", self.causality_token.is_some()),
+            ("timeout", self.timeout.is_some()),
+            ("prefix", self.prefix.is_some()),
+            ("start", self.start.is_some()),
+            ("end", self.end.is_some()),
+            ("limit", self.limit.is_some()),
+            ("reverse", self.reverse.is_some()),
+            ("partitions", self.partitions.is_some()),
+            ("last_event_id", self.last_event_id.is_some()),
+            ("watch", self.has_watch),
+            ("ttl", self.ttl.is_some()),
+            ("expires", self.expires.is_some()),
+            ("search", self.has_search),
+            ("delete", self.has_delete),
+            ("poll_range", self.has_poll_range),
+            ("take", self.has_take),
+            ("tokens", self.has_tokens),
+        ];
+        let known = known.into_iter().filter_map(|(name, is_given)| is_given.then_some(name));
+        known.chain(self.others.iter().map(|name| &**name).filter(|name| is_word(name)))
     }
 }
 

@@ -233,3 +233,46 @@ fn the_layout_is_needed_before_anything_is_stored() {
     operated.run(&["bucket", "allow", "early", "--read", "--write", "--key", "k"]);
     client.put("pk", "sk", None, "x").expect(204);
 }
+
+#[test]
+fn an_unset_variable_or_a_misspelt_field_opens_nothing() {
+    let operated = Operated::with_layout();
+    operated.run(&["bucket", "create", "photos"]);
+    let (id, key) =
+        (operated.run(&["bucket", "info", "photos", "-q"]), operated.run(&["key", "create", "app", "-q"]));
+    operated.run(&["bucket", "allow", "photos", "--read", "--key", "app", "--prefix", "u/"]);
+    let state = || {
+        ["key info app", "key list", "admin-token list"]
+            .map(|line| operated.run(&line.split(' ').collect::<Vec<_>>()))
+    };
+    let before = state();
+    let misspelt = format!(
+        r#"json-api AllowBucketKey {{"bucketId":"{}","accessKeyId":"{}","permissions":{{"write":true}},"prefixes":["u/"]}}"#,
+        id.trim(),
+        key.split(':').next().unwrap(),
+    );
+    for line in [
+        "bucket allow photos --write --key app --prefix $UNSET",
+        "bucket allow photos --write --key $UNSET",
+        "bucket allow $UNSET --write --key app",
+        "bucket delete --yes $UNSET",
+        "key delete --yes $UNSET",
+        "key create other --expires $UNSET",
+        "key delegate app --expires-in 1h",
+        "key delegate app --expires-in 1h --prefix $UNSET",
+        "key delegate app --expires-in 1h --prefix u/ --all-partitions",
+        "key delegate app --expires-in 1h --prefix u/ --bucket $UNSET",
+        "admin-token create ci --scope $UNSET",
+        "layout remove $UNSET",
+        "json-api CreateAdminToken $UNSET",
+        r#"json-api CreateAdminToken {"scopes":["ListKeys"]}"#,
+        r#"json-api CreateKey {"expires":"2030-01-01T00:00:00Z"}"#,
+        &misspelt,
+    ] {
+        operated.fail(&line.replace("$UNSET", "").split(' ').collect::<Vec<_>>());
+    }
+    assert_eq!(state(), before);
+    let delegated =
+        operated.run(&["key", "delegate", "app", "--expires-in", "1h", "--all-partitions", "-o", "json"]);
+    assert!(delegated.contains("allPartitions"), "{delegated}");
+}

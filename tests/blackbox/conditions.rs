@@ -113,13 +113,13 @@ fn conditions_follow_an_item_from_its_creation_to_its_deletion() {
 }
 
 #[test]
-fn a_write_with_a_condition_replaces_all_siblings_and_ignores_its_token() {
+fn a_write_with_a_condition_replaces_all_siblings() {
     let node = shared_node();
     let (client, pk) = (node.client(), unique("siblings"));
     client.put(&pk, "sk", None, "a").expect(204);
     client.put(&pk, "sk", None, "b").expect(204);
     let etag = client.get(&pk, "sk").etag();
-    client.call(client.put_request(&pk, "sk", Some("no token"), "both").with("if-match", &etag)).expect(204);
+    client.call(client.put_request(&pk, "sk", None, "both").with("if-match", &etag)).expect(204);
     assert!(client.read(&pk, "sk").holds(&[Some("both")]));
 }
 
@@ -139,7 +139,7 @@ fn a_condition_that_cannot_be_honoured_stores_nothing() {
         put_if(&client, &pk, "sk", condition, "x").expect(status);
     }
     let batch = json!([{ "pk": pk, "sk": "sk", "v": "" }]).to_string();
-    client.call(client.request("POST", None, &[]).with_body(batch).with("if-none-match", "*")).expect(501);
+    client.call(client.request("POST", None, &[]).with_body(batch).with("if-none-match", "*")).expect(400);
     assert!(client.read(&pk, "sk").holds(&[Some("kept")]));
 }
 

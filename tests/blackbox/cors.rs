@@ -1,8 +1,10 @@
 //! Preflights and the headers that let a browser read an answer.
 
+use crate::harness::sign::Signing;
 use crate::harness::{Response, check_error, shared_node, unique};
 use crate::index::in_own_bucket;
 use serde_json::json;
+use std::time::{Duration, SystemTime};
 
 fn preflight(
     client: &crate::harness::Client,
@@ -106,4 +108,10 @@ fn the_documented_rule_allows_every_call_and_exposes_the_token() {
     }
     let answer = client.call(client.request("GET", None, &[]).with("origin", "https://app.example"));
     assert_eq!(answer.header("access-control-expose-headers"), Some(exposed), "{answer}");
+    // A browser with a wrong clock must be able to read the refusal.
+    let request = client.request("GET", None, &[]).with("origin", "https://app.example");
+    let long_ago = Signing { time: SystemTime::now() - Duration::from_secs(7200), ..Signing::default() };
+    let refusal = client.exchange(&client.credentials.sign_as(request, &long_ago));
+    check_error(&refusal, 403, "RequestTimeTooSkewed");
+    assert_eq!(refusal.header("access-control-allow-origin"), Some("https://app.example"));
 }

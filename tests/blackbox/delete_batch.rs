@@ -55,16 +55,6 @@ fn a_single_item_is_named_by_start() {
 }
 
 #[test]
-fn other_fields_are_ignored() {
-    let node = shared_node();
-    let client = node.client();
-    let pk = unique("ignored");
-    client.fill(&pk, &["1", "2"]);
-    let query = json!([{ "partitionKey": pk, "limit": 1, "reverse": true, "tombstones": true, "odd": 1 }]);
-    assert_eq!(client.delete_batch(&query).expect(200).json()[0]["deletedItems"], 2);
-}
-
-#[test]
 fn queries_that_mean_nothing_are_refused_and_delete_nothing() {
     let node = shared_node();
     let client = node.client();
@@ -78,6 +68,9 @@ fn queries_that_mean_nothing_are_refused_and_delete_nothing() {
         json!({ "partitionKey": pk, "singleItem": true, "start": "a", "prefix": "a" }),
         json!({ "partitionKey": pk, "singleItem": true, "start": "a", "end": "b" }),
         json!({ "partitionKey": pk, "prefix": 1 }),
+        json!({ "partitionKey": pk, "limit": 1 }),
+        json!({ "partitionKey": pk, "if": "absent" }),
+        json!({ "partitionKey": pk, "perfix": "b" }),
     ] {
         let answer = client.delete_batch(&json!([{ "partitionKey": pk }, bad]));
         check_error(&answer, 400, "InvalidRequest");

@@ -70,4 +70,5 @@ mod tls;
 mod tokens;
 mod transport;
 mod unstated_payload;
+mod unused_words;
 mod watch;

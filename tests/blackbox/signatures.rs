@@ -157,7 +157,10 @@ fn the_clock_window_is_a_quarter_of_an_hour_either_way() {
         at(time).expect(200);
     }
     for time in [now - minutes(17), now + minutes(17), now - minutes(60 * 24), now + minutes(60 * 24 * 365)] {
-        check_error(&at(time), 403, "RequestTimeTooSkewed");
+        let refusal = at(time);
+        check_error(&refusal, 403, "RequestTimeTooSkewed");
+        at(SystemTime::UNIX_EPOCH + Duration::from_secs(refusal.json()["serverTime"].as_u64().unwrap()))
+            .expect(200);
     }
 }
 
@@ -251,23 +254,52 @@ fn a_presigned_url_opens_what_it_was_signed_for() {
 }
 
 #[test]
-fn the_holder_of_a_presigned_write_cannot_add_a_condition() {
+fn the_holder_of_a_presigned_or_captured_write_cannot_add_a_condition() {
     let node = shared_node();
     let client = node.client();
     let pk = with_item(&client);
     let put = || client.put_request(&pk, "sk", None, "by url");
     for name in ["if-match", "if-none-match"] {
         for write in [put(), client.request("DELETE", Some(&pk), &[("sort_key", "sk")])] {
-            let with_condition = client.credentials.presign(write).with(name, "*");
-            assert!(check(&client, &with_condition, 400, "InvalidRequest").contains("must be signed"));
+            for signed in [client.credentials.presign(write.clone()), client.credentials.sign(write)] {
+                assert!(
+                    check(&client, &signed.with(name, "*"), 400, "InvalidRequest").contains("must be signed")
+                );
+            }
         }
     }
+    let batch = |sk| {
+        let items = format!(r#"[{{"pk":"{pk}","sk":"{sk}","v":"","if":"absent"}}]"#);
+        client.request("POST", None, &[]).with_body(items)
+    };
+    let for_any_body = client.credentials.presign(batch("sk"));
+    assert!(check(&client, &for_any_body, 400, "InvalidRequest").contains("must be signed"));
+    let for_its_body = Signing {
+        presigned_for: Some(Duration::from_secs(300)),
+        states_payload: false,
+        ..Signing::default()
+    };
+    client.exchange(&client.credentials.sign_as(batch("new"), &for_its_body)).expect(204);
     assert!(client.read(&pk, "sk").holds(&[Some("value")]));
     client
         .exchange(&client.credentials.presign(read_request(&client, &pk)).with("if-none-match", "*"))
         .expect(304);
     client.exchange(&client.credentials.presign(put().with("if-match", "*"))).expect(204);
     assert!(client.read(&pk, "sk").holds(&[Some("by url")]));
+}
+
+#[test]
+fn a_replayed_write_replaces_no_newer_value_and_its_signed_token_cannot_be_exchanged() {
+    let node = shared_node();
+    let client = node.client();
+    let pk = with_item(&client);
+    let mut captured = client.sign(client.put_request(&pk, "sk", Some(&client.read(&pk, "sk").token), "old"));
+    let newer = client.write(&pk, "sk", Some(&client.exchange(&captured).expect(204).token()), "newer");
+    client.exchange(&captured).expect(204);
+    check(&client, &captured.clone().without("x-garage-causality-token"), 400, "InvalidRequest");
+    captured.replace("x-garage-causality-token", |_| newer.token.clone());
+    check(&client, &captured, 403, "AccessDenied");
+    assert!(client.read(&pk, "sk").holds(&[Some("old"), Some("newer")]));
 }
 
 #[test]

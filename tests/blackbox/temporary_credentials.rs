@@ -2,7 +2,7 @@
 
 use crate::harness::admin::{READ, WRITE, wait_for_pollers};
 use crate::harness::sign::Signing;
-use crate::harness::{Client, Home, Node, Request, check_error, flood, shared_node, unique};
+use crate::harness::{Client, Connection, Home, Node, Request, check_error, flood, shared_node, unique};
 use crate::prefixes::{ANN, Tenants};
 use serde_json::{Value, json};
 use std::time::{Duration, SystemTime};
@@ -138,6 +138,30 @@ fn a_poll_delivers_nothing_that_was_written_after_its_credentials_expired() {
     }
     for answer in tenants.wake(polls, "a") {
         check_error(&answer, 403, "ExpiredToken");
+    }
+}
+
+/// Nothing is written, and the polls would wait longer than the connection does.
+#[test]
+fn a_poll_ends_with_its_presigned_url_and_with_its_credentials() {
+    let node = shared_node();
+    let tenants = Tenants::new(&node);
+    let master = &tenants.master;
+    let token = master.read("a", "sk").token;
+    let marker = master.poll_range("a", &json!({})).json()["seenMarker"].take();
+    let signing =
+        Signing { presigned_for: Some(Duration::from_secs(3)), states_payload: false, ..Signing::default() };
+    let range = master.poll_range_request("a", &json!({ "seenMarker": marker, "timeout": 600 }));
+    let presigned = [master.poll_request("a", "sk", &token, "600"), range].map(|poll| {
+        let mut connection = Connection::open(node.addr).unwrap();
+        connection.send(&master.credentials.sign_as(poll, &signing).to_bytes()).unwrap();
+        connection
+    });
+    let delegated = tenants.polls(&delegate(master, &json!({ "expires": now_s() + 3 })), "a");
+    for (polls, code) in [(presigned, "RequestTimeTooSkewed"), (delegated, "ExpiredToken")] {
+        for mut poll in polls {
+            check_error(&poll.receive().unwrap(), 403, code);
+        }
     }
 }
 

@@ -131,6 +131,6 @@ fn a_get_with_a_body_stays_in_step() {
     let signed = client.credentials.sign(get);
     let mut connection = Connection::open(node.addr).unwrap();
     for _ in 0..3 {
-        connection.call(&signed).unwrap().expect(200);
+        connection.call(&signed).unwrap().expect(400);
     }
 }

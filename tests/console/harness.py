@@ -43,6 +43,10 @@ class Answer:
         self.text = self.body.decode(errors="replace")
         connection.close()
 
+    def field(self, name):
+        """The value of the first input with this name."""
+        return html.unescape(re.search(rf'name="{name}" value="([^"]*)"', self.text)[1])
+
     def link(self, label):
         """The target of the first link with this text."""
         found = re.search(rf'href="([^"]*)">{label}</a>', self.text)
@@ -131,7 +135,7 @@ class Node:
 
     def item(self, bucket, pk, sk):
         """The item as ReadBatch lists it, with `values` decoded and sorted."""
-        answer = self.k2v("SEARCH", bucket, [{"partitionKey": pk, "start": sk, "singleItem": True, "tombstones": True}])
+        answer = self.k2v("SEARCH", bucket, [{"partitionKey": pk, "start": sk, "singleItem": True, "tombstones": True, "etags": True}])
         (item,) = json.loads(answer.body)[0]["items"]
         return {**item, "values": sorted(base64.b64decode(value) for value in item["v"] if value is not None)}
 
@@ -167,7 +171,7 @@ class Session:
         return Answer(connect(self.origin), "POST", path, urllib.parse.urlencode(form), {"cookie": self.cookie, **(headers or {})})
 
     def form_token(self):
-        return re.search(r'name="form_token" value="([^"]+)"', self.get("/console/nothing").text)[1]
+        return self.get("/console/nothing").field("form_token")
 
     def post(self, path, **form):
         return self.send(path, {"form_token": self.form_token(), **form})

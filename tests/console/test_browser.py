@@ -99,7 +99,7 @@ class WithScript(InBrowser):
         self.submit("Delete the key")
         self.assertNotIn(key[0], node.command("key", "list"))
 
-    def test_a_conflicting_edit_shows_both_values_and_is_merged(self):
+    def test_a_late_edit_is_refused_and_siblings_are_merged(self):
         item = dict(bucket="dev", pk=self.name, sk="ann")
         self.visit("/item/new", bucket="dev")
         self.fill("Partition key", self.name)
@@ -113,7 +113,12 @@ class WithScript(InBrowser):
         self.follow("Edit")
         node.put("dev", [(self.name, "ann", b"1 pear")], ct=node.item(**item)["ct"])
         self.fill("Value", "3 apples")
-        self.submit("Save")
+        self.page.get_by_role("button", name="Save").click()
+        self.sees("Nothing was changed")
+        self.assertEqual(node.item(**item)["values"], [b"1 pear"])
+
+        node.put("dev", [(self.name, "ann", b"3 apples")])
+        self.visit("/item", **item)
         self.sees("2 concurrent values")
         self.assertEqual(sorted(self.page.locator(".values pre").all_inner_texts()), ["1 pear", "3 apples"])
 

@@ -2,6 +2,7 @@
 
 import concurrent.futures
 import os
+import pathlib
 import re
 import subprocess
 import unittest
@@ -32,6 +33,11 @@ class SigningIn(unittest.TestCase):
         behind_tls = {"origin": "https://proxy", "sec-fetch-site": "same-origin"}
         self.assertIn("; Secure", Session(node).send("/console/login", {"token": node.token("*")}, behind_tls).headers["set-cookie"])
 
+    def test_foreign_cookies_of_any_bytes_do_not_hide_the_session(self):
+        for foreign in ["name=é".encode(), b"name=\xff\xfe", b"\xe9"]:
+            for cookie in [foreign + b"; " + operator.cookie.encode(), operator.cookie.encode() + b"; " + foreign]:
+                self.assertEqual(operator.get("/console", cookie=cookie).status, 200, cookie)
+
     def test_a_stranger_gets_only_the_sign_in_page(self):
         stranger = Session(node, token=node.token("*") + "x")
         self.assertEqual(stranger.login.status, 403)
@@ -52,6 +58,14 @@ class SigningIn(unittest.TestCase):
         self.assertEqual((leaving.get("/console").status, revoked.get("/console").status), (303, 200))
         node.admin("DeleteAdminToken", {}, id=token.split(".")[0])
         self.assertEqual(revoked.get("/console").status, 303)
+
+    def test_a_session_ends_with_the_expiry_of_its_token_or_behind_32_newer_ones(self):
+        token = node.token("*")
+        sessions = [Session(node, token) for _ in range(33)]
+        self.assertEqual([session.get("/console/keys").status for session in sessions[:2]], [303, 200])
+        node.admin("UpdateAdminToken", {"expiration": "2020-01-01T00:00:00Z"}, id=token.split(".")[0])
+        self.assertEqual(sessions[-1].get("/console/keys").status, 303)
+        self.assertIn("within 15 minutes", node.command("console"))
 
     def test_a_form_needs_the_token_of_its_session_and_the_origin_of_the_console(self):
         create = lambda form, headers=None: operator.send("/console/bucket/create", {"name": "forged", **form}, headers).status
@@ -93,7 +107,7 @@ class Scopes(unittest.TestCase):
             *(page_path(f"/grant/{form}", **grant) for form in ["allow", "deny"]),
             *(page_path(f"/item/{form}", **item) for form in ["save", "delete"]),
         ]:
-            answer = reader.post(path, gateway=1, read=1, other=node.key[0], allow_down_nodes=1, token=node.item(**item)["ct"])
+            answer = reader.post(path, gateway=1, read=1, other=node.key[0], allow_down_nodes=1, etag=node.item(**item)["etag"].strip('"'))
             self.assertEqual(answer.status, 403, path)
         self.assertEqual(node.item(**item)["values"], [b"kept"])
 
@@ -115,6 +129,52 @@ class Scopes(unittest.TestCase):
         self.assertIn(secret, operator.get(page).text)
         self.assertNotIn(secret, operator.get(page).text)
         self.assertNotIn(secret, node.log.read_text())
+
+    def test_no_page_holds_the_secret_of_a_key_and_no_stored_file_that_of_an_admin_token(self):
+        token, bucket = node.token("*"), node.bucket("secrets")
+        node.put("secrets", [("p", "s", b"v")])
+        session = Session(node, token)
+        pages = [page_path(path) for path in ["", "/layout", "/buckets", "/keys", "/activity"]]
+        pages += [page_path("/bucket", id=bucket), page_path("/key", id=node.key[0])]
+        for path in pages + [page_path(path, bucket="secrets", pk="p", sk="s") for path in ["/browse", "/item"]]:
+            page = session.get(path)
+            self.assertEqual((page.status, node.key[1] in page.text, token in page.text), (200, False, False), path)
+        for file in filter(pathlib.Path.is_file, node.folder.rglob("*")):
+            with file.open("rb") as stored:
+                self.assertFalse(token.split(".")[1].encode() in stored.read(64 << 20), file)
+
+
+class Editing(unittest.TestCase):
+    def editor(self, item):
+        page = operator.get(page_path("/item", **item))
+        return operator.get(page.link("Edit") or page.link("Merge from this"))
+
+    def send(self, form, item, page, value=""):
+        fields = {name: page.field(name) for name in ["etag", "expires"]}
+        return operator.post(page_path(f"/item/{form}", **item), **fields, value=value).status
+
+    def test_a_form_changes_only_the_item_that_its_page_showed(self):
+        item = dict(bucket="dev", pk="locks", sk="backup")
+        new = operator.get(page_path("/item/new", bucket="dev"))
+        self.assertEqual([self.send("save", item, new, value) for value in ["ann", "bob"]], [303, 412])
+        stale = self.editor(item)
+        node.put("dev", [("locks", "backup", b"carl")], **{"if": node.item(**item)["etag"]})
+        for form in ["save", "delete"]:
+            self.assertEqual(self.send(form, item, stale, "dora"), 412)
+            self.assertEqual(operator.post(page_path(f"/item/{form}", **item), value="dora").status, 400)
+        self.assertEqual((node.item(**item)["values"], len(node.item(**item)["v"])), ([b"carl"], 1))
+        self.assertEqual(self.send("delete", item, self.editor(item)), 303)
+        self.assertEqual(node.item(**item)["v"], [None])
+
+    def test_saving_keeps_the_expiry_and_merging_the_latest(self):
+        far = 4_000_000_000
+        for at, (expiries, kept) in enumerate([([far], [far]), ([far, far + 9], [far + 9]), ([far + 9, far], [far + 9]), ([far, None], None)]):
+            item = dict(bucket="dev", pk="sessions", sk=str(at))
+            for expires in expiries:
+                node.put("dev", [("sessions", str(at), str(expires).encode())], expires=expires)
+            self.assertEqual(self.send("save", item, self.editor(item), "new"), 303)
+            saved = node.item(**item)
+            self.assertEqual((saved["values"], saved.get("expires")), ([b"new"], kept))
 
 
 class Contents(unittest.TestCase):
@@ -147,11 +207,12 @@ class Contents(unittest.TestCase):
         node.k2v("SEARCH", "dev", [], key=("GK" + "0" * 24, "unknown"))
         node.k2v("POST", "private", [])
         node.k2v("POST", "dev", [{"pk": "p", "sk": "s", "ttl": "personal data"}, "personal data"])
+        node.k2v("SEARCH", "dev", [{"partitionKey": "p", "prefix": "a", "start": "personal data"}])
         for text in [operator.get("/console/activity").text, node.command("activity")]:
             for expected in ["wrong_signature", "unknown_key", "GK" + "0" * 24, "no_write_permission", "private", "InvalidRequest"]:
                 self.assertIn(expected, text)
             self.assertNotIn("personal data", text)
-        self.assertRegex(operator.get("/console").text, r"Refused</h2><p[^>]*><strong>4<")
+        self.assertRegex(operator.get("/console").text, r"Refused</h2><p[^>]*><strong>5<")
 
     def test_a_slow_request_is_listed_with_its_waits(self):
         impatient = Node(self.addCleanup, TROUPE_SLOW_REQUEST_MS="1")

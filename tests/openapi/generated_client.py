@@ -80,12 +80,15 @@ def batches():
 
 def watch():
     # The generated function would wait for the end of the response, so only its request is used.
-    request = operation("watch")._get_kwargs(BUCKET, watch=models.WatchWatch(""), partitions=json.dumps([PARTITION]))
-    with client.get_httpx_client().stream(**request) as response:
-        data = (json.loads(line[6:]) for line in response.iter_lines() if line.startswith("data: "))
-        assert check_fields(models.ResetEvent.from_dict(next(data))).pk is None
-        assert check_fields(models.ItemEvent.from_dict(next(data))).sk == "d"
-        check_fields(models.ReadyEvent.from_dict(next(data)))
+    for request in [
+        operation("watch")._get_kwargs(BUCKET, watch=models.WatchWatch(""), partitions=json.dumps([PARTITION])),
+        operation("watch_with_body")._get_kwargs(BUCKET, body=models.WatchQuery(partitions=[PARTITION])),
+    ]:
+        with client.get_httpx_client().stream(**request) as response:
+            data = (json.loads(line[6:]) for line in response.iter_lines() if line.startswith("data: "))
+            assert check_fields(models.ResetEvent.from_dict(next(data))).pk is None
+            assert check_fields(models.ItemEvent.from_dict(next(data))).sk == "d"
+            check_fields(models.ReadyEvent.from_dict(next(data)))
 
 
 single_items()

@@ -119,6 +119,12 @@ def many_at_once(partition):
     _, _, body = partition.call("POST", poll, resumed, expect=(200,))
     check([item["sk"] for item in json.loads(body)["items"]], ["item-9"])
 
+    # A condition in the body is signed by every signer, also by one that leaves headers out.
+    creation = [{"pk": pk, "sk": "name", "v": "", "if": "absent"}]
+    partition.post("tokens", creation)
+    partition.post("tokens", creation, expect=(412,))
+
+    partition.post("delete", [{"partitionKey": pk, "prefix": "item-", "limit": 1}], expect=(400,))
     [deleted] = partition.post("delete", [{"partitionKey": pk, "prefix": "item-"}])
     check(deleted["deletedItems"], 4)
 

@@ -20,3 +20,10 @@ def send(method, url, headers, body):
 
 
 scenario.run(send, "requests-aws4auth")
+
+# It leaves a condition out too, unless `include_hdrs` names it.
+target, condition = scenario.url("requests-aws4auth", sort_key="name"), {"if-none-match": "*"}
+scenario.check(send("PUT", target, condition, b"x")[0], 400)
+AUTH.include_hdrs = {"host", "content-type", "x-amz-*", "if-match", "if-none-match"}
+scenario.check([send("PUT", target, condition, b"x")[0] for _ in range(2)], [204, 412])
+print("requests-aws4auth: conditions")

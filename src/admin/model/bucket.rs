@@ -208,9 +208,10 @@ pub struct BucketAliasRequest {
     pub access_key_id: Option<String>,
 }
 
-/// Changes a key's permissions on a bucket. Permissions that are false or omitted stay unchanged.
+/// Changes a key's permissions on a bucket. Permissions that are false or omitted stay unchanged. Unknown fields are
+/// refused: a misspelt `prefix` would open the whole bucket.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct BucketKeyPermChangeRequest {
     /// The bucket id.
     pub bucket_id: String,

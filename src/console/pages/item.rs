@@ -1,7 +1,7 @@
 //! One item: its values side by side, the editor, and downloads.
 //!
-//! The editor carries the causality token of what its page showed. A write by somebody else in between is therefore
-//! kept, as a sibling, and the next page shows both.
+//! Every form carries the ETag of what its page showed, and is refused if somebody else has written in between. A sibling
+//! would break a lock or a counter that applications write with conditions.
 
 use super::browse::parents;
 use super::snippets;
@@ -22,6 +22,7 @@ use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use actix_web::http::header::{CONTENT_DISPOSITION, CONTENT_SECURITY_POLICY};
 use maud::{Markup, Render, html};
+use troupe_actors::causality::ETag;
 use troupe_actors::ids::{Partition, PartitionKey, SortKey};
 
 /// The fields of the query that name an item.
@@ -62,8 +63,9 @@ pub(super) fn new_page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
     let form = html! {
         @if !query.has("pk") { (field("Partition key", "pk", "", "")) }
         (field("Sort key", "sk", "", ""))
-        (editor_fields(&ValueView { bytes: None, expires: None }, 0))
-        p.hint { "If the item exists, its value is kept, and yours becomes a sibling." }
+        (etag_field(ETag::ABSENT))
+        (editor_fields(&[], None, 0))
+        p.hint { "If the item has a value already, nothing is saved." }
         div.buttons { button.primary { "Save" } }
     };
     let body = html! { section.card { (post_form(visit, &query.url("/item/save", &["bucket", "pk"], &[]), &form)) } };
@@ -149,8 +151,8 @@ fn toolbar(visit: &Visit<'_>, item: &ItemView, is_live: bool) -> Markup {
             }
             @if visit.may(&[WRITE_ITEMS]) && is_live {
                 (confirmed(visit, ("Delete", "Delete the item"), &query.url("/item/delete", ITEM, &[]), &html! {
-                    input type="hidden" name="token" value=(item.token);
-                    p { "This deletes the values that the item had when this page was shown. A newer write is kept." }
+                    (etag_field(item.etag))
+                    p { "This deletes the values that this page shows. If the item has changed since, nothing is deleted." }
                 }))
             } @else if visit.may(&[WRITE_ITEMS]) {
                 a.button href=(query.url("/item", ITEM, &[("edit", "new")])) { "Write a value" }
@@ -191,12 +193,12 @@ fn value_card(visit: &Visit<'_>, title: &str, value: &ValueView, bytes_max: usiz
 fn editor_of(visit: &Visit<'_>, item: &ItemView, bytes_max: usize) -> Markup {
     // The form and the link that cancels it both name the item.
     let bytes_max = bytes_max.saturating_sub(2 * visit.query.url("/item", ITEM, &[]).len());
-    let blank = ValueView { bytes: None, expires: None };
     let value = chosen(visit, item, "edit");
+    let bytes = value.as_ref().ok().and_then(|value| value.bytes.as_deref()).unwrap_or_default();
     let form = html! {
-        input type="hidden" name="token" value=(item.token);
+        (etag_field(item.etag))
         @if value.is_err() && visit.query.text("edit") != "new" { p.note.warning { "The item has changed. Its present values are below." } }
-        (editor_fields(value.unwrap_or(&blank), bytes_max))
+        (editor_fields(bytes, latest_expiry(item), bytes_max))
         div.buttons {
             button.primary { @if item.values.len() > 1 { "Replace all " (item.values.len()) " siblings" } @else { "Save" } }
             a.button href=(visit.query.url("/item", ITEM, &[])) { "Cancel" }
@@ -208,9 +210,18 @@ fn editor_of(visit: &Visit<'_>, item: &ItemView, bytes_max: usize) -> Markup {
     )
 }
 
+fn etag_field(etag: ETag) -> Markup {
+    html! { input type="hidden" name="etag" value=(etag.to_string().trim_matches('"')); }
+}
+
+/// When the last value of the item expires; `None` if one never does.
+fn latest_expiry(item: &ItemView) -> Option<u64> {
+    let live = item.values.iter().filter(|value| value.bytes.is_some());
+    live.map(|value| value.expires).collect::<Option<Vec<u64>>>()?.into_iter().max()
+}
+
 /// The editor is empty if the value takes more than `bytes_max` bytes of markup.
-fn editor_fields(value: &ValueView, bytes_max: usize) -> Markup {
-    let bytes = value.bytes.as_deref().unwrap_or_default();
+fn editor_fields(bytes: &[u8], expires: Option<u64>, bytes_max: usize) -> Markup {
     let edited =
         (bytes.len() <= bytes_max).then(|| editable(bytes)).map(|(text, is_hex)| (text.render(), is_hex));
     let edited = edited.filter(|(text, _)| text.0.len() <= bytes_max);
@@ -227,7 +238,7 @@ fn editor_fields(value: &ValueView, bytes_max: usize) -> Markup {
         label { "Value" textarea name="value" rows="8" dir="auto" spellcheck="false" { "\n" (text) } }
         div.pair {
             label { "Written as" select name="encoding" { option value="text" { "text" } option value="hex" selected[is_hex] { "hex" } } }
-            (field("Expires", "expires", &value.expires.map(date).unwrap_or_default(), "never, or 12h, or 2030-01-31T12:00:00Z"))
+            (field("Expires", "expires", &expires.map(date).unwrap_or_default(), "never, or 12h, or 2030-01-31T12:00:00Z"))
         }
     }
 }
@@ -256,7 +267,6 @@ pub(super) async fn save(visit: &Visit<'_>, form: &Fields) -> Result<Done, CallF
 }
 
 pub(super) async fn delete(visit: &Visit<'_>, form: &Fields) -> Result<Done, CallFailure> {
-    form.get("token").ok_or_else(|| invalid("a deletion needs the causality token of a read"))?;
     write(visit, form, ValueView { bytes: None, expires: None }, "The deletion is saved.").await
 }
 
@@ -267,7 +277,16 @@ async fn write(
     notice: &str,
 ) -> Result<Done, CallFailure> {
     let (partition, sort_key) = address(visit, WRITE_ITEMS, form)?;
-    visit.items(WRITE_ITEMS)?.write(&partition, &sort_key, form.get("token"), value).await?;
+    let etag = ETag::from_digits(form.text("etag"))
+        .map_err(|_| invalid("the form lacks the ETag of the item, and nothing was done: reload the page"))?;
+    match visit.items(WRITE_ITEMS)?.write(&partition, &sort_key, etag, value).await {
+        Err(error) if error.status() == StatusCode::PRECONDITION_FAILED => {
+            let message = "the item is not as this form expects, because it was written or has expired meanwhile. \
+                           Nothing was changed: copy what you typed, and open the item again";
+            return Err(failure(error.status(), message));
+        }
+        written => written?,
+    }
     let item =
         [("bucket", visit.query.text("bucket")), ("pk", partition.key.as_str()), ("sk", sort_key.as_str())];
     Ok(Done::new(url("/item", &item), notice))

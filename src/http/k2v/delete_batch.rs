@@ -36,8 +36,9 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
 }
 
 range_query! {
-    /// A range of items to delete. Other fields are ignored.
+    /// A range of items to delete. Unknown fields are refused: a misspelt bound would delete more than was meant.
     #[schemars(rename = "DeleteQuery")]
+    #[serde(deny_unknown_fields)]
     struct RawQuery {
         /// The partition.
         #[schemars(length(min = 1, max = PARTITION_KEY_BYTES_MAX))]

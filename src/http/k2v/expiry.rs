@@ -7,7 +7,7 @@ use troupe_actors::causality::{Expiry, Item, Value};
 use troupe_actors::clock::WallMs;
 
 /// The expiries of an item's values.
-pub(super) const EXPIRES_HEADER: HeaderName = HeaderName::from_static("x-troupe-expires");
+pub(crate) const EXPIRES_HEADER: HeaderName = HeaderName::from_static("x-troupe-expires");
 
 const TTL_RULE: &str = "must be a whole number of seconds, at least 1, that ends before the year 10000";
 const EXPIRES_RULE: &str =

@@ -10,6 +10,8 @@ use super::take::parse_take;
 use crate::http::grant::Grant;
 use crate::http::query::Query;
 use crate::http::route::{Target, route};
+use crate::http::words::check_head;
+use actix_web::http::header::HeaderMap;
 use troupe_actors::causality::TokenKey;
 use troupe_actors::clock::WallMs;
 use troupe_actors::ids::BucketId;
@@ -34,7 +36,9 @@ pub(crate) fn parse_request_line(raw_path: &str, raw_query: &str, accept: &str) 
     let _ = Accept::parse(std::iter::once(accept));
     let (Ok(target), Ok(query)) = (Target::parse(raw_path), Query::parse(raw_query)) else { return };
     for method in ["GET", "PUT", "POST", "SEARCH", "DELETE", "HEAD", accept] {
-        let _ = route(method, &target, &query).map_err(|error| error.to_string());
+        let check =
+            |call| check_head(call, method, &query, &HeaderMap::new()).map_err(|error| error.to_string());
+        let _ = route(method, &target, &query).map_err(|error| error.to_string()).and_then(check);
     }
     super::watch::parse_untrusted(&query, b"");
     if let Ok(listing) = parse_read_index(&query) {

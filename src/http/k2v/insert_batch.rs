@@ -32,6 +32,12 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
         parse_insert_batch(request.body, &request.grant, &tokens, service.value_bytes_max, ttl_start)?;
     if is_conditional {
         request.grant.require_read()?;
+        // The holder of the URL could otherwise replace values that it has not seen.
+        if request.is_body_open {
+            return Err(ApiError::ConditionalBatch {
+                rule: "be signed: presign the URL with the hash of its body",
+            });
+        }
     }
     let mut parts = Vec::with_capacity(writes.len());
     for (shard, writes) in writes {
@@ -75,9 +81,10 @@ pub(super) struct InsertBatch {
     is_conditional: bool,
 }
 
-/// One write of a batch.
+/// One write of a batch. Unknown fields are refused: with a misspelt `v`, it would delete.
 #[derive(Deserialize, JsonSchema)]
 #[schemars(rename = "BatchWrite")]
+#[serde(deny_unknown_fields)]
 pub(super) struct InsertItem<'b> {
     /// The partition key.
     #[serde(borrow)]
@@ -87,7 +94,7 @@ pub(super) struct InsertItem<'b> {
     #[serde(borrow)]
     #[schemars(length(min = 1, max = SORT_KEY_BYTES_MAX))]
     sk: Text<'b>,
-    /// The causality token of the values to replace.
+    /// The causality token of the values to replace. Not with `if`.
     #[serde(borrow, default)]
     ct: Option<Text<'b>>,
     /// The value in standard base64 with padding. `null` deletes. A batch with a condition needs it in every item.
@@ -97,10 +104,10 @@ pub(super) struct InsertItem<'b> {
     /// A condition: `absent`, `exists`, or the ETag that the item must have.
     #[serde(borrow, default, rename = "if")]
     condition: Option<Text<'b>>,
-    /// The value expires after this many seconds.
+    /// The value expires after this many seconds. Not in a deletion.
     #[schemars(range(min = 1))]
     ttl: Option<u64>,
-    /// The value expires at this Unix second. Not with `ttl`.
+    /// The value expires at this Unix second. Not with `ttl`, and not in a deletion.
     expires: Option<u64>,
 }
 
@@ -131,7 +138,8 @@ pub(super) fn parse_insert_batch(
         let sort_key = SortKey::new(&item.sk.0).map_err(|error| in_element(error.into()))?;
         let condition =
             item.condition.as_ref().map(|text| parse_condition(&text.0)).transpose().map_err(in_element)?;
-        let context = match item.ct.as_ref().filter(|_| condition.is_none()) {
+        let context = match &item.ct {
+            Some(_) if condition.is_some() => return Err(in_element(ApiError::TokenAndCondition)),
             Some(token) => tokens
                 .open_token(partition.hash, sort_key.as_str(), &token.0)
                 .map_err(|error| in_element(error.into()))?,
@@ -222,7 +230,9 @@ fn value(
     expiry: Option<Expiry>,
     bytes_max: usize,
 ) -> Result<Value<'static>, ApiError> {
-    let Nullable::Given(base64) = base64 else { return Ok(Value::Tombstone) };
+    let Nullable::Given(base64) = base64 else {
+        return if expiry.is_some() { Err(ApiError::ExpiringDeletion) } else { Ok(Value::Tombstone) };
+    };
     if base64.0.len() / 4 * 3 > bytes_max + 2 {
         return Err(ApiError::ValueTooLarge { bytes_max });
     }
@@ -259,7 +269,8 @@ mod tests {
 
     #[test]
     fn missing_and_null_are_the_same() {
-        let writes = parse(r#"[{"pk":"p","sk":"a"},{"pk":"p","sk":"b","ct":null,"v":null,"x":1}]"#).unwrap();
+        let writes =
+            parse(r#"[{"pk":"p","sk":"a"},{"pk":"p","sk":"b","ct":null,"v":null,"limit":null}]"#).unwrap();
         let writes: Vec<_> = writes.writes.into_values().flatten().collect();
         assert_eq!(writes.len(), 2);
         assert!(writes.iter().all(|write| write.value == Value::Tombstone));

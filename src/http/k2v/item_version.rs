@@ -9,7 +9,7 @@ use troupe_actors::causality::{Context, ETag, Item, TokenKey};
 use troupe_actors::ids::{ItemKey, PartitionHash, SortKey};
 
 /// Repeats `ETag`, which a proxy rewrites or drops when it compresses the response.
-const ETAG_COPY: HeaderName = HeaderName::from_static("x-troupe-etag");
+pub(crate) const ETAG_COPY: HeaderName = HeaderName::from_static("x-troupe-etag");
 
 /// What a client needs in order to overwrite an item, plainly or on a condition.
 #[derive(Debug)]

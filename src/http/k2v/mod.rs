@@ -25,8 +25,9 @@ mod service;
 mod take;
 mod watch;
 
-pub(crate) use item_version::ItemVersion;
-pub(crate) use service::{Admitted, Outcome, Service};
+pub(crate) use expiry::EXPIRES_HEADER;
+pub(crate) use item_version::{ETAG_COPY, ItemVersion};
+pub(crate) use service::{Admitted, Outcome, Service, TOKEN_HEADER};
 pub(crate) use watch::LAST_EVENT_ID;
 
 use super::error::ApiError;

@@ -24,6 +24,9 @@ as part of the path, as in `/{bucket}?search`, and the operation has no other qu
 the equivalent path `/{bucket}/`. ReadItem and PollItem are one operation. The method `SEARCH`, which OpenAPI 3.1 \
 lacks, is an alternative to `POST` for ReadBatch and PollRange.
 
+A parameter, field or header that is described for one operation is refused by those that do not take it, unless it is a \
+field that is `null`.
+
 Keys are limited in bytes of UTF-8, whereas `maxLength` counts characters. `x-limits` has the limits of a node with the \
 default configuration. Later versions may add fields, headers, events and error codes.";
 

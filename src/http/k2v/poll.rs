@@ -115,7 +115,7 @@ pub(super) async fn wait_for_changes(
     mut terms: PollTerms,
     mut read: impl AsyncFnMut() -> Result<PollRead, ApiError>,
 ) -> Result<HttpResponse, ApiError> {
-    let mut deadline = std::pin::pin!(tokio::time::sleep(terms.timeout));
+    let mut deadline = std::pin::pin!(tokio::time::sleep(terms.grant.shorten(terms.timeout)));
     let (mut poll, mut effect) = PollCore::start();
     let (mut subscribed, mut response) = (None::<Subscribed>, None);
     let (mut readers, mut expiry) = (Vec::new(), None);

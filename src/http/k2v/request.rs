@@ -1,9 +1,13 @@
 //! JSON bodies: from bytes that passed their digest to checked values.
+//!
+//! A field that is a [word](crate::http::words) of another call is refused unless it is `null`. Any other unknown field is
+//! left to the type: those of calls that write deny it, because a misspelt field would widen or lose a write.
 
 use crate::http::error::ApiError;
-use serde::Deserialize;
-use serde::de::value::MapAccessDeserializer;
-use serde::de::{DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
+use crate::http::words::is_word;
+use serde::de::value::StrDeserializer;
+use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::{Deserialize, forward_to_deserialize_any};
 use std::borrow::Cow;
 use std::fmt;
 use std::marker::PhantomData;
@@ -134,7 +138,59 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for ObjectVisitor<T> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, fields: A) -> Result<Object<T>, A::Error> {
-        T::deserialize(MapAccessDeserializer::new(fields)).map(Object)
+        T::deserialize(OwnFields { fields, own: &[] }).map(Object)
+    }
+}
+
+/// The fields of an object, without the words of other calls.
+struct OwnFields<A> {
+    fields: A,
+    /// The names that the type has, which it states when it asks for a struct.
+    own: &'static [&'static str],
+}
+
+impl<'de, A: MapAccess<'de>> Deserializer<'de> for OwnFields<A> {
+    type Error = A::Error;
+
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, A::Error> {
+        visitor.visit_map(self)
+    }
+
+    fn deserialize_struct<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        own: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, A::Error> {
+        visitor.visit_map(OwnFields { fields: self.fields, own })
+    }
+
+    forward_to_deserialize_any! {
+        bool i8 i16 i32 i64 u8 u16 u32 u64 f32 f64 char str string bytes byte_buf option unit unit_struct
+        newtype_struct seq tuple tuple_struct map enum identifier ignored_any
+    }
+}
+
+impl<'de, A: MapAccess<'de>> MapAccess<'de> for OwnFields<A> {
+    type Error = A::Error;
+
+    fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, A::Error> {
+        while let Some(Text(name)) = self.fields.next_key::<Text<'de>>()? {
+            if self.own.iter().any(|own| *own == name) || !is_word(&name) {
+                return seed.deserialize(StrDeserializer::<A::Error>::new(&name)).map(Some);
+            }
+            if self.fields.next_value::<Option<IgnoredAny>>()?.is_some() {
+                let own = self.own.join("`, `");
+                return Err(A::Error::custom(format!(
+                    "this call does not take the field `{name}`, only `{own}`"
+                )));
+            }
+        }
+        Ok(None)
+    }
+
+    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, A::Error> {
+        self.fields.next_value_seed(seed)
     }
 }
 
@@ -173,7 +229,7 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for BoundedList<T> {
 /// The rest is skipped, not kept: serde wants to see the end of the list.
 fn drop_rest<'de, T, A: SeqAccess<'de>>(list: Vec<T>, mut rest: A) -> Result<Option<Vec<T>>, A::Error> {
     drop(list);
-    while rest.next_element::<serde::de::IgnoredAny>()?.is_some() {}
+    while rest.next_element::<IgnoredAny>()?.is_some() {}
     Ok(None)
 }
 
@@ -202,10 +258,7 @@ mod tests {
         let deep = "[".repeat(100_000);
         assert!(matches!(parse::<Row>(deep.as_bytes()), Err(ApiError::Json(_))));
         let deep = "{\"a\":".repeat(100_000);
-        assert!(matches!(
-            parse::<BTreeMap<String, serde::de::IgnoredAny>>(deep.as_bytes()),
-            Err(ApiError::Json(_))
-        ));
+        assert!(matches!(parse::<BTreeMap<String, IgnoredAny>>(deep.as_bytes()), Err(ApiError::Json(_))));
     }
 
     #[test]

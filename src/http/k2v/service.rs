@@ -22,7 +22,7 @@ use troupe_actors::replication::Replicas;
 use troupe_actors::shard::{Condition, ItemWrite, UnknownCause, WriteError};
 
 /// Carries a causality token in either direction.
-pub(super) const TOKEN_HEADER: HeaderName = HeaderName::from_static("x-garage-causality-token");
+pub(crate) const TOKEN_HEADER: HeaderName = HeaderName::from_static("x-garage-causality-token");
 
 /// The type of every answer that is not raw bytes. Clients compare it by equality.
 pub(super) const JSON: HeaderValue = HeaderValue::from_static("application/json");
@@ -58,6 +58,8 @@ pub(crate) struct Admitted<'r> {
     pub(crate) head: &'r HttpRequest,
     /// The whole body.
     pub(crate) body: &'r [u8],
+    /// Whether the request is a presigned URL that lets its holder choose the body.
+    pub(crate) is_body_open: bool,
     /// The control plane that the request was authorised by.
     pub(crate) control: &'r ControlSnapshot,
     /// The node's region, which every error names.
@@ -140,12 +142,12 @@ impl Service {
     ) -> Result<Outcome, ApiError> {
         let (partition, sort_key) = request.item()?;
         let tokens = request.control.token_key.clone();
-        let token = match condition {
+        if condition.is_some() {
             // The outcome of a condition tells what the item is.
-            Some(_) => request.grant.require_read().map(|()| None)?,
-            None => request.token()?,
-        };
-        let context = match token {
+            request.grant.require_read()?;
+        }
+        let context = match request.token()? {
+            Some(_) if condition.is_some() => return Err(ApiError::TokenAndCondition),
             Some(token) => tokens.open_token(partition.hash, sort_key.as_str(), token)?,
             None => Context::empty(),
         };

@@ -37,9 +37,9 @@ impl CanonicalParts<'_> {
 }
 
 /// Refuses a request whose signature omits an authentication header, because a relay could change or add that header
-/// without breaking the signature. `x-garage-*` headers may be omitted, as generic signers do: a causality token is
-/// sealed, so a relay can only remove it or substitute an older one of the same item. `x-amz-content-sha256` may be
-/// omitted too, because its value always ends the canonical request.
+/// without breaking the signature. `x-garage-*` headers may be omitted, as stock signers do: a causality token is
+/// sealed, so a relay can only add one that it has seen for the same item. `x-amz-content-sha256` may be omitted too,
+/// because its value always ends the canonical request.
 ///
 /// A write must also sign its condition. Otherwise the holder of a presigned URL or of a captured request could replace
 /// values that it has not seen, with `If-Match: *` or with the token of a 412.

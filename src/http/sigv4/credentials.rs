@@ -90,6 +90,11 @@ impl<'a> Claim<'a> {
         Ok(key_id)
     }
 
+    /// The first second in which [`Claim::check_clock`] finds a presigned request expired, since 1970.
+    pub(super) fn url_expires_s(&self) -> Option<u64> {
+        Some(u64::try_from(self.date.unix_s() + i64::from(self.expires_s?) + 1).unwrap_or(0))
+    }
+
     /// Checks the date against the server's clock. A presigned request is valid from its date to its expiry. For it,
     /// the window only tolerates a server clock that is behind.
     pub(super) fn check_clock(&self, now_unix_s: i64, window: Duration) -> Result<(), SigV4Error> {

@@ -98,6 +98,8 @@ pub struct Authenticated<K> {
     pub key: K,
     /// The session token whose secret signed. It restricts what `key` may do.
     pub session_token: Option<String>,
+    /// For a presigned URL: the first second in which it is refused, since 1970.
+    pub url_expires_s: Option<u64>,
     /// The check that the body must pass.
     pub payload: PayloadCheck,
 }
@@ -156,23 +158,19 @@ fn verify<'a, H: HeaderSource + ?Sized, K: SignerKey>(
     let may_be_unsigned = stated.is_some() || claim.expires_s.is_some();
     // The canonical request is no longer needed, so its buffer is reused.
     let is_right = proof.holds_for(payload_hash, &mut scratch.canonical);
+    let url_expires_s = claim.url_expires_s();
     match key {
         Some(key) if is_right && may_be_unsigned => {
-            Ok(Authentication::Proven(Authenticated { key, session_token, payload }))
+            Ok(Authentication::Proven(Authenticated { key, session_token, url_expires_s, payload }))
         }
-        Some(key) if stated.is_none() => {
-            Ok(Authentication::Unproven(Unproven { key, session_token, proof: Box::new(proof) }))
-        }
+        Some(key) if stated.is_none() => Ok(Authentication::Unproven(Unproven {
+            key,
+            session_token,
+            url_expires_s,
+            proof: Box::new(proof),
+        })),
         Some(_) | None => Err(SigV4Error::AccessDenied),
     }
-}
-
-/// The last second in which a presigned URL with this query is valid, since 1970; `None` if it is not presigned.
-pub(crate) fn presigned_until_s(raw_query: &str) -> Option<u64> {
-    let mut query = CanonicalQuery::default();
-    query.read(raw_query).ok()?;
-    let claim = Claim::from_query(&query).ok()?;
-    u64::try_from(claim.date.unix_s() + i64::from(claim.expires_s?)).ok()
 }
 
 /// An unknown key costs the same HMACs, under a secret that no client has.

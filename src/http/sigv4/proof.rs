@@ -37,13 +37,15 @@ impl Proof<'_> {
 pub struct Unproven<'a, K> {
     pub(super) key: K,
     pub(super) session_token: Option<String>,
+    pub(super) url_expires_s: Option<u64>,
     pub(super) proof: Box<Proof<'a>>,
 }
 
 impl<'a, K> Unproven<'a, K> {
     /// Replaces the key, so that it need not stay borrowed while the body arrives.
     pub fn map<L>(self, map: impl FnOnce(K) -> L) -> Unproven<'a, L> {
-        Unproven { key: map(self.key), session_token: self.session_token, proof: self.proof }
+        let Unproven { key, session_token, url_expires_s, proof } = self;
+        Unproven { key: map(key), session_token, url_expires_s, proof }
     }
 
     /// The signer of the request, if this is the body that was signed.
@@ -54,9 +56,9 @@ impl<'a, K> Unproven<'a, K> {
         let (mut payload_hash, mut buffer) = (Vec::with_capacity(64), Vec::with_capacity(256));
         push_hex(&mut payload_hash, &Sha256::digest(body).into());
         let is_right = self.proof.holds_for(&payload_hash, &mut buffer);
-        let Unproven { key, session_token, .. } = self;
+        let Unproven { key, session_token, url_expires_s, .. } = self;
         if is_right {
-            Ok(Authenticated { key, session_token, payload: PayloadCheck::Unsigned })
+            Ok(Authenticated { key, session_token, url_expires_s, payload: PayloadCheck::Unsigned })
         } else {
             Err(SigV4Error::AccessDenied)
         }

@@ -2,7 +2,7 @@
 
 use super::{LISTED, WHOLE};
 use crate::harness::events::Follower;
-use crate::harness::{Client, base64, check_error, shared_node};
+use crate::harness::{Client, Connection, base64, check_error, shared_node};
 use crate::index::in_own_bucket;
 use serde_json::{Value, json};
 
@@ -136,6 +136,31 @@ fn an_id_resumes_only_what_it_was_issued_for() {
     for (query, id) in [(("prefix", ""), prefixed.as_str()), (("prefix", "a"), &listed), (LISTED[0], "é~.-")]
     {
         assert_eq!(first_events(query, id)[0], "reset *");
+    }
+}
+
+#[test]
+fn a_watch_in_a_body_lists_the_longest_keys_and_resumes() {
+    let node = shared_node();
+    let client = in_own_bucket(&node, "watched");
+    let keys: Vec<String> = (0..64).map(|number| format!("{number:02}{}", "\u{1}".repeat(1022))).collect();
+    let request = |body: &Value| client.request("POST", None, &[("watch", "")]).with_body(body.to_string());
+    let caught_up = |body: Value| {
+        let mut follower =
+            Follower::open(Connection::open(client.addr).unwrap(), &client.sign(request(&body)));
+        follower.until("ready");
+        follower
+    };
+    [keys[0].as_str(), "other"].iter().for_each(|pk| client.fill(pk, &["old"]));
+    let first = caught_up(json!({ "partitions": keys }));
+    assert_eq!(first.copy.keys().collect::<Vec<_>>(), [&(keys[0].clone(), "old".to_owned())]);
+    client.fill(&keys[63], &["new"]);
+    let resumed = caught_up(json!({ "partitions": keys, "prefix": null, "lastEventId": first.last_id }));
+    assert!(resumed.events.iter().all(|event| !event.starts_with("reset")));
+    assert!(resumed.copy.contains_key(&(keys[63].clone(), "new".to_owned())));
+    assert_eq!(caught_up(json!({ "prefix": "o" })).copy.len(), 1);
+    for wrong in [json!({ "partitions": [] }), json!({ "partitions": ["a"], "prefix": "a" }), json!([])] {
+        check_error(&client.call(request(&wrong)), 400, "InvalidRequest");
     }
 }
 

@@ -37,7 +37,7 @@ pub(super) const ERRORS: &[(u16, &[&str], &str)] = &[
     (413, &["EntityTooLarge"], "The body or a value exceeds its limit"),
     (415, &["UnsupportedMediaType"], "The body has a `Content-Encoding`"),
     (500, &["InternalError"], "The node cannot read its store"),
-    (501, &["NotImplemented"], "A conditional header would not be honoured"),
+    (501, &["NotImplemented"], "`If-Unmodified-Since` or `Content-Range` would not be honoured"),
     (503, &["ServiceUnavailable"], "Try again or ask another node. A write may have been stored"),
     (507, &["InsufficientStorage"], "The store is full, and the write was not stored"),
 ];

@@ -94,7 +94,7 @@ pub(super) fn version_headers(are_required: bool) -> Value {
 
 fn read_item(method: &'static str, name: &str) -> Operation {
     let timeout = format!(
-        "How long a poll waits, in seconds: {POLL_TIMEOUT_S_DEFAULT} unless given, and clamped to {POLL_TIMEOUT_S_MIN} to \
+        "With `causality_token`: how long the poll waits, in seconds: {POLL_TIMEOUT_S_DEFAULT} unless given, and clamped to {POLL_TIMEOUT_S_MIN} to \
          {POLL_TIMEOUT_S_MAX}"
     );
     Operation::new(Call::ReadItem, method, ITEM_PATH, "Read an item, or wait until it changes")
@@ -103,8 +103,8 @@ fn read_item(method: &'static str, name: &str) -> Operation {
         .of_item()
         .query("causality_token", "Wait until the item holds a value that this token does not cover", text())
         .query("timeout", &timeout, unsigned())
-        .header("If-Match", "Answer 412 unless the item has one of these ETags")
-        .header("If-None-Match", "Answer 304 if the item has one of these ETags")
+        .header("If-Match", "Answer 412 unless the item has one of these ETags. Not in a poll")
+        .header("If-None-Match", "Answer 304 if the item has one of these ETags. Not in a poll")
         .responds(204, "The item is deleted, and `Accept` allows raw bytes", Value::Null)
         .with_version(204, false)
         .responds(304, "The item has not changed", Value::Null)
@@ -116,12 +116,12 @@ fn read_item(method: &'static str, name: &str) -> Operation {
 fn write_item(call: Call, method: &'static str, summary: &str) -> Operation {
     Operation::new(call, method, ITEM_PATH, summary)
         .of_item()
-        .header(TOKEN, "Replace the values that this token covers")
+        .header(TOKEN, "Replace the values that this token covers. Not with a condition")
         .header(
             "If-Match",
-            "Only if the item has this ETag, or with `*` any value. Needs the permission to read",
+            "Only if the item has this ETag, or with `*` any value. Must be signed, and needs the permission to read",
         )
-        .header("If-None-Match", "`*`: only if the item has no value. Needs the permission to read")
+        .header("If-None-Match", "`*`: only if the item has no value. Must be signed, and needs the permission to read")
         .responds(204, "The write is durable", Value::Null)
         .with_version(204, false)
 }

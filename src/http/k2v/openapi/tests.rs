@@ -2,6 +2,7 @@ use super::document;
 use super::errors::ERRORS;
 use crate::http::query::Query;
 use crate::http::route::{Target, route};
+use crate::http::words::is_word;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -61,8 +62,20 @@ fn every_query_parameter_is_described() {
     let fields = format!("{:#?}", Query::default());
     let fields =
         fields.lines().filter_map(|line| Some(line.trim().split_once(':')?.0.trim_start_matches("has_")));
+    let fields = fields.filter(|field| *field != "others");
     let described: BTreeSet<String> = operations().into_iter().flat_map(|(_, _, all, _)| all).collect();
     assert_eq!(described, fields.map(str::to_owned).collect());
+}
+
+#[test]
+fn every_described_parameter_and_field_of_a_request_is_a_word() {
+    let document = document();
+    let schemas = document["components"]["schemas"].as_object().unwrap().iter();
+    let bodies = schemas.filter(|(name, _)| name.ends_with("Query") || name.ends_with("Write"));
+    let fields = bodies.flat_map(|(_, schema)| schema["properties"].as_object().unwrap().keys().cloned());
+    for name in operations().into_iter().flat_map(|(_, _, all, _)| all).chain(fields) {
+        assert!(is_word(&name), "the other calls would ignore {name}");
+    }
 }
 
 #[test]

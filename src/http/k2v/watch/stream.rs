@@ -11,7 +11,6 @@ use crate::http::k2v::pages::{PageEnd, Pages, next_page};
 use crate::http::k2v::service::{Admitted, Service};
 use crate::http::limits::{WATCH_KEEP_ALIVE, WATCH_RETRIES_MAX, WATCH_RETRY_PAUSE};
 use crate::http::response_budget::ResponseBudget;
-use crate::http::sigv4::{SigV4Error, presigned_until_s};
 use crate::http::stop::Stopping;
 use actix_web::HttpResponse;
 use actix_web::body::MessageBody;
@@ -20,7 +19,6 @@ use bytes::Bytes;
 use futures_util::stream::unfold;
 use std::convert::Infallible;
 use tokio::time::{Instant, sleep, timeout_at};
-use troupe_actors::clock::wall_now;
 use troupe_actors::control::Control;
 use troupe_actors::replication::ReadError;
 
@@ -36,7 +34,6 @@ pub(super) trait EventSource: Pages {
 
 /// A 200 response that sends the events of `source`.
 pub(super) fn respond(service: &Service, request: &Admitted<'_>, source: impl EventSource) -> HttpResponse {
-    let uri = request.head.uri();
     let stream = EventStream {
         source,
         state: State::Reading,
@@ -44,11 +41,10 @@ pub(super) fn respond(service: &Service, request: &Admitted<'_>, source: impl Ev
         share: None,
         memory: service.response_budget(request),
         grant: request.grant.clone(),
-        presigned_until_s: presigned_until_s(uri.query().unwrap_or_default()),
         control: service.control.clone(),
         stopping: service.stopping.clone(),
         region: request.region.to_owned(),
-        raw_path: uri.path().to_owned(),
+        raw_path: request.head.uri().path().to_owned(),
     };
     let chunks = unfold(Box::new(stream), async |mut stream| {
         let chunk = stream.next_chunk().await?;
@@ -73,7 +69,6 @@ struct EventStream<S> {
     share: Option<Share>,
     memory: ResponseBudget,
     grant: Grant,
-    presigned_until_s: Option<u64>,
     control: Control,
     stopping: Stopping,
     region: String,
@@ -113,7 +108,7 @@ impl<S: EventSource> EventStream<S> {
 
     /// Writes events, or a comment if there are none for [`WATCH_KEEP_ALIVE`].
     async fn fill(&mut self, out: &mut Vec<u8>) -> Result<(), ApiError> {
-        let keep_alive_at = Instant::now() + WATCH_KEEP_ALIVE;
+        let keep_alive_at = Instant::now() + self.grant.shorten(WATCH_KEEP_ALIVE);
         loop {
             if self.state == State::CaughtUp {
                 // The source is also asked at a timeout, so that it can renew the client's position.
@@ -149,9 +144,6 @@ impl<S: EventSource> EventStream<S> {
 
     /// The error that the same request would get now.
     fn check_grant(&self) -> Result<(), ApiError> {
-        if self.presigned_until_s.is_some_and(|until_s| wall_now().0 / 1000 > until_s) {
-            return Err(SigV4Error::Expired.into());
-        }
         check_serving(&self.control)?;
         self.grant.check(&self.control)
     }

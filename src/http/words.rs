@@ -1,0 +1,123 @@
+//! The words of the API: its query parameters, JSON fields and request headers. A call refuses each word that it does not
+//! honour, because the client relies on it: a DeleteBatch that dropped a `limit` would delete more than was meant.
+
+use super::error::ApiError;
+use super::k2v::{ETAG_COPY, EXPIRES_HEADER, LAST_EVENT_ID, TOKEN_HEADER};
+use super::query::Query;
+use super::route::Call;
+use actix_web::http::header::{ETAG, HeaderMap, HeaderName, IF_MATCH, IF_NONE_MATCH};
+
+/// The names of all query parameters and JSON fields, and of the conditions, in lower case and without separators.
+const NAMES: [&str; 32] = [
+    "causalitytoken",
+    "conflictsonly",
+    "ct",
+    "delete",
+    "end",
+    "etag",
+    "etags",
+    "expires",
+    "if",
+    "ifmatch",
+    "ifnonematch",
+    "lasteventid",
+    "limit",
+    "partitionkey",
+    "partitions",
+    "pk",
+    "pollrange",
+    "prefix",
+    "reverse",
+    "search",
+    "seenmarker",
+    "singleitem",
+    "sk",
+    "sortkey",
+    "start",
+    "take",
+    "timeout",
+    "tokens",
+    "tombstones",
+    "ttl",
+    "v",
+    "watch",
+];
+
+/// The headers that mean something in a request or in a response.
+static HEADERS: [HeaderName; 7] =
+    [TOKEN_HEADER, IF_MATCH, IF_NONE_MATCH, LAST_EVENT_ID, EXPIRES_HEADER, ETAG, ETAG_COPY];
+
+/// Whether some call has a parameter or a field of this name. Case and separators do not count, so `seen_marker` is
+/// refused instead of being taken for an unknown name.
+pub(super) fn is_word(name: &str) -> bool {
+    let letters =
+        name.bytes().filter(|byte| !matches!(byte, b'_' | b'-')).map(|byte| byte.to_ascii_lowercase());
+    NAMES.binary_search_by(|word| word.bytes().cmp(letters.clone())).is_ok()
+}
+
+/// Refuses the query parameters and the headers that the call does not honour. `request` does so for JSON fields.
+pub(super) fn check_head(
+    call: Call,
+    method: &str,
+    query: &Query<'_>,
+    headers: &HeaderMap,
+) -> Result<(), ApiError> {
+    let unused = |kind, name: &str| Err(ApiError::UnusedWord { call, kind, name: name.to_owned() });
+    if let Some(name) = query.words().find(|name| !parameters(call, method).contains(name)) {
+        return unused("query parameter", name);
+    }
+    match headers.keys().find(|name| HEADERS.contains(name) && !takes_header(call, name)) {
+        Some(name) => unused("header", name.as_str()),
+        None => Ok(()),
+    }
+}
+
+/// Refuses a body that the call would not read.
+pub(super) fn check_body(call: Call, method: &str, body: &[u8]) -> Result<(), ApiError> {
+    let is_read = matches!(method, "PUT" | "POST" | "SEARCH");
+    if is_read || body.is_empty() { Ok(()) } else { Err(ApiError::UnusedBody { call }) }
+}
+
+fn parameters(call: Call, method: &str) -> &'static [&'static str] {
+    match call {
+        Call::ReadItem | Call::DeleteItem => &["sort_key"],
+        Call::PollItem => &["sort_key", "causality_token", "timeout"],
+        Call::InsertItem => &["sort_key", "ttl", "expires"],
+        Call::ReadIndex => &["prefix", "start", "end", "limit", "reverse"],
+        Call::InsertBatch => &["tokens"],
+        Call::ReadBatch => &["search"],
+        Call::DeleteBatch => &["delete"],
+        Call::PollRange => &["poll_range"],
+        Call::Take => &["take"],
+        Call::Watch if method == "POST" => &["watch"],
+        Call::Watch => &["watch", "partitions", "prefix", "last_event_id"],
+    }
+}
+
+fn takes_header(call: Call, name: &HeaderName) -> bool {
+    let is_condition = name == IF_MATCH || name == IF_NONE_MATCH;
+    match call {
+        Call::InsertItem | Call::DeleteItem => is_condition || name == TOKEN_HEADER,
+        Call::ReadItem => is_condition,
+        Call::Watch => name == LAST_EVENT_ID,
+        Call::PollItem
+        | Call::ReadIndex
+        | Call::InsertBatch
+        | Call::ReadBatch
+        | Call::DeleteBatch
+        | Call::PollRange
+        | Call::Take => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_word_is_known_in_any_spelling() {
+        assert!(NAMES.is_sorted());
+        assert!(["seenMarker", "seen_marker", "Seen-Marker", "TTL", "v"].into_iter().all(is_word));
+        assert!(!["", "x-id", "X-Amz-Expires", "value", "limits", "é"].into_iter().any(is_word));
+    }
+}
