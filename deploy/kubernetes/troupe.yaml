@@ -1,6 +1,8 @@
-# Three nodes, each with a copy of everything. Create the secret first, see secret.example.yaml; then
+# Three nodes, each with a copy of everything. Create the shared secret and the first access key once, and keep them:
 #
-#   kubectl apply -f deploy/kubernetes/troupe.yaml
+#   kubectl create secret generic troupe --from-literal=rpc_secret="$(openssl rand -hex 32)" \
+#     --from-literal=default_key="GK$(openssl rand -hex 12):$(openssl rand -hex 32)"
+#   kubectl apply -f deploy/kubernetes/
 #
 # The image is the one of deploy/Dockerfile, pushed to where the cluster finds it. The pods find each other by their names, create the
 # first layout, and then the bucket `data` and the key. Clients inside the cluster use http://troupe:3904.
@@ -132,6 +134,8 @@ spec:
     spec:
       # Nodes never call the Kubernetes API.
       automountServiceAccountToken: false
+      # The variables for the service `troupe`, such as TROUPE_PORT, would look like misspelt settings.
+      enableServiceLinks: false
       # A stopping node reports that it is not ready for five seconds, then drains for ten at most.
       terminationGracePeriodSeconds: 40
       securityContext:

@@ -2,6 +2,13 @@
 groups:
   - name: troupe
     rules:
+      - alert: TroupeDown
+        # The other rules need a node that reports.
+        expr: absent(troupe_shards_ok unless on (instance) (troupe_findings{finding=~"removed|no_layout|no_role"} > 0))
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: No node with a role answers Prometheus
       - alert: TroupeUnavailable
         # Ignore nodes that were removed or have not joined yet: they see no cluster.
         expr: min(cluster_available unless on (instance) (troupe_findings{finding=~"removed|no_layout|no_role"} > 0)) == 0

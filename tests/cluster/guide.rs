@@ -75,6 +75,7 @@ impl Machine {
         .unwrap();
         let machine = Machine { root, site, number };
         machine.shim("systemctl", include_str!("systemctl.sh"));
+        machine.shim("useradd", "#!/bin/sh\n");
         machine.shim(
             "hostname",
             "#!/bin/sh\n[ \"${1:-}\" = -I ] && echo \"$ADDRESS \" || echo \"machine$NUMBER\"\n",

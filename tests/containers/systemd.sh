@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Has a real systemd run deploy/troupe.service: ready, reloaded, hung, killed and stopped.
+# Has a real systemd run deploy/troupe.service: ready, reloaded, hung, killed and stopped, with secrets in files of
+# root, snapshots outside its folder, and `meta new-cluster`.
 #
 # The machine is a container whose base is made of Debian packages, with systemd as its first process. It is given what the unit's
 # sandbox takes, not all privileges: engines that run in containers themselves have none to give away.
@@ -50,16 +51,19 @@ wait_for "systemd has started" sh -c 'systemctl is-system-running | grep -E "run
 docker cp "$program" "$machine:/usr/local/bin/troupe"
 docker cp deploy/troupe.service "$machine:/etc/systemd/system/troupe.service"
 inside sh -euc '
+    useradd --system --home-dir /var/lib/troupe --shell /usr/sbin/nologin troupe
+    install -d -o troupe -m 700 /srv/backup
     mkdir -p /etc/troupe /etc/systemd/system/troupe.service.d
     openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2 -subj /CN=first \
         -addext subjectAltName=IP:127.0.0.1 -keyout /etc/troupe/key.pem -out /etc/troupe/cert.pem 2>/dev/null
-    # The node runs as a user of its own, which only root could give a file of mode 0600.
-    chmod 755 /etc/troupe; chmod 644 /etc/troupe/*.pem
+    umask 077
+    openssl rand -hex 32 > /etc/troupe/rpc_secret
     cat > /etc/troupe.toml <<END
 metadata_dir = "/var/lib/troupe"
 replication_factor = 1
 rpc_bind_addr = "127.0.0.1:3901"
-allow_world_readable_secrets = true
+rpc_secret_file = "/etc/troupe/rpc_secret"
+metadata_snapshots_dir = "/srv/backup"
 [k2v_api]
 api_bind_addr = "127.0.0.1:3904"
 tls_cert_file = "/etc/troupe/cert.pem"
@@ -80,15 +84,15 @@ inside systemctl enable --now troupe || fail "the unit does not start"
 inside curl --silent --fail http://127.0.0.1:3903/livez >/dev/null || fail "systemd was notified too early"
 wait_for "one node has every shard" troupe healthcheck
 inside troupe bucket create data >/dev/null
-[ "$(inside stat --format=%a /var/lib/private/troupe)" = 700 ] || fail "others can read the data"
+[ "$(inside stat --format=%a /var/lib/troupe)" = 700 ] || fail "others can read the data"
 
 # A new certificate, without a new process.
 pid() { inside systemctl show --property MainPID --value troupe; }
 shown() { inside sh -c 'openssl s_client -connect 127.0.0.1:3904 </dev/null 2>/dev/null | openssl x509 -noout -subject'; }
 first=$(pid)
 shown | grep -q first || fail "the port shows another certificate"
-inside sh -euc 'openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2 -subj /CN=second \
-    -keyout /etc/troupe/key.pem -out /etc/troupe/cert.pem 2>/dev/null; chmod 644 /etc/troupe/*.pem; systemctl reload troupe'
+inside sh -euc 'rm /etc/troupe/*.pem; openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2 -subj /CN=second \
+    -keyout /etc/troupe/key.pem -out /etc/troupe/cert.pem 2>/dev/null; systemctl reload troupe'
 wait_for "the new certificate is shown" sh -c \
     'openssl s_client -connect 127.0.0.1:3904 </dev/null 2>/dev/null | openssl x509 -noout -subject | grep second'
 [ "$(pid)" = "$first" ] || fail "a reload started another process"
@@ -108,4 +112,19 @@ wait_for "systemd starts a node that was killed" sh -c "[ \$(systemctl show --pr
 inside systemctl stop troupe
 [ "$(inside systemctl show --property Result --value troupe)" = success ] || fail "it did not stop cleanly"
 inside journalctl --no-pager --unit troupe | grep -q 'SIGTERM' || fail "the log does not mention the stop"
-echo "systemd: started when it served, reloaded, started again after a hang and a kill, and stopped cleanly"
+
+# A clean restart keeps the store's epoch.
+epoch() { inside curl --silent --fail http://127.0.0.1:3903/metrics | grep '^troupe_store_epoch'; }
+inside systemctl start troupe
+before=$(epoch)
+inside systemctl restart troupe
+[ "$(epoch)" = "$before" ] || fail "a restart began another epoch"
+
+# Root makes a new cluster from a snapshot that it has copied.
+wait_for "the node serves" troupe healthcheck
+snapshot=$(inside troupe meta snapshot -q) || fail "there is no snapshot in another folder"
+inside sh -euc "systemctl stop troupe; rm -r /var/lib/troupe/store; cp -r $snapshot/store /var/lib/troupe/
+    troupe meta new-cluster --yes; systemctl reset-failed troupe; systemctl start troupe" >/dev/null || fail "the new cluster does not start"
+wait_for "the new cluster serves" troupe healthcheck
+inside troupe bucket list | grep -q data || fail "the new cluster lacks the bucket"
+echo "systemd: started when it served, reloaded, started again after a hang and a kill, stopped cleanly, and restored"

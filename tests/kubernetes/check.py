@@ -4,6 +4,7 @@
 """
 
 import copy
+import re
 import sys
 
 import kubernetes_validate
@@ -42,6 +43,7 @@ def main(files):
     assert find(documents, "Service", "troupe")["spec"]["selector"] == labels
     assert find(documents, "PodDisruptionBudget", "troupe")["spec"]["selector"]["matchLabels"] == labels
     assert nodes["template"]["spec"]["automountServiceAccountToken"] is False
+    assert nodes["template"]["spec"]["enableServiceLinks"] is False
     ports = {port["name"]: port["containerPort"] for port in container["ports"]}
     policy = find(documents, "NetworkPolicy", "troupe")["spec"]
     assert policy["podSelector"]["matchLabels"] == labels
@@ -56,7 +58,11 @@ def main(files):
     for mount in container["volumeMounts"]:
         assert mount["name"] in volumes.keys() | claims, mount
     config = find(documents, "ConfigMap", volumes["config"]["configMap"]["name"])["data"]["troupe.toml"]
-    secrets = find(documents, "Secret", volumes["secrets"]["secret"]["secretName"])["stringData"]
+    assert all(d["kind"] != "Secret" for d in documents), "applying the folder would overwrite the real secret"
+    text = "".join(open(file).read() for file in files)
+    assert f"kubectl create secret generic {volumes['secrets']['secret']['secretName']} " in text
+    secrets = re.findall(r"--from-literal=(\w+)=", text)
+    assert secrets
     read = config + " ".join(str(e.get("value")) for e in container["env"])
     for name in secrets:
         assert f"/etc/troupe-secrets/{name}" in read, f"nobody reads the secret {name}"

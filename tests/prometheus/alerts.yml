@@ -1,0 +1,27 @@
+# promtool test rules tests/prometheus/alerts.yml
+rule_files: [../../deploy/prometheus/alerts.yml]
+tests:
+  - name: all nodes with a role are down, and a spare node is up
+    interval: 1m
+    input_series:
+      - {series: 'troupe_shards_ok{instance="a"}', values: 1024x2 stale}
+      - {series: 'troupe_shards_ok{instance="b"}', values: 1024x9 stale}
+      - {series: 'troupe_shards_ok{instance="spare"}', values: 0x20}
+      - {series: 'troupe_findings{instance="spare",finding="no_role",severity="notice"}', values: 1x20}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: TroupeDown, exp_alerts: []}
+      - eval_time: 12m
+        alertname: TroupeDown
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations: {summary: No node with a role answers Prometheus}
+  - name: a disk hangs
+    interval: 1m
+    input_series:
+      - {series: 'troupe_findings{instance="a",finding="disk_stuck",severity="critical"}', values: 1x5}
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: TroupeCritical
+        exp_alerts:
+          - exp_labels: {severity: critical, finding: disk_stuck}
+            exp_annotations: {summary: "disk_stuck: troupe alarms says what to do"}
