@@ -7,6 +7,7 @@ import asyncio
 import inspect
 import itertools
 import json
+import multiprocessing
 import os
 import threading
 import time
@@ -14,16 +15,17 @@ import unittest
 import uuid
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from dataclasses import replace
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any, TypeVar, cast
-
-import httpx
+from unittest import mock
+from urllib import request
+from urllib.error import HTTPError
 
 import troupe_k2v as k2v
-from troupe_k2v import AsyncBucket, Bucket, Credentials, Item, Write
+from troupe_k2v import DELETE, NEVER, AsyncBucket, Bucket, Credentials, Item, Write
 
 T = TypeVar("T")
 
@@ -32,7 +34,7 @@ KEY = Credentials(os.environ["AWS_ACCESS_KEY_ID"], os.environ["AWS_SECRET_ACCESS
 NAUGHTY_KEYS: list[str] = json.loads((Path(__file__).parents[3] / "tests/clients/naughty-keys.json").read_bytes())
 RACERS = 4
 
-PLAIN = httpx.Client(timeout=None)
+PLAIN = request.build_opener(request.ProxyHandler({}))
 LOOP = asyncio.new_event_loop()
 threading.Thread(target=LOOP.run_forever, daemon=True).start()
 
@@ -69,8 +71,13 @@ class Awaiting:
         return asyncio.run_coroutine_threadsafe(run(), LOOP).result()
 
 
+def plain(method: str, url: str, body: bytes | None = None) -> str:
+    with PLAIN.open(request.Request(url, body, {"accept": "*/*"}, method=method)) as response:
+        return str(response.read().decode())
+
+
 def control(path: str) -> str:
-    return PLAIN.post(os.environ["TROUPE_TEST_CONTROL"] + path).raise_for_status().text
+    return plain("POST", os.environ["TROUPE_TEST_CONTROL"] + path)
 
 
 def race(racer: Callable[[int], T]) -> list[T]:
@@ -197,7 +204,7 @@ class Behaviours(ClusterTest):
         counts = race(lambda _: [self.items.update("n", increment) for _ in range(3)])
         self.assertCountEqual(itertools.chain(*counts), range(1, 3 * RACERS + 1))
         self.assertEqual(self.items.get("n").json(), 3 * RACERS)
-        self.items.update("n", lambda _: None)
+        self.items.update("n", lambda _: DELETE, expires_in=60)
         self.assertFalse(self.items.get("n").exists)
 
     def test_take_hands_out_each_item_once(self) -> None:
@@ -219,11 +226,11 @@ class Behaviours(ClusterTest):
     def test_batches_write_and_read_many_items(self) -> None:
         other = self.key + "/other"
         versions = self.kv.write([Write(self.key, "a", "1"), Write(other, "b", "2"), Write(other, "c", "3")])
-        self.kv.write([Write(other, "c", None, token=versions[2].token)])
+        self.kv.write([Write(other, "c", DELETE, token=versions[2].token)])
         read = self.kv.read([(other, "b"), (other, "c"), (other, "d"), (self.key, "a")])
         expected = [("2", versions[1].etag), None, None, ("1", versions[0].etag)]
         self.assertEqual([item and (item.text(), item.etag) for item in read], expected)
-        self.assertEqual(self.kv[other].delete_range(), 1)
+        self.assertEqual(self.kv[other].delete_range(all=True), 1)
 
     def test_conditional_batch_is_all_or_nothing(self) -> None:
         taken = self.items.create("b", "old")
@@ -231,7 +238,9 @@ class Behaviours(ClusterTest):
             self.kv.write(Write(self.key, key, "new", condition="absent") for key in "ab")
         self.assertEqual([(f.sort_key, f.etag) for f in refused.exception.failed], [("b", taken.etag)])
         self.assertFalse(self.items.get("a").exists)
-        self.kv.write([Write(self.key, "a", "new", condition="absent"), Write(self.key, "b", None, condition="exists")])
+        self.kv.write(
+            [Write(self.key, "a", "new", condition="absent"), Write(self.key, "b", DELETE, condition="exists")]
+        )
         self.assertEqual([item.sort_key for item in self.items.items()], ["a"])
 
     def test_listings_stream_across_pages(self) -> None:
@@ -266,19 +275,19 @@ class Behaviours(ClusterTest):
 
     def test_presigned_urls_need_no_credentials(self) -> None:
         items = self.open(ENDPOINTS[1:])[self.key + "/é +"]
-        PLAIN.put(items.presign("a&b", method="PUT"), content=b"upload").raise_for_status()
-        self.assertEqual(PLAIN.get(items.presign("a&b", expires_in=600)).content, b"upload")
-        self.assertEqual(PLAIN.put(items.presign("a&b"), content=b"other").status_code, 403)
+        plain("PUT", items.presign("a&b", method="PUT"), b"upload")
+        self.assertEqual(plain("GET", items.presign("a&b", expires_in=600)), "upload")
+        self.assertRaisesRegex(HTTPError, "403", plain, "PUT", items.presign("a&b"), b"other")
 
     def test_delegated_credentials_are_confined(self) -> None:
         writer = self.open(key=self.kv.delegate(expires_in=600, prefix=self.key + "/ann/", write=True))
         reader = self.open(key=self.kv.delegate(expires_in=600, prefix=self.key))
         writer[self.key + "/ann/notes"].create("a", "1")
         self.assertRaises(k2v.Denied, writer[self.key + "/bob/notes"].get, "a")
-        self.assertEqual(PLAIN.get(writer[self.key + "/ann/notes"].presign("a")).text, "1")
+        self.assertEqual(plain("GET", writer[self.key + "/ann/notes"].presign("a")), "1")
         self.assertEqual(reader[self.key + "/ann/notes"].get("a").text(), "1")
         self.assertRaises(k2v.Denied, reader[self.key + "/ann/notes"].put, "a", "2")
-        self.assertRaises(k2v.InvalidRequest, writer.delegate, expires_in=600)
+        self.assertRaises(k2v.InvalidRequest, writer.delegate, expires_in=600, prefix=self.key)
 
     def test_errors_have_classes(self) -> None:
         with self.assertRaises(k2v.InvalidRequest) as invalid:
@@ -286,10 +295,10 @@ class Behaviours(ClusterTest):
         self.assertEqual((invalid.exception.status, invalid.exception.code), (400, "KeyTooLong"))
         stranger = self.open(key=replace(KEY, secret_access_key="wrong"))
         self.assertRaises(k2v.Denied, stranger[self.key].get, "a")
-        self.assertRaises(k2v.Denied, next, stranger.watch())
+        self.assertRaises(k2v.Denied, next, stranger[self.key].watch())
         nowhere = self.open([control("/endpoint/dead") for _ in range(5)])
         self.assertRaises(k2v.Unavailable, nowhere[self.key].create, "a", "1")
-        self.assertRaises(k2v.Unavailable, next, nowhere.watch())
+        self.assertRaises(k2v.Unavailable, next, nowhere[self.key].watch())
 
     def test_dead_endpoint_is_skipped(self) -> None:
         self.behind("dead").create("a", "1")
@@ -320,8 +329,190 @@ class Behaviours(ClusterTest):
         self.assertRaises(k2v.OutcomeUnknown, self.behind("lose").update, "n", change)
         self.assertEqual((seen, self.items.get("n").json()), ([0], 1))
 
+    def test_widest_action_must_be_spelt_out(self) -> None:
+        version = self.items.put("a", "1")
+        self.items.insert("b", "1")
+        self.items.insert("b", "2")
+        before = list(self.items.items())
+        kv: Any = self.kv
+        items: Any = self.items
+        wide: list[dict[str, Any]] = [{"prefix": None}, {"prefix": ""}, {"start": None}, {"start": ""}, {"end": None}]
+        for options in [*wide, {}, {"all": "no"}, {"all": True, "prefix": "a"}]:
+            self.assertRaises(k2v.InvalidRequest, items.delete_range, **options)
+        for options in wide:
+            self.assertRaises(k2v.InvalidRequest, items.take, **options)
+        for options in [*wide[:2], {}, {"all_partitions": "no"}]:
+            self.assertRaises(k2v.InvalidRequest, kv.delegate, expires_in=60, **options)
+            self.assertRaises(k2v.InvalidRequest, kv.watch, **options)
+        slips: list[Callable[[], object]] = [
+            lambda: kv.delegate(expires_in=60, prefix="a", write="no"),
+            lambda: kv.write([Write(self.key, "a", cast(Any, None), token=version.token)]),
+            lambda: kv.write([Write(self.key, "a", "2", condition=cast(Any, None))]),
+            lambda: kv.read(["ab"]),
+            lambda: items.delete("a", etag=None),
+            lambda: items.delete("a", token=None),
+            lambda: items.replace("a", "2", etag="exists"),
+            lambda: items.put("a", "2", token=None),
+            lambda: items.put("a", "2", expires_in=None),
+            lambda: items.put("a", "2", expires_at=3600),
+            lambda: items.put("a", "2", expires_at=datetime(2100, 1, 1)),
+            lambda: items.put("a", {"tags": {1}}),
+            lambda: items.put("a", {"n": [float("nan")]}),
+            lambda: items.put("a", [{1: "x", "1": "y"}]),
+            lambda: items.update("a", lambda _: None),
+            lambda: items.resolve("b", lambda _: None),
+        ]
+        for slip in slips:
+            self.assertRaises(k2v.InvalidRequest, slip)
+        self.assertRaises(TypeError, items.put, "a", "2", ttl=60)
+        self.assertRaises(TypeError, items.take, "b")
+        self.assertEqual(list(self.items.items()), before)
+        self.assertTrue(self.open(key=self.kv.delegate(expires_in=600, all_partitions=True))[self.key].get("a").exists)
+        with closing(self.kv.watch(all_partitions=True)) as watch:
+            self.assertEqual(next(watch).kind, "reset")
+        self.assertEqual(self.items.delete_range(all=True), 2)
+
+    def test_update_keeps_the_expiry(self) -> None:
+        def updated(sort_key: str, **expiry: Any) -> tuple[int | None, ...]:
+            self.items.update(sort_key, lambda _: "new", **expiry)
+            return self.items.get(sort_key).expires
+
+        at = int(time.time()) + 3600
+        self.items.put("a", "1", expires_at=datetime.fromtimestamp(at, UTC))
+        self.assertEqual(updated("a"), (at,))
+        self.assertEqual(updated("a", expires_at=at + 1), (at + 1,))
+        self.items.insert("a", "sibling", expires_at=at + 2)
+        self.assertEqual(updated("a"), (at + 2,))
+        self.assertEqual(updated("a", expires_at=NEVER), (None,))
+        self.items.insert("a", "sibling", expires_at=at)
+        self.assertEqual(updated("a"), (None,))
+        self.items.insert("a", "sibling")
+        self.assertEqual(self.items.resolve("a", lambda _: "merged", expires_at=at).expires, (at,))
+
+    def test_poll_waits_for_a_change(self) -> None:
+        missing = self.items.get("a")
+        self.assertIsNone(self.items.poll("a", missing.token, timeout=1))
+        with ThreadPoolExecutor(1) as pool:
+            polled = pool.submit(self.items.poll, "a", missing.token)
+            self.items.put("a", "1")
+            item = polled.result()
+        assert item
+        self.assertEqual(item.text(), "1")
+        self.items.delete("a")
+        deleted = self.items.poll("a", item.token)
+        self.assertTrue(deleted and not deleted.exists)
+
+    def test_conditional_write_is_not_repeated_by_a_proxy(self) -> None:
+        self.assertRaises(k2v.OutcomeUnknown, self.behind("repeat").create, "n", 0)
+        self.assertRaises(k2v.OutcomeUnknown, self.behind("repeat").update, "n", increment)
+        item = self.items.get("n")
+        self.assertEqual(item.json(), 1)
+        self.assertRaises(k2v.OutcomeUnknown, self.behind("repeat").delete, "n", etag=item.etag)
+
+    def test_etag_survives_a_compressing_proxy(self) -> None:
+        items = self.behind("compress")
+        items.replace("n", 1, etag=items.put("n", 0).etag)
+        self.assertEqual(items.update("n", increment), 2)
+
+    def test_watch_of_many_partitions_resumes(self) -> None:
+        endpoint, keys = control("/endpoint/limit"), [f"{self.key}/{n}" for n in range(64)]
+        self.kv.write(Write(key, "a", "1") for key in keys)
+        with closing(self.open([endpoint]).watch(keys)) as watch:
+            self.assertEqual(len(until_ready(watch)), 64)
+            control(f"/cut/{endpoint.rpartition(':')[2]}")
+            self.kv[keys[0]].put("b", "2")
+            for change in watch:
+                self.assertNotEqual(change.kind, "reset")
+                if change.kind == "item" and change.item.sort_key == "b":
+                    break
+
+    def test_wrong_clock_is_corrected(self) -> None:
+        true_time = time.time
+        for error in (-7200, 7200):
+            with mock.patch("time.time", lambda error=error: true_time() + error):
+                kv = self.open(ENDPOINTS[1:2])
+                kv[self.key].create(str(error), "1")
+                url, key = (
+                    kv[self.key].presign(str(error), expires_in=600),
+                    kv.delegate(expires_in=600, prefix=self.key),
+                )
+            self.assertEqual(plain("GET", url), "1")
+            self.assertTrue(self.open(key=key)[self.key].get(str(error)).exists)
+
+    def test_watches_do_not_block_other_calls(self) -> None:
+        with ExitStack() as watches:
+            for _ in range(110):
+                next(watches.enter_context(closing(self.items.watch())))
+            self.items.put("a", "1")
+            self.assertEqual(self.items.get("a").text(), "1")
+
+    def test_cancelled_calls_leave_the_client_usable(self) -> None:
+        self.kv.write(Write(self.key, str(n), n) for n in range(120))
+        if not self.is_asyncio:
+            for n in range(120):
+                with mock.patch("socket.socket.recv", side_effect=KeyboardInterrupt) as recv:
+                    # The first finds the idle connection alive, so the interruption comes after the request.
+                    recv.side_effect = [BlockingIOError, KeyboardInterrupt]
+                    self.assertRaises(KeyboardInterrupt, self.items.get, "0")
+                self.assertEqual(self.items.get(str(n)).json(), n)
+            return
+
+        async def cancel_and_read() -> list[int]:
+            async with AsyncBucket(os.environ["K2V_BUCKET"], ENDPOINTS[1:], KEY) as kv:
+                for turns in range(15):
+                    calls = [asyncio.create_task(kv[self.key].get("0")) for _ in range(120)]
+                    for _ in range(turns):
+                        await asyncio.sleep(0)
+                    for call in calls:
+                        call.cancel()
+                    await asyncio.wait(calls)
+                return [item.json() for item in await asyncio.gather(*(kv[self.key].get(str(n)) for n in range(120)))]
+
+        self.assertEqual(asyncio.run(cancel_and_read()), list(range(120)))
+
 
 class Phase1Blocking(Behaviours):
+    def test_forked_processes_have_their_own_connections(self) -> None:
+        self.kv.write(Write(self.key, str(n), n) for n in range(RACERS))
+        other = AsyncBucket(os.environ["K2V_BUCKET"], ENDPOINTS, KEY)
+        self.addCleanup(lambda: asyncio.run(other.aclose()))
+        interruptions: list[k2v.K2VError] = []
+
+        def read(n: int) -> None:
+            for _ in range(20):
+                self.assertEqual(self.items.get(str(n)).json(), n)
+                self.assertEqual(asyncio.run(other[self.key].get(str(n))).json(), n)
+
+        def child(n: int) -> None:
+            read(n)
+            until_item(watch, "end", "1")
+            self.kv.close()
+
+        with closing(self.items.watch(on_interruption=interruptions.append)) as watch, ThreadPoolExecutor(1) as pool:
+            until_ready(watch)
+            read(0)
+            busy = pool.submit(read, 0)
+            children = [
+                multiprocessing.get_context("fork").Process(target=child, args=(n,), daemon=True)
+                for n in range(1, RACERS)
+            ]
+            for process in children:
+                process.start()
+            busy.result()
+            self.items.put("end", "1")
+            for process in children:
+                process.join()
+            self.assertEqual([process.exitcode for process in children], [0] * len(children))
+            self.items.put("end", "2")
+            until_item(watch, "end", "2")
+        self.assertEqual(interruptions, [])
+
+    def test_proxy_variables_are_ignored(self) -> None:
+        proxies = {"http_proxy": control("/endpoint/dead"), "ALL_PROXY": "socks5://127.0.0.1:1", "no_proxy": ""}
+        with mock.patch.dict(os.environ, proxies):
+            for is_asyncio in (False, True):
+                self.assertFalse(self.open(is_asyncio=is_asyncio)[self.key].get("a").exists)
+
     def test_silent_endpoint_gets_no_conditional_write(self) -> None:
         self.behind("silent").create("a", "1")
         self.assertEqual(self.items.get("a").text(), "1")

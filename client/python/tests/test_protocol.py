@@ -1,30 +1,54 @@
 """What needs no cluster: the signatures of AWS's test suite, and answers that a sound node does not give."""
 
+import asyncio
 import hashlib
 import itertools
 import json
 import os
+import ssl
+import subprocess
+import tempfile
+import threading
 import unittest
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable
+from contextlib import suppress
 from datetime import datetime
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from unittest import mock
 from urllib.parse import parse_qsl
-
-import httpx
 
 import troupe_k2v as k2v
 from troupe_k2v._signing import Signer
 
 VECTORS = Path(__file__).parents[3] / "tests/vectors/sigv4"
 
-
-def answered_by(handler: Callable[[httpx.Request], httpx.Response]) -> k2v.Bucket:
-    http = httpx.Client(transport=httpx.MockTransport(handler))
-    return k2v.Bucket("b", "http://one,http://two", k2v.Credentials("id", "secret"), http=http)
+KEY = k2v.Credentials("id", "secret")
+OK = b"HTTP/1.1 200 OK\r\nconnection: close\r\n"
 
 
 class Protocol(unittest.TestCase):
+    def serve(self, answer: Callable[[bytes], Iterable[bytes]], tls: ssl.SSLContext | None = None) -> str:
+        """The address of a server that answers the body of each request with these bytes, and closes."""
+
+        class Handler(BaseHTTPRequestHandler):
+            def do_POST(self) -> None:
+                with suppress(ConnectionError):
+                    self.wfile.writelines(answer(self.rfile.read(int(self.headers.get("content-length", 0)))))
+
+            do_GET = do_PUT = do_POST
+
+        server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
+        if tls:
+            server.socket = tls.wrap_socket(server.socket, server_side=True)
+        threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
+        self.addCleanup(server.server_close)
+        self.addCleanup(server.shutdown)
+        return f"127.0.0.1:{server.server_port}"
+
+    def answered_by(self, answer: Callable[[bytes], Iterable[bytes]]) -> k2v.Partition:
+        return self.enterContext(k2v.Bucket("b", f"http://{self.serve(answer)}", KEY))["p"]
+
     def test_signatures_are_those_of_the_vectors(self) -> None:
         # K2V does not normalise paths, and always signs the session token.
         skipped = ("-normalized", "post-sts-header-after")
@@ -44,7 +68,7 @@ class Protocol(unittest.TestCase):
         headers: dict[str, str] = {}
         for name, value in (line.split(":", 1) for line in lines):
             headers[name.lower()] = f"{headers[name.lower()]},{value}" if name.lower() in headers else value
-        now = datetime.fromisoformat(context["timestamp"].replace("Z", "+00:00")).timestamp()
+        now = int(datetime.fromisoformat(context["timestamp"]).timestamp())
         signer = Signer(k2v.Credentials(*context["credentials"].values()), context["region"], now, context["service"])
         presigned = signer.query(method, path, query, headers, body_hash, context["expiration_in_seconds"])
         self.assertEqual(presigned[-64:], (folder / "query-signature.txt").read_text())
@@ -54,36 +78,56 @@ class Protocol(unittest.TestCase):
         self.assertEqual(signed["authorization"][-64:], (folder / "header-signature.txt").read_text())
 
     def test_a_malformed_answer_is_an_error_of_the_right_class(self) -> None:
-        items = answered_by(lambda _: httpx.Response(200, text="<html>"))["p"]
-        self.assertRaises(k2v.Unavailable, items.get, "a")
-        self.assertRaises(k2v.Unavailable, next, items.items())
-        self.assertRaises(k2v.OutcomeUnknown, items.take)
+        for answer in (OK + b"\r\n<html>", b"SSH-2.0\r\n", OK + b'content-length: 99\r\n\r\n{"items":[]}'):
+            items = self.answered_by(mock.Mock(return_value=[answer]))
+            self.assertRaises(k2v.Unavailable, items.get, "a")
+            self.assertRaises(k2v.OutcomeUnknown, items.take)
 
     def test_a_listing_asks_for_less_after_an_answer_that_is_too_large(self) -> None:
-        def answer(request: httpx.Request) -> httpx.Response:
-            if json.loads(request.content)[0]["limit"] > 100:
-                return httpx.Response(200, content=itertools.repeat(b" " * (1 << 20)))
-            return httpx.Response(
-                200, json=[{"items": [{"sk": "a", "ct": "", "etag": "", "v": [""]}], "nextStart": None}]
-            )
+        def answer(body: bytes) -> Iterable[bytes]:
+            if json.loads(body)[0]["limit"] > 100:
+                return itertools.chain([OK + b"\r\n"], itertools.repeat(b" " * (1 << 20), 65))
+            return [OK, b'\r\n[{"items": [{"sk": "a", "ct": "", "etag": "", "v": [""]}], "nextStart": null}]']
 
-        self.assertEqual([item.sort_key for item in answered_by(answer)["p"].items()], ["a"])
+        self.assertEqual([item.sort_key for item in self.answered_by(answer).items()], ["a"])
 
     def test_a_watch_resumes_from_the_last_complete_event(self) -> None:
         resumed = []
 
-        def answer(request: httpx.Request) -> httpx.Response:
-            resumed.append((request.url.host, request.url.params.get("last_event_id")))
+        def answer(body: bytes) -> Iterable[bytes]:
+            resumed.append(json.loads(body)["lastEventId"])
             if len(resumed) == 2:
-                return httpx.Response(403)
+                return [b"HTTP/1.1 403 Forbidden\r\n\r\n"]
             events = b': alive\r\n\r\nevent: ready\r\ndata: {}\r\nid: 1\r\n\r\nid: 2\n\nid: 3\nevent: item\ndata: {"pk'
-            single_bytes: Iterator[bytes] = (bytes([byte]) for byte in events)
-            return httpx.Response(200, headers={"content-type": "text/event-stream"}, content=single_bytes)
+            return [OK, b"content-type: text/event-stream\r\n\r\n", *(bytes([byte]) for byte in events)]
 
-        watch = answered_by(answer).watch(since="0")
+        watch = self.answered_by(answer).watch(since="0")
         self.assertEqual(next(watch), k2v.Ready("1"))
         self.assertRaises(k2v.Denied, next, watch)
-        self.assertEqual(resumed, [("one", "0"), ("two", "2")])
+        self.assertEqual(resumed, ["0", "2"])
+
+    def test_tls_carries_large_bodies_and_checks_the_certificate(self) -> None:
+        def echo(body: bytes) -> Iterable[bytes]:
+            return [
+                b"HTTP/1.1 103 Early Hints\r\n\r\n",
+                OK,
+                b'\r\n{"items":[{"sk":"a","v":["%b"]}]}' % json.loads(body)["prefix"].encode(),
+            ]
+
+        pem = Path(self.enterContext(tempfile.TemporaryDirectory()), "node.pem")
+        command = "openssl req -x509 -newkey ed25519 -nodes -subj /CN=node -addext subjectAltName=IP:127.0.0.1"
+        subprocess.run(
+            [*command.split(), "-keyout", pem.with_suffix(".key"), "-out", pem], check=True, capture_output=True
+        )
+        server, trust = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.create_default_context(cafile=pem)
+        server.load_cert_chain(pem, pem.with_suffix(".key"))
+        url, text = f"https://{self.serve(echo, server)}", "AAAA" * 100_000
+        self.assertEqual(k2v.Bucket("b", url, KEY, tls=trust)["p"].take(prefix=text)[0].value(), bytes(300_000))
+        taken = asyncio.run(k2v.AsyncBucket("b", url, KEY, tls=trust)["p"].take(prefix=text))
+        self.assertEqual(taken[0].value(), bytes(300_000))
+        self.assertRaisesRegex(k2v.Unavailable, "CERTIFICATE", k2v.Bucket("b", url, KEY)["p"].take)
+        wrong_name = k2v.Bucket("b", url.replace("127.0.0.1", "localhost"), KEY, tls=trust)
+        self.assertRaisesRegex(k2v.Unavailable, "mismatch", wrong_name["p"].take)
 
     def test_a_missing_variable_is_named(self) -> None:
         with mock.patch.dict(os.environ, {"K2V_ENDPOINT": " "}):

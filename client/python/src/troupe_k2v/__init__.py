@@ -1,5 +1,6 @@
 """A client for the K2V API of Troupe. Start with `Bucket.from_env()`, or `AsyncBucket.from_env()` for asyncio."""
 
+from ._arguments import DELETE, NEVER, Delete
 from ._asyncio import AsyncBucket, AsyncPartition
 from ._blocking import Bucket, Partition
 from ._errors import (
@@ -16,6 +17,8 @@ from ._items import Change, Content, Item, ItemChanged, PartitionInfo, Ready, Re
 from ._signing import Credentials
 
 __all__ = [
+    "DELETE",
+    "NEVER",
     "AsyncBucket",
     "AsyncPartition",
     "Bucket",
@@ -23,6 +26,7 @@ __all__ = [
     "Conflict",
     "Content",
     "Credentials",
+    "Delete",
     "Denied",
     "FailedCondition",
     "InvalidRequest",

@@ -2,54 +2,104 @@
 
 import asyncio
 import functools
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Sequence
-from dataclasses import dataclass
-from typing import Any, Concatenate, ParamSpec, TypeVar
-
-import httpx
+import socket
+import weakref
+from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
+from contextlib import ExitStack, closing
+from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
 from . import _bucket, _partition
 from . import _limits as limits
-from ._effects import Emit, Pause, Receive, Steps, Stream, as_stream, resume
-from ._signing import Credentials
+from ._calls import Caller
+from ._effects import Admit, Connect, Effect, Emit, Pause, Receive, Send, Steps, Stream
 
 P = ParamSpec("P")
 T = TypeVar("T")
 S = TypeVar("S")
 
+_LINES: weakref.WeakKeyDictionary[Caller, tuple[asyncio.AbstractEventLoop, asyncio.Semaphore]] = (
+    weakref.WeakKeyDictionary()
+)
 
-async def _drive(http: httpx.AsyncClient, stream: Stream[T]) -> AsyncGenerator[T, None]:
-    response: httpx.Response | None = None
-    chunks: AsyncIterator[bytes] | None = None
-    outcome: object = None
+
+def _line(caller: Caller) -> asyncio.Semaphore:
+    """What the calls of a bucket wait at. A semaphore serves one event loop, so a bucket gets a new one in the next."""
+    loop, line = asyncio.get_running_loop(), _LINES.get(caller)
+    if not line or line[0] is not loop:
+        line = _LINES[caller] = loop, asyncio.Semaphore(limits.CALLS_MAX)
+    return line[1]
+
+
+async def _run(caller: Caller, operation: Generator[Any, Any, Any]) -> Any:
+    """Performs effects until the operation emits or ends. Returns the `Emit`, or the operation's result."""
+    line, is_admitted = _line(caller), False
     try:
-        while effect := resume(stream, outcome):
-            outcome = None
-            if isinstance(effect, Emit):
-                yield effect.element
-                continue
+        effect = next(operation)
+        while not isinstance(effect, Emit):
+            if isinstance(effect, Admit) and not is_admitted:
+                is_admitted = await line.acquire()
+            elif isinstance(effect, Pause) and is_admitted:
+                is_admitted = False
+                line.release()
             try:
-                if isinstance(effect, Receive):
-                    outcome = await anext(chunks, None) if chunks else None
-                    continue
-                if response:
-                    await response.aclose()
-                if isinstance(effect, Pause):
-                    await asyncio.sleep(effect.seconds)
-                else:
-                    outcome = response = await http.send(effect.request, stream=True, follow_redirects=False)
-                    chunks = response.aiter_bytes()
-            except httpx.RequestError as error:
-                outcome = error
+                result = await _perform(effect)
+            except OSError as error:
+                effect = operation.throw(error)
+            else:
+                effect = operation.send(result)
+    except StopIteration as end:
+        return end.value
     finally:
-        if response:
-            await response.aclose()
+        if is_admitted:
+            line.release()
+    return effect
+
+
+async def _perform(effect: Effect) -> object:
+    loop = asyncio.get_running_loop()
+    if isinstance(effect, Send):
+        async with asyncio.timeout(effect.timeout):
+            await loop.sock_sendall(effect.socket, effect.data)
+    elif isinstance(effect, Receive):
+        # `sock_recv` does not yield if data is waiting. A fast node would then keep all other tasks from running.
+        await asyncio.sleep(0)
+        async with asyncio.timeout(effect.timeout):
+            return await loop.sock_recv(effect.socket, limits.CHUNK_BYTES)
+    elif isinstance(effect, Connect):
+        return await _connect(loop, effect)
+    elif isinstance(effect, Pause):
+        await asyncio.sleep(effect.seconds)
+    return None
+
+
+async def _connect(loop: asyncio.AbstractEventLoop, effect: Connect) -> socket.socket:
+    """A plain socket. Unlike a transport, it is known to the event loop only while a call waits for it."""
+    failure = OSError(f"{effect.host} has no address")
+    for family, kind, protocol, _, address in await loop.getaddrinfo(effect.host, effect.port, type=socket.SOCK_STREAM):
+        try:
+            with ExitStack() as unless_connected:
+                tcp = unless_connected.enter_context(socket.socket(family, kind, protocol))
+                tcp.setblocking(False)
+                async with asyncio.timeout(effect.timeout):
+                    await loop.sock_connect(tcp, address)
+                unless_connected.pop_all()
+                return tcp
+        except OSError as error:
+            failure = error
+    raise failure
+
+
+async def _elements(caller: Caller, stream: Stream[T]) -> AsyncGenerator[T, None]:
+    with closing(stream):
+        while emitted := await _run(caller, stream):
+            yield emitted.element
 
 
 def _call(operation: Callable[Concatenate[S, P], Steps[T]]) -> Callable[Concatenate[S, P], Coroutine[Any, Any, T]]:
     @functools.wraps(operation)
     async def method(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        [result] = [element async for element in _drive(self._http, as_stream(operation(self, *args, **kwargs)))]
+        with closing(operation(self, *args, **kwargs)) as steps:
+            result: T = await _run(self._caller, steps)
         return result
 
     return method
@@ -60,18 +110,16 @@ def _stream(
 ) -> Callable[Concatenate[S, P], AsyncGenerator[T, None]]:
     @functools.wraps(operation)
     def method(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> AsyncGenerator[T, None]:
-        return _drive(self._http, operation(self, *args, **kwargs))
+        return _elements(self._caller, operation(self, *args, **kwargs))
 
     return method
 
 
-@dataclass(frozen=True, repr=False)
 class AsyncPartition(_partition.BasePartition):
     """The items of a bucket that share a partition key. `bucket[key]` makes one, without a request."""
 
-    _http: httpx.AsyncClient
-
     get = _call(_partition.get)
+    poll = _call(_partition.poll)
     put = _call(_partition.put)
     insert = _call(_partition.insert)
     delete = _call(_partition.delete)
@@ -87,38 +135,14 @@ class AsyncPartition(_partition.BasePartition):
 
 
 class AsyncBucket(_bucket.BaseBucket):
-    """A bucket, reached through one or several nodes of a cluster. The tasks of one event loop may share it.
+    """A bucket, reached through one or several nodes of a cluster.
 
-    `timeout` is how many seconds a node may be silent. Pass `http` for your own TLS settings or pool limits: it is
-    then yours to close.
+    The tasks of one event loop may share it. It may then serve another loop, also in a forked process. A cancelled
+    write may or may not be stored.
     """
 
-    def __init__(
-        self,
-        name: str,
-        endpoints: str | Sequence[str],
-        credentials: Credentials,
-        region: str = "garage",
-        *,
-        timeout: float = limits.TIMEOUT,
-        http: httpx.AsyncClient | None = None,
-    ) -> None:
-        super().__init__(name, endpoints, credentials, region, timeout)
-        self._owns_http = http is None
-        self._http = http or httpx.AsyncClient()
-
-    @classmethod
-    def from_env(
-        cls, name: str | None = None, *, timeout: float = limits.TIMEOUT, http: httpx.AsyncClient | None = None
-    ) -> "AsyncBucket":
-        """The bucket `name`, or else `K2V_BUCKET`, with the other variables that `troupe dev` prints."""
-        return cls(*_bucket.environment(name), timeout=timeout, http=http)
-
     def __getitem__(self, partition_key: str) -> AsyncPartition:
-        return AsyncPartition(self._caller, partition_key, self._http)
-
-    # Without this, Python would iterate by calling `__getitem__` with 0, 1, 2 and so on for ever.
-    __iter__ = None
+        return AsyncPartition(self._caller, partition_key)
 
     write = _call(_bucket.write)
     read = _call(_bucket.read)
@@ -126,11 +150,10 @@ class AsyncBucket(_bucket.BaseBucket):
     watch = _stream(_bucket.watch)
 
     async def aclose(self) -> None:
-        """Closes the connections."""
-        if self._owns_http:
-            await self._http.aclose()
+        """Closes the connections of this process. Its calls and watches that are under way fail."""
+        self._caller.close()
 
-    async def __aenter__(self) -> "AsyncBucket":
+    async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, *_: object) -> None:

@@ -1,55 +1,63 @@
 """The blocking client: a driver for the operations' effects, and the classes whose methods use it."""
 
 import functools
+import socket
 import time
-from collections.abc import Callable, Generator, Iterator, Sequence
-from dataclasses import dataclass
-from typing import Any, Concatenate, ParamSpec, TypeVar
-
-import httpx
+from collections.abc import Callable, Generator
+from contextlib import closing
+from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
 from . import _bucket, _partition
 from . import _limits as limits
-from ._effects import Emit, Pause, Receive, Steps, Stream, as_stream, resume
-from ._signing import Credentials
+from ._effects import Connect, Effect, Emit, Pause, Receive, Send, Steps, Stream
 
 P = ParamSpec("P")
 T = TypeVar("T")
 S = TypeVar("S")
 
 
-def _drive(http: httpx.Client, stream: Stream[T]) -> Generator[T, None, None]:
-    response: httpx.Response | None = None
-    chunks: Iterator[bytes] = iter(())
-    outcome: object = None
+def _run(operation: Generator[Any, Any, Any]) -> Any:
+    """Performs effects until the operation emits or ends. Returns the `Emit`, or the operation's result."""
     try:
-        while effect := resume(stream, outcome):
-            outcome = None
-            if isinstance(effect, Emit):
-                yield effect.element
-                continue
+        effect = next(operation)
+        while not isinstance(effect, Emit):
             try:
-                if isinstance(effect, Receive):
-                    outcome = next(chunks, None)
-                    continue
-                if response:
-                    response.close()
-                if isinstance(effect, Pause):
-                    time.sleep(effect.seconds)
-                else:
-                    outcome = response = http.send(effect.request, stream=True, follow_redirects=False)
-                    chunks = response.iter_bytes()
-            except httpx.RequestError as error:
-                outcome = error
-    finally:
-        if response:
-            response.close()
+                result = _perform(effect)
+            except OSError as error:
+                effect = operation.throw(error)
+            else:
+                effect = operation.send(result)
+    except StopIteration as end:
+        return end.value
+    return effect
+
+
+def _perform(effect: Effect) -> object:
+    """`Admit` needs no action, because each thread makes one call at a time."""
+    if isinstance(effect, Send):
+        effect.socket.settimeout(effect.timeout)
+        effect.socket.sendall(effect.data)
+    elif isinstance(effect, Receive):
+        effect.socket.settimeout(effect.timeout)
+        return effect.socket.recv(limits.CHUNK_BYTES)
+    elif isinstance(effect, Connect):
+        return socket.create_connection((effect.host, effect.port), effect.timeout)
+    elif isinstance(effect, Pause):
+        time.sleep(effect.seconds)
+    return None
+
+
+def _elements(stream: Stream[T]) -> Generator[T, None, None]:
+    with closing(stream):
+        while emitted := _run(stream):
+            yield emitted.element
 
 
 def _call(operation: Callable[Concatenate[S, P], Steps[T]]) -> Callable[Concatenate[S, P], T]:
     @functools.wraps(operation)
     def method(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        [result] = _drive(self._http, as_stream(operation(self, *args, **kwargs)))
+        with closing(operation(self, *args, **kwargs)) as steps:
+            result: T = _run(steps)
         return result
 
     return method
@@ -60,18 +68,16 @@ def _stream(
 ) -> Callable[Concatenate[S, P], Generator[T, None, None]]:
     @functools.wraps(operation)
     def method(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Generator[T, None, None]:
-        return _drive(self._http, operation(self, *args, **kwargs))
+        return _elements(operation(self, *args, **kwargs))
 
     return method
 
 
-@dataclass(frozen=True, repr=False)
 class Partition(_partition.BasePartition):
     """The items of a bucket that share a partition key. `bucket[key]` makes one, without a request."""
 
-    _http: httpx.Client
-
     get = _call(_partition.get)
+    poll = _call(_partition.poll)
     put = _call(_partition.put)
     insert = _call(_partition.insert)
     delete = _call(_partition.delete)
@@ -87,38 +93,13 @@ class Partition(_partition.BasePartition):
 
 
 class Bucket(_bucket.BaseBucket):
-    """A bucket, reached through one or several nodes of a cluster. Threads may share it.
+    """A bucket, reached through one or several nodes of a cluster.
 
-    `timeout` is how many seconds a node may be silent. Pass `http` for your own TLS settings or pool limits: it is
-    then yours to close.
+    Threads may share it, and a forked process may go on using it: that process opens its own connections.
     """
 
-    def __init__(
-        self,
-        name: str,
-        endpoints: str | Sequence[str],
-        credentials: Credentials,
-        region: str = "garage",
-        *,
-        timeout: float = limits.TIMEOUT,
-        http: httpx.Client | None = None,
-    ) -> None:
-        super().__init__(name, endpoints, credentials, region, timeout)
-        self._owns_http = http is None
-        self._http = http or httpx.Client()
-
-    @classmethod
-    def from_env(
-        cls, name: str | None = None, *, timeout: float = limits.TIMEOUT, http: httpx.Client | None = None
-    ) -> "Bucket":
-        """The bucket `name`, or else `K2V_BUCKET`, with the other variables that `troupe dev` prints."""
-        return cls(*_bucket.environment(name), timeout=timeout, http=http)
-
     def __getitem__(self, partition_key: str) -> Partition:
-        return Partition(self._caller, partition_key, self._http)
-
-    # Without this, Python would iterate by calling `__getitem__` with 0, 1, 2 and so on for ever.
-    __iter__ = None
+        return Partition(self._caller, partition_key)
 
     write = _call(_bucket.write)
     read = _call(_bucket.read)
@@ -126,11 +107,10 @@ class Bucket(_bucket.BaseBucket):
     watch = _stream(_bucket.watch)
 
     def close(self) -> None:
-        """Closes the connections."""
-        if self._owns_http:
-            self._http.close()
+        """Closes the connections of this process. Its calls and watches that are under way fail."""
+        self._caller.close()
 
-    def __enter__(self) -> "Bucket":
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -1,16 +1,20 @@
 """The operations on a bucket. `Bucket` and `AsyncBucket` make methods of them."""
 
 import json
+import math
 import os
-import time
+import ssl
 from collections.abc import Callable, Iterable, Sequence
+from typing import Self
 
+from . import _arguments as arguments
 from . import _limits as limits
 from . import _wire as wire
+from ._arguments import OMITTED, Duration, Omitted
 from ._calls import Answer, Call, Caller, Safety
 from ._effects import Steps, Stream
 from ._errors import InvalidRequest, K2VError
-from ._items import Change, Duration, Item, PartitionInfo, Version, Write, whole_seconds
+from ._items import Change, Item, PartitionInfo, Version, Write
 from ._paging import Pager
 from ._signing import Credentials, derive
 from ._watch import follow
@@ -20,41 +24,62 @@ class BaseBucket:
     """What the blocking and the asynchronous bucket share."""
 
     def __init__(
-        self, name: str, endpoints: str | Sequence[str], credentials: Credentials, region: str, timeout: float
+        self,
+        name: str,
+        endpoints: str | Sequence[str],
+        credentials: Credentials,
+        region: str = "garage",
+        *,
+        timeout: float = limits.TIMEOUT,
+        tls: ssl.SSLContext | None = None,
     ) -> None:
+        """`timeout` is how many seconds a node may be silent. `tls` replaces the system's settings for `https`."""
         self.name = name
         endpoints = endpoints.split(",") if isinstance(endpoints, str) else endpoints
-        self._caller = Caller(name, endpoints, credentials, region, timeout)
+        self._caller = Caller(name, endpoints, credentials, region, timeout, tls)
+
+    @classmethod
+    def from_env(
+        cls, name: str | Omitted = OMITTED, *, timeout: float = limits.TIMEOUT, tls: ssl.SSLContext | None = None
+    ) -> Self:
+        """The bucket `name`, or else `K2V_BUCKET`, with the other variables that `troupe dev` prints."""
+        endpoints = _required("K2V_ENDPOINT")
+        key = Credentials(
+            _required("AWS_ACCESS_KEY_ID"), _required("AWS_SECRET_ACCESS_KEY"), _optional("AWS_SESSION_TOKEN")
+        )
+        name = _required("K2V_BUCKET") if name is OMITTED else name
+        return cls(name, endpoints, key, _optional("AWS_REGION") or "garage", timeout=timeout, tls=tls)
 
     def delegate(
-        self, *, expires_in: Duration, prefix: str = "", read: bool = True, write: bool = False
+        self,
+        *,
+        expires_in: Duration,
+        prefix: str | Omitted = OMITTED,
+        all_partitions: bool = False,
+        read: bool = True,
+        write: bool = False,
     ) -> Credentials:
-        """Derives temporary credentials for the partitions whose keys begin with `prefix`. No request is made.
+        """Derives temporary credentials for the partitions whose keys begin with `prefix`, or for all.
 
-        They never allow more than the access key does at the time of their use.
+        They never allow more than the access key does at the time of their use. No request is made, so a wrong clock
+        is corrected only if the bucket has made a call before.
         """
-        expires = int(time.time()) + whole_seconds(expires_in)
-        policy = wire.given(expires=expires, bucket=self.name, prefix=prefix or None, read=read, write=write)
+        if arguments.check("all_partitions", all_partitions, bool) == (prefix is not OMITTED):
+            raise InvalidRequest("delegate takes either a prefix, or all_partitions=True for the whole bucket")
+        policy = {
+            "expires": self._caller.now() + math.ceil(arguments.seconds("expires_in", expires_in)),
+            "bucket": self.name,
+            **({"allPartitions": True} if all_partitions else {"prefix": arguments.key("prefix", prefix)}),
+            "read": arguments.check("read", read, bool),
+            "write": arguments.check("write", write, bool),
+        }
         return derive(self._caller.credentials, policy)
+
+    # Without this, Python would iterate by calling `__getitem__` with 0, 1, 2 and so on.
+    __iter__ = None
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name!r}>"
-
-
-def environment(name: str | None) -> tuple[str, str, Credentials, str]:
-    """The bucket, the endpoints, the credentials and the region that the environment names."""
-
-    def optional(variable: str) -> str | None:
-        return os.environ.get(variable, "").strip() or None
-
-    def required(variable: str) -> str:
-        if value := optional(variable):
-            return value
-        raise InvalidRequest(f"{variable} is not set: `troupe dev` prints the variables that a client needs")
-
-    endpoints = required("K2V_ENDPOINT")
-    key = Credentials(required("AWS_ACCESS_KEY_ID"), required("AWS_SECRET_ACCESS_KEY"), optional("AWS_SESSION_TOKEN"))
-    return name or required("K2V_BUCKET"), endpoints, key, optional("AWS_REGION") or "garage"
 
 
 def write(self: BaseBucket, writes: Iterable[Write]) -> Steps[list[Version]]:
@@ -63,18 +88,13 @@ def write(self: BaseBucket, writes: Iterable[Write]) -> Steps[list[Version]]:
     The writes to one partition are stored together. If any has a condition, all must name the same partition, and
     `PreconditionFailed` means that none was stored.
     """
-    entries = [wire.batch_entry(write) for write in writes]
-    is_repeatable = all("ct" in entry and "if" not in entry for entry in entries)
-    safety = Safety.REPEATABLE_WRITE if is_repeatable else Safety.SINGLE_WRITE
-    return self._caller.call(
-        Call("POST", safety, query={"tokens": ""}, body=wire.body(entries)),
-        lambda answer: [Version(entry["ct"], entry["etag"]) for entry in json.loads(answer.body)],
-    )
+    return self._caller.call(wire.batch_call(arguments.elements("writes", writes)), wire.versions)
 
 
 def read(self: BaseBucket, keys: Iterable[tuple[str, str]]) -> Steps[list[Item | None]]:
     """Reads the items with these partition and sort keys in one request. One without a live value is `None`."""
-    queries = [{"partitionKey": pk, "start": sk, "singleItem": True, "etags": True} for pk, sk in keys]
+    pairs = [arguments.key_pair(pair) for pair in arguments.elements("keys", keys)]
+    queries = [{"partitionKey": pk, "start": sk, "singleItem": True, "etags": True} for pk, sk in pairs]
 
     def parse(answer: Answer) -> list[Item | None]:
         results = json.loads(answer.body)
@@ -86,9 +106,9 @@ def read(self: BaseBucket, keys: Iterable[tuple[str, str]]) -> Steps[list[Item |
 def partitions(
     self: BaseBucket,
     *,
-    prefix: str | None = None,
-    start: str | None = None,
-    end: str | None = None,
+    prefix: str | Omitted = OMITTED,
+    start: str | Omitted = OMITTED,
+    end: str | Omitted = OMITTED,
     reverse: bool = False,
     limit: int | None = None,
     page_size: int = limits.PAGE_SIZE,
@@ -102,30 +122,50 @@ def partitions(
         return page, result["nextStart"]
 
     def fetch(start: str | None, size: int) -> Steps[tuple[list[PartitionInfo], str | None]]:
-        fields = wire.given(prefix=prefix, start=start, end=end, limit=size, reverse="true" if reverse else None)
-        query = {name: str(value) for name, value in fields.items()}
+        query = {**bounds, **{name: str(value) for name, value in wire.given(start=start, limit=size).items()}}
         return self._caller.call(Call("GET", Safety.READ, query=query), parse)
 
-    return Pager(fetch, start, limit, page_size).entries()
+    bounds = arguments.bounds(prefix, start, end)
+    if arguments.check("reverse", reverse, bool):
+        bounds["reverse"] = "true"
+    return Pager(fetch, bounds.get("start"), limit, page_size).entries()
 
 
 def watch(
     self: BaseBucket,
-    partitions: Iterable[str] | None = None,
+    partitions: Iterable[str] | Omitted = OMITTED,
     *,
-    prefix: str | None = None,
+    prefix: str | Omitted = OMITTED,
+    all_partitions: bool = False,
     since: str | None = None,
     on_interruption: Callable[[K2VError], object] | None = None,
 ) -> Stream[Change]:
-    """Streams the content of up to 64 partitions, or of all whose keys begin with `prefix`, then every change.
+    """Streams the content of up to 64 partitions, of those with a `prefix`, or of all, then every change.
 
     A `Reset` comes first, then an `ItemChanged` for each item, then `Ready`. After a lost connection the watch calls
     `on_interruption`, and resumes through the next endpoint. It may repeat an item and skip states in between, but
     always delivers the latest. It raises an error only if that is permanent, or if it never connected.
     """
-    if isinstance(partitions, str) or (partitions is not None and prefix is not None):
-        raise InvalidRequest("a watch takes either a list of partition keys or a prefix")
-    scope = {"prefix": prefix} if prefix else {}
-    if partitions is not None:
-        scope = {"partitions": wire.body(list(partitions)).decode()}
+    arguments.check("all_partitions", all_partitions, bool)
+    if (partitions is not OMITTED) + (prefix is not OMITTED) + all_partitions != 1:
+        raise InvalidRequest("a watch takes either a list of partition keys, a prefix, or all_partitions=True")
+    scope: dict[str, object] = {}
+    if prefix is not OMITTED:
+        scope["prefix"] = arguments.key("prefix", prefix)
+    if partitions is not OMITTED:
+        scope["partitions"] = [
+            arguments.key("a partition key", key) for key in arguments.elements("partitions", partitions)
+        ]
+        if not scope["partitions"]:
+            raise InvalidRequest("the list of partitions to watch must not be empty")
     return follow(self._caller, scope, since, on_interruption)
+
+
+def _optional(variable: str) -> str | None:
+    return os.environ.get(variable, "").strip() or None
+
+
+def _required(variable: str) -> str:
+    if value := _optional(variable):
+        return value
+    raise InvalidRequest(f"{variable} is not set: `troupe dev` prints the variables that a client needs")

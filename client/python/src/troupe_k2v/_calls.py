@@ -4,24 +4,24 @@ import enum
 import hashlib
 import json
 import random
+import ssl
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import TypeVar
+from urllib.parse import urlsplit
 
-import httpx
-
+from . import _arguments as arguments
 from . import _limits as limits
-from ._effects import Pause, Receive, Send, Steps
+from ._effects import Admit, Pause, Steps
 from ._errors import Denied, FailedCondition, InvalidRequest, K2VError, OutcomeUnknown, PreconditionFailed, Unavailable
+from ._http import Connection, Pool
 from ._signing import Credentials, Signer, canonical_query, percent_encode
 
 T = TypeVar("T")
 
 TOKEN = "x-garage-causality-token"
-
-NOT_SENT = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout, httpx.ProxyError)
 
 
 class Safety(enum.Enum):
@@ -34,7 +34,7 @@ class Safety(enum.Enum):
     """It may add a sibling, fail because of its own first attempt, or take more items."""
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True)
 class Call:
     """A request before it is addressed and signed."""
 
@@ -44,30 +44,44 @@ class Call:
     query: Mapping[str, str] = field(default_factory=dict)
     headers: Mapping[str, str] = field(default_factory=dict)
     body: bytes = b""
+    waits: float = 0
+    """How long a poll or a watch may wait for a change. Such a call does not count against `CALLS_MAX`."""
 
 
 PROBE = Call("POST", Safety.READ, query={"search": ""}, body=b"[]")
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True)
 class Answer:
     status: int
-    headers: httpx.Headers
+    headers: Mapping[str, str]
     body: bytes
 
 
-class Endpoint:
-    """A node's address, and when it last answered."""
+class WrongClock(Denied):
+    """A node refused the date of a signature, and named its own time."""
 
-    def __init__(self, text: str) -> None:
+    def __init__(self, message: str, server_time: float = 0) -> None:
+        super().__init__(message, code="RequestTimeTooSkewed", status=403)
+        self.server_time = server_time
+
+
+class Endpoint:
+    """A node's address, the connections to it, and when it last answered."""
+
+    def __init__(self, text: str, tls: ssl.SSLContext | None) -> None:
         try:
-            url = httpx.URL(text.strip())
-        except httpx.InvalidURL as error:
+            url = urlsplit(arguments.check("an endpoint", text, str).strip())
+            name, port = (url.hostname or "").encode("idna").decode(), url.port
+        except ValueError as error:
             raise InvalidRequest(f"an endpoint is not a URL: {error}") from error
-        if url.scheme not in ("http", "https") or not url.host or url.raw_path != b"/" or url.userinfo:
+        default_port = {"http": 80, "https": 443}.get(url.scheme)
+        if not default_port or not name or "@" in url.netloc or url.path not in ("", "/") or url.query or url.fragment:
             raise InvalidRequest("an endpoint must look like http://localhost:3904, without a path or a user")
-        self.host = url.netloc.decode()
+        self.host = (f"[{name}]" if ":" in name else name) + ("" if port in (None, default_port) else f":{port}")
         self.origin = f"{url.scheme}://{self.host}"
+        tls = (tls or ssl.create_default_context()) if url.scheme == "https" else None
+        self.pool = Pool(name, default_port if port is None else port, tls)
         self.answered_at = float("-inf")
 
 
@@ -78,35 +92,65 @@ class Caller:
     """
 
     def __init__(
-        self, bucket: str, endpoints: Sequence[str], credentials: Credentials, region: str, timeout: float
+        self,
+        bucket: str,
+        endpoints: Sequence[str],
+        credentials: Credentials,
+        region: str,
+        timeout: float,
+        tls: ssl.SSLContext | None,
     ) -> None:
-        if not endpoints:
+        if tls is not None:
+            arguments.check("tls", tls, ssl.SSLContext)
+        self.bucket = arguments.key("the bucket's name", bucket)
+        self.credentials = arguments.check("credentials", credentials, Credentials)
+        self._endpoints = [Endpoint(text, tls) for text in arguments.elements("endpoints", endpoints)]
+        if not self._endpoints:
             raise InvalidRequest("a bucket needs at least one endpoint")
-        self.bucket = bucket
-        self.credentials = credentials
-        self._endpoints = [Endpoint(text) for text in endpoints]
         self._current = self._endpoints[0]
-        self._region = region
-        self._timeout = timeout
+        self._region = arguments.key("region", region)
+        self._timeout = arguments.seconds("timeout", timeout)
+        self._clock_offset = 0.0
+        self._last_signer = Signer(credentials, region, self.now())
+
+    def now(self) -> int:
+        """The cluster's time in Unix seconds: that of this machine, unless a node has refused it."""
+        return int(time.time() + self._clock_offset)
 
     def call(self, call: Call, parse: Callable[[Answer], T]) -> Steps[T]:
         """Makes a call, and parses its successful answer."""
-        answer = yield from self._repeat(call, lambda endpoint: self._exchange(endpoint, call, self._timeout))
+
+        def attempt(endpoint: Endpoint) -> Steps[Answer]:
+            with (yield from self._send(endpoint, call, self._timeout + call.waits)) as connection:
+                answer = yield from _read(call, connection)
+            is_missing_item = call.safety is Safety.READ and answer.status == 404 and TOKEN in answer.headers
+            is_unchanged = call.waits and answer.status == 304
+            if answer.status < 300 or is_missing_item or is_unchanged:
+                return answer
+            raise _refusal(call, answer)
+
+        answer = yield from self._repeat(call, attempt)
         with parsing(call):
             return parse(answer)
 
-    def open_stream(self, call: Call) -> Steps[Endpoint]:
-        """Makes a call, and leaves the body of its successful answer to `Receive`. Returns the endpoint."""
+    def open_stream(self, call: Call) -> Steps[tuple[Endpoint, Connection]]:
+        """Makes a call, and leaves the body of its successful answer unread."""
 
-        def attempt(endpoint: Endpoint) -> Steps[Endpoint]:
-            response = yield from self._send(endpoint, call, limits.WATCH_SILENCE_MAX)
-            if not response.is_success:
-                raise _refusal(call, (yield from _read(call, response)))
-            if not response.headers.get("content-type", "").startswith("text/event-stream"):
-                raise Unavailable(f"{endpoint.origin} does not serve event streams", code="InvalidResponse")
-            return endpoint
+        def attempt(endpoint: Endpoint) -> Steps[tuple[Endpoint, Connection]]:
+            connection = yield from self._send(endpoint, call, call.waits)
+            response = connection.response
+            if response.status < 300 and response.headers.get("content-type", "").startswith("text/event-stream"):
+                return endpoint, connection
+            with connection:
+                if response.status < 300:
+                    raise Unavailable(f"{endpoint.origin} does not serve event streams", code="InvalidResponse")
+                raise _refusal(call, (yield from _read(call, connection)))
 
         return self._repeat(call, attempt)
+
+    def close(self) -> None:
+        for endpoint in self._endpoints:
+            endpoint.pool.close()
 
     def avoid(self, endpoint: Endpoint) -> None:
         """Moves on from an endpoint that failed, unless another call has done so."""
@@ -116,8 +160,7 @@ class Caller:
 
     def presign(self, method: str, partition_key: str, sort_key: str, seconds: int) -> str:
         endpoint, path = self._current, self._path(partition_key)
-        signer = Signer(self.credentials, self._region, time.time())
-        query = signer.query(
+        query = self._signer().query(
             method, path, [("sort_key", sort_key)], {"host": endpoint.host}, "UNSIGNED-PAYLOAD", seconds
         )
         return f"{endpoint.origin}{path}?{query}"
@@ -126,11 +169,18 @@ class Caller:
         unknown: OutcomeUnknown | None = None
         attempts = 0
         while True:
+            if not call.waits:
+                # Before the endpoint is chosen, so that a call in the line avoids one that fails meanwhile.
+                yield Admit()
             endpoint = self._current
             attempts += 1
             try:
                 if call.safety is Safety.SINGLE_WRITE:
                     yield from self._probe(endpoint)
+                try:
+                    return (yield from attempt(endpoint))
+                except WrongClock as refusal:
+                    self._clock_offset = refusal.server_time - time.time()
                 return (yield from attempt(endpoint))
             except K2VError as error:
                 if isinstance(error, OutcomeUnknown):
@@ -149,48 +199,45 @@ class Caller:
     def _probe(self, endpoint: Endpoint) -> Steps[None]:
         """Raises `Unavailable` if the endpoint is silent. A write that was sent to it could not fail over any more."""
         if len(self._endpoints) > 1 and time.monotonic() - endpoint.answered_at > limits.SILENCE_MAX:
-            response = yield from self._send(endpoint, PROBE, min(self._timeout, limits.CONNECT_TIMEOUT))
-            answer = yield from _read(PROBE, response)
+            with (yield from self._send(endpoint, PROBE, min(self._timeout, limits.CONNECT_TIMEOUT))) as connection:
+                answer = yield from _read(PROBE, connection)
             if answer.status >= 500:
                 raise _refusal(PROBE, answer)
 
-    def _exchange(self, endpoint: Endpoint, call: Call, timeout: float) -> Steps[Answer]:
-        response = yield from self._send(endpoint, call, timeout)
-        answer = yield from _read(call, response)
-        is_missing_item = call.safety is Safety.READ and answer.status == 404 and TOKEN in answer.headers
-        if response.is_success or is_missing_item:
-            return answer
-        raise _refusal(call, answer)
-
-    def _send(self, endpoint: Endpoint, call: Call, timeout: float) -> Steps[httpx.Response]:
-        try:
-            response: httpx.Response = yield Send(self._signed(endpoint, call, timeout))
-        except httpx.RequestError as error:
-            message = f"{endpoint.origin} did not answer: {error!r}"
-            raise (Unavailable(message) if isinstance(error, NOT_SENT) else _lost(call, message)) from error
-        endpoint.answered_at = time.monotonic()
-        return response
-
-    def _signed(self, endpoint: Endpoint, call: Call, timeout: float) -> httpx.Request:
+    def _send(self, endpoint: Endpoint, call: Call, timeout: float) -> Steps[Connection]:
+        """Returns a connection on which the head of the answer has arrived."""
         path, body_hash = self._path(call.partition_key), hashlib.sha256(call.body).hexdigest()
+        target = f"{path}?{canonical_query(call.query.items())}" if call.query else path
         headers = {**call.headers, "host": endpoint.host, "x-amz-content-sha256": body_hash}
-        signer = Signer(self.credentials, self._region, time.time())
-        headers = signer.headers(call.method, path, call.query.items(), headers, body_hash)
-        if not all(value.isascii() and value.isprintable() for value in headers.values()):
-            raise InvalidRequest("tokens, ETags, the region and the access key id must be printable ASCII")
-        url = f"{endpoint.origin}{path}?{canonical_query(call.query.items())}".rstrip("?")
-        timeouts = httpx.Timeout(timeout, connect=min(timeout, limits.CONNECT_TIMEOUT)).as_dict()
+        values = "".join([*headers.values(), self._region, self.credentials.access_key_id])
+        values += self.credentials.session_token or ""
+        if not (values.isascii() and values.isprintable()):
+            raise InvalidRequest("tokens, the region and the access key id must be printable ASCII")
+        headers = self._signer().headers(call.method, path, call.query.items(), headers, body_hash)
         try:
-            return httpx.Request(call.method, url, headers=headers, content=call.body, extensions={"timeout": timeouts})
-        except httpx.InvalidURL as error:
-            raise InvalidRequest(f"the keys do not fit into a URL: {error}") from error
+            connection = yield from endpoint.pool.acquire(min(self._timeout, limits.CONNECT_TIMEOUT))
+        except OSError as error:
+            raise Unavailable(f"could not connect to {endpoint.origin}: {error!r}") from error
+        try:
+            yield from connection.request(call.method, target, headers, call.body, timeout)
+        except BaseException as error:
+            endpoint.pool.release(connection)
+            if isinstance(error, OSError):
+                raise _lost(call, f"{endpoint.origin} did not answer: {error!r}") from error
+            raise
+        endpoint.answered_at = time.monotonic()
+        return connection
+
+    def _signer(self) -> Signer:
+        signer, now = self._last_signer, self.now()
+        if signer.unix_seconds != now:
+            signer = self._last_signer = Signer(self.credentials, self._region, now)
+        return signer
 
     def _path(self, partition_key: str | None) -> str:
-        if partition_key == "":
-            raise InvalidRequest("a partition key must not be empty")
-        segments = [self.bucket] if partition_key is None else [self.bucket, partition_key]
-        # httpx removes the segments `.` and `..` unless they are encoded.
-        return "".join("/" + ("%2E" * len(s) if s in (".", "..") else percent_encode(s)) for s in segments)
+        if partition_key is None:
+            return _segment(self.bucket)
+        return _segment(self.bucket) + _segment(arguments.key("the partition key", partition_key))
 
 
 def backoff(failures: int, base: float, longest: float) -> Pause:
@@ -212,16 +259,21 @@ def parsing(call: Call) -> Iterator[None]:
         raise _lost(call, f"the answer is not what a Troupe node sends: {error!r}", "InvalidResponse") from error
 
 
-def _read(call: Call, response: httpx.Response) -> Steps[Answer]:
+def _segment(text: str) -> str:
+    # Proxies remove the segments `.` and `..` unless they are encoded.
+    return "/" + ("%2E" * len(text) if text in (".", "..") else percent_encode(text))
+
+
+def _read(call: Call, connection: Connection) -> Steps[Answer]:
     body = bytearray()
     try:
-        while (chunk := (yield Receive())) is not None:
+        while chunk := (yield from connection.read()):
             body += chunk
             if len(body) > limits.RESPONSE_BYTES_MAX:
                 raise _lost(call, f"the answer exceeds {limits.RESPONSE_BYTES_MAX} bytes", "ResponseTooLarge")
-    except httpx.RequestError as error:
+    except OSError as error:
         raise _lost(call, f"the answer broke off: {error!r}") from error
-    return Answer(response.status_code, response.headers, bytes(body))
+    return Answer(connection.response.status, connection.response.headers, bytes(body))
 
 
 def _lost(call: Call, message: str, code: str = "", status: int | None = None) -> K2VError:
@@ -237,13 +289,12 @@ def _refusal(call: Call, answer: Answer) -> K2VError:
         body = json.loads(answer.body)
         code, message = str(body["code"]), f"{status} {body['code']}: {body['message']}"
         failed = [FailedCondition(item["pk"], item["sk"], item["ct"], item["etag"]) for item in body.get("failed", ())]
+        if status == 403 and code == "RequestTimeTooSkewed" and 0 < body.get("serverTime", 0) < limits.SERVER_TIME_MAX:
+            return WrongClock(message, body["serverTime"])
     except (ValueError, LookupError, TypeError, RecursionError):
         # A proxy's error page.
         message = f"the answer has the status {status}"
     if status == 412:
-        if call.partition_key and "sort_key" in call.query:
-            token, etag = answer.headers.get(TOKEN, ""), answer.headers.get("etag", "")
-            failed = [FailedCondition(call.partition_key, call.query["sort_key"], token, etag)]
         return PreconditionFailed(message, failed)
     if status in (401, 403):
         return Denied(message, code=code, status=status)

@@ -1,62 +1,68 @@
 """What an operation asks of its driver.
 
-Every operation is a generator that does no I/O: it yields effects, and is resumed with their results. `_blocking` and
-`_asyncio` each have a driver that performs them, so all decisions are written once.
+Every operation is a generator that never waits: it yields effects, and is resumed with their results. `_blocking` and
+`_asyncio` each have a driver that performs them, so all decisions are written once. A driver that is interrupted or
+cancelled closes the generator, which gives up its connection without waiting.
 """
 
 from collections.abc import Generator
 from dataclasses import dataclass
+from socket import socket
 from typing import Any, Generic, TypeAlias, TypeVar
-
-import httpx
 
 T = TypeVar("T")
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True)
+class Connect:
+    """Opens a TCP connection, and allows `timeout` for each of the host's addresses. The result is the socket."""
+
+    host: str
+    port: int
+    timeout: float
+
+
+@dataclass(slots=True)
 class Send:
-    """Closes the previous response and sends a request. The result is the `httpx.Response`, with its body unread."""
+    """Writes all of `data`."""
 
-    request: httpx.Request
+    socket: socket
+    data: bytes
+    timeout: float
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True)
 class Receive:
-    """Reads from the body of the last response. The result is some bytes, or `None` at its end."""
+    """Reads some bytes. The result is empty if the peer has closed the connection."""
+
+    socket: socket
+    timeout: float
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True)
+class Admit:
+    """Waits until few enough calls are under way. The operation counts as one until it pauses, emits or ends."""
+
+
+@dataclass(slots=True)
 class Pause:
-    """Closes the previous response and waits."""
+    """Waits."""
 
     seconds: float
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True)
 class Emit(Generic[T]):
     """Hands an element of a stream to the caller."""
 
     element: T
 
 
-Effect: TypeAlias = Send | Receive | Pause
-"""If one fails, the driver throws the `httpx.RequestError` into the operation."""
+Effect: TypeAlias = Connect | Send | Receive | Admit | Pause
+"""If one fails or times out, the driver throws the `OSError` into the operation."""
 
 Steps: TypeAlias = Generator[Effect, Any, T]
 """An operation with one result."""
 
 Stream: TypeAlias = Generator[Effect | Emit[T], Any, None]
 """An operation with many results."""
-
-
-def as_stream(steps: Steps[T]) -> Stream[T]:
-    result = yield from steps
-    yield Emit(result)
-
-
-def resume(stream: Stream[T], outcome: object) -> Effect | Emit[T] | None:
-    """Continues an operation with the outcome of its last effect. Returns the next one, or `None` at the end."""
-    try:
-        return stream.throw(outcome) if isinstance(outcome, httpx.RequestError) else stream.send(outcome)
-    except StopIteration:
-        return None

@@ -1,19 +1,15 @@
 """What calls take and return, and how values are encoded."""
 
 import json
-import math
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from datetime import timedelta
 from typing import Any, Literal, TypeAlias
 
+from ._arguments import OMITTED, Delete, ExpiresAt, ExpiresIn, Omitted
 from ._errors import Conflict, InvalidRequest
 
 Value: TypeAlias = bytes | bytearray | memoryview | str | int | float | Mapping[str, Any] | list[Any] | tuple[Any, ...]
 """Bytes are stored as they are, a string as UTF-8, and anything else as JSON."""
-
-Duration: TypeAlias = float | timedelta
-"""Seconds, or a `timedelta`. It is rounded up to whole seconds."""
 
 
 @dataclass(frozen=True)
@@ -75,12 +71,13 @@ class Write:
 
     partition_key: str
     sort_key: str
-    value: Value | None
-    """`None` deletes, and needs a token or a condition."""
-    token: str | None = field(default=None, kw_only=True)
-    condition: str | None = field(default=None, kw_only=True)
+    value: Value | Delete
+    """`DELETE` needs a token or a condition."""
+    token: str | Omitted = field(default=OMITTED, kw_only=True)
+    condition: str | Omitted = field(default=OMITTED, kw_only=True)
     """`"absent"`, `"exists"`, or an ETag."""
-    expires_in: Duration | None = field(default=None, kw_only=True)
+    expires_in: ExpiresIn = field(default=OMITTED, kw_only=True)
+    expires_at: ExpiresAt = field(default=OMITTED, kw_only=True)
 
 
 @dataclass(frozen=True)
@@ -131,22 +128,29 @@ def encode_text(text: str) -> bytes:
         raise InvalidRequest("a string has a lone surrogate, which UTF-8 cannot encode") from None
 
 
-def encode_value(value: Value | None) -> bytes:
+def encode_value(value: object) -> bytes:
     if value is None:
-        raise InvalidRequest("None is not a value: use `delete`")
+        raise InvalidRequest("None is not a value: to delete, call `delete`, or give `DELETE` in an update or a batch")
     if isinstance(value, bytes | bytearray | memoryview):
         return bytes(value)
     if isinstance(value, str):
         return encode_text(value)
     try:
         document = dict(value) if isinstance(value, Mapping) else value
-        return encode_text(json.dumps(document, ensure_ascii=False, allow_nan=False, separators=(",", ":")))
-    except (TypeError, ValueError) as error:
+        text = json.dumps(document, ensure_ascii=False, allow_nan=False, separators=(",", ":"))
+        _check_names(document)
+    except (TypeError, ValueError, RecursionError) as error:
         raise InvalidRequest(f"the value is not bytes, text or JSON: {error}") from error
+    return encode_text(text)
 
 
-def whole_seconds(duration: Duration) -> int:
-    seconds = duration.total_seconds() if isinstance(duration, timedelta) else duration
-    if not 0 < seconds < math.inf:
-        raise InvalidRequest(f"expires_in must be a positive time, not {duration!r}")
-    return math.ceil(seconds)
+def _check_names(document: object) -> None:
+    """`json` would store the key 1 as "1", and of `{1: a, "1": b}` a reader would get only one entry."""
+    if isinstance(document, dict):
+        for name, member in document.items():
+            if not isinstance(name, str):
+                raise TypeError(f"the keys of an object must be strings, not {type(name).__name__}")
+            _check_names(member)
+    elif isinstance(document, list | tuple):
+        for member in document:
+            _check_names(member)

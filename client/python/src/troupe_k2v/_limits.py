@@ -6,6 +6,21 @@ TIMEOUT = 30.0
 CONNECT_TIMEOUT = 3.0
 """How long connecting may take, and a probe: long enough for one lost SYN."""
 
+CALLS_MAX = 100
+"""How many calls of an `AsyncBucket` are under way at once. Others wait in line. Watches and polls do not count.
+
+It is also how many idle connections are kept for each endpoint.
+"""
+
+IDLE_MAX = 4.0
+"""An idle connection is not used after this long, so that no request crosses its closing: some proxies close at 5 s."""
+
+CHUNK_BYTES = 64 << 10
+"""How much is sent or received at a time."""
+
+HEAD_BYTES_MAX = 128 << 10
+"""The largest head of a response. Beyond it, the attempt has failed."""
+
 ATTEMPTS_MAX = 5
 """Attempts per call, including the first. The caller sees the error of the last one."""
 
@@ -21,6 +36,12 @@ SILENCE_MAX = 1.0
 WATCH_SILENCE_MAX = 45.0
 """A watch reconnects if it receives nothing for this long, not even the comments that keep it alive."""
 
+POLL_TIMEOUT = 300.0
+"""How long `poll` waits for a change."""
+
+POLL_REQUEST_MAX = 30
+"""How long one request of a `poll` waits: less than proxies allow. Then the next request is sent."""
+
 UPDATE_ROUNDS_MAX = 64
 """How often `update` and `resolve` write before they give up against other writers."""
 
@@ -35,6 +56,12 @@ PAGE_SIZE = 1000
 
 RESPONSE_BYTES_MAX = 64 << 20
 """The largest response or event. Listings then ask for smaller pages, and other calls fail with `ResponseTooLarge`."""
+
+EXPIRES_AT_MIN = 1_000_000_000
+"""An `expires_at` before this time, in 2001, is refused. It is a duration given by mistake, and would delete."""
+
+SERVER_TIME_MAX = 253_402_300_800
+"""A node's time from the year 10000 on is not adopted, because no signature can have it. The caller sees `Denied`."""
 
 PRESIGNED_SECONDS_MAX = 604_800
 """The longest life of a presigned URL that a server accepts."""

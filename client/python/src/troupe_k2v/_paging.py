@@ -3,8 +3,9 @@
 from collections.abc import Callable
 from typing import Generic, TypeVar
 
+from . import _arguments as arguments
 from ._effects import Emit, Steps, Stream
-from ._errors import InvalidRequest, Unavailable
+from ._errors import Unavailable
 
 T = TypeVar("T")
 
@@ -19,12 +20,10 @@ class Pager(Generic[T]):
         limit: int | None,
         page_size: int,
     ) -> None:
-        if page_size < 1 or (limit is not None and limit < 0):
-            raise InvalidRequest("page_size must be at least 1, and limit at least 0")
         self._fetch = fetch
         self._start = start
-        self._remaining = limit
-        self._page_size = page_size
+        self._remaining = None if limit is None else arguments.count("limit", limit, least=0)
+        self._page_size = arguments.count("page_size", page_size, least=1)
 
     def next_page(self) -> Steps[list[T]]:
         """The next entries. The list is empty only at the end."""

@@ -4,15 +4,18 @@ import base64
 import hashlib
 import hmac
 import json
+import re
 import time
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from urllib.parse import quote
 
+from . import _arguments as arguments
 from ._errors import InvalidRequest
 from ._items import encode_text
 
 ALGORITHM = "AWS4-HMAC-SHA256"
+UNRESERVED = re.compile(r"[A-Za-z0-9_.~-]*")
 
 
 @dataclass(frozen=True)
@@ -23,24 +26,33 @@ class Credentials:
     secret_access_key: str = field(repr=False)
     session_token: str | None = field(default=None, repr=False)
 
+    def __post_init__(self) -> None:
+        arguments.key("access_key_id", self.access_key_id)
+        arguments.key("secret_access_key", self.secret_access_key)
+        if self.session_token is not None:
+            arguments.key("session_token", self.session_token)
+
 
 def percent_encode(text: str) -> str:
-    return quote(encode_text(text), safe="")
+    return text if UNRESERVED.fullmatch(text) else quote(encode_text(text), safe="")
 
 
 def canonical_query(query: Iterable[tuple[str, str]]) -> str:
-    pairs = sorted((percent_encode(name), percent_encode(value)) for name, value in query)
-    return "&".join(f"{name}={value}" for name, value in pairs)
+    pairs = sorted([(percent_encode(name), percent_encode(value)) for name, value in query])
+    return "&".join([f"{name}={value}" for name, value in pairs])
 
 
-@dataclass(frozen=True)
 class Signer:
-    """Signs requests at one moment. A path is given as it is sent, and header names are in lower case."""
+    """Signs requests during one second. A path is given as it is sent, and header names are in lower case."""
 
-    credentials: Credentials
-    region: str
-    unix_seconds: float
-    service: str = "k2v"
+    def __init__(self, credentials: Credentials, region: str, unix_seconds: int, service: str = "k2v") -> None:
+        self.credentials = credentials
+        self.unix_seconds = unix_seconds
+        self._date = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(unix_seconds))
+        self._scope = f"{self._date[:8]}/{region}/{service}/aws4_request"
+        self._key = encode_text(f"AWS4{credentials.secret_access_key}")
+        for part in self._scope.split("/"):
+            self._key = hmac.digest(self._key, encode_text(part), "sha256")
 
     def headers(
         self, method: str, path: str, query: Iterable[tuple[str, str]], headers: Mapping[str, str], body_hash: str
@@ -77,26 +89,15 @@ class Signer:
             signed.append(("X-Amz-Security-Token", self.credentials.session_token))
         return f"{canonical_query(signed)}&X-Amz-Signature={self._signature(method, path, signed, headers, body_hash)}"
 
-    @property
-    def _date(self) -> str:
-        return time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(self.unix_seconds))
-
-    @property
-    def _scope(self) -> str:
-        return f"{self._date[:8]}/{self.region}/{self.service}/aws4_request"
-
     def _signature(
         self, method: str, path: str, query: Iterable[tuple[str, str]], headers: Mapping[str, str], body_hash: str
     ) -> str:
         names = sorted(headers)
-        lines = "".join(f"{name}:{' '.join(headers[name].split())}\n" for name in names)
+        lines = "".join([f"{name}:{' '.join(headers[name].split())}\n" for name in names])
         # The path is encoded once more, and never normalised.
         request = "\n".join([method, quote(path), canonical_query(query), lines, ";".join(names), body_hash])
-        key = f"AWS4{self.credentials.secret_access_key}".encode()
-        for part in self._scope.split("/"):
-            key = hmac.digest(key, part.encode(), "sha256")
         text = "\n".join([ALGORITHM, self._date, self._scope, hashlib.sha256(request.encode()).hexdigest()])
-        return hmac.digest(key, text.encode(), "sha256").hex()
+        return hmac.digest(self._key, text.encode(), "sha256").hex()
 
 
 def derive(parent: Credentials, policy: Mapping[str, object]) -> Credentials:

@@ -3,12 +3,11 @@
 import json
 from collections.abc import Callable, Iterator, Mapping
 
-import httpx
-
+from . import _arguments as arguments
 from . import _limits as limits
 from . import _wire as wire
 from ._calls import Call, Caller, Safety, backoff, is_transient, parsing
-from ._effects import Emit, Receive, Stream
+from ._effects import Emit, Stream
 from ._errors import K2VError, Unavailable
 from ._items import Change, ItemChanged, Ready, Reset
 
@@ -46,26 +45,43 @@ class EventParser:
 
 
 def follow(
-    caller: Caller, scope: Mapping[str, str], cursor: str | None, on_interruption: Callable[[K2VError], object] | None
+    caller: Caller,
+    scope: Mapping[str, object],
+    cursor: str | None,
+    on_interruption: Callable[[K2VError], object] | None,
 ) -> Stream[Change]:
+    if cursor is not None:
+        arguments.check("since", cursor, str)
+    if on_interruption is not None:
+        arguments.function("on_interruption", on_interruption)
     is_established, failures = False, 0
     while True:
-        query = {"watch": "", **scope, **({"last_event_id": cursor} if cursor else {})}
-        call = Call("GET", Safety.READ, query=query, headers={"accept": "text/event-stream"})
+        # A cursor grows with the number of partitions, and would not fit into the URLs that proxies accept.
+        body = wire.body(wire.given(**scope, lastEventId=cursor or None))
+        call = Call(
+            "POST",
+            Safety.READ,
+            None,
+            {"watch": ""},
+            {"accept": "text/event-stream"},
+            body,
+            waits=limits.WATCH_SILENCE_MAX,
+        )
         parser, endpoint = EventParser(cursor), None
         try:
-            endpoint = yield from caller.open_stream(call)
+            endpoint, connection = yield from caller.open_stream(call)
             is_established = True
-            while (chunk := (yield Receive())) is not None:
-                for name, data in parser.feed(chunk):
-                    with parsing(call):
-                        change = _change(name, data, parser.cursor)
-                    if isinstance(change, Ready):
-                        failures = 0
-                    if change:
-                        yield Emit(change)
+            with connection:
+                while chunk := (yield from connection.read()):
+                    for name, data in parser.feed(chunk):
+                        with parsing(call):
+                            change = _change(name, data, parser.cursor)
+                        if isinstance(change, Ready):
+                            failures = 0
+                        if change:
+                            yield Emit(change)
             interruption: K2VError = Unavailable("the node ended the stream")
-        except httpx.RequestError as error:
+        except OSError as error:
             interruption = Unavailable(f"the stream broke off: {error!r}")
         except K2VError as error:
             # Before the first connection, a failure may mean a wrong address. Skipping an event would lose a change.

@@ -2,12 +2,17 @@
 
 import base64
 import json
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
-from ._calls import TOKEN, Answer
+from . import _arguments as arguments
+from ._arguments import DELETE, OMITTED
+from ._calls import TOKEN, Answer, Call, Safety
 from ._errors import InvalidRequest
-from ._items import Content, Item, Version, Write, encode_text, encode_value, whole_seconds
+from ._items import Content, Item, Version, Write, encode_text, encode_value
+
+ETAG = "x-troupe-etag"
+"""The same as `ETag`, which a compressing proxy rewrites."""
 
 
 def body(document: object) -> bytes:
@@ -20,32 +25,64 @@ def given(**fields: object) -> dict[str, object]:
 
 
 def batch_entry(write: Write) -> dict[str, object]:
-    if write.value is None and write.token is None and write.condition is None:
+    arguments.check("an entry of a batch", write, Write)
+    entry: dict[str, object] = {
+        "pk": arguments.key("the partition key", write.partition_key),
+        "sk": arguments.key("the sort key", write.sort_key),
+        "v": None if write.value is DELETE else base64.b64encode(encode_value(write.value)).decode(),
+        **arguments.expiry(write.expires_in, write.expires_at),
+    }
+    if write.token is not OMITTED:
+        entry["ct"] = arguments.key("token", write.token)
+    if write.condition is not OMITTED:
+        entry["if"] = arguments.key("condition", write.condition)
+    if "ct" in entry and "if" in entry:
+        raise InvalidRequest(f"writing {write.sort_key!r} takes a token or a condition, not both")
+    if write.value is DELETE and ("ttl" in entry or "expires" in entry):
+        raise InvalidRequest(f"deleting {write.sort_key!r} takes no expiry")
+    if write.value is DELETE and "ct" not in entry and "if" not in entry:
         raise InvalidRequest(f"deleting {write.sort_key!r} in a batch needs a token or a condition")
-    value = None if write.value is None else base64.b64encode(encode_value(write.value)).decode()
-    ttl = None if write.expires_in is None else whole_seconds(write.expires_in)
-    optional = given(ct=write.token, ttl=ttl, **{"if": write.condition})
-    return {"pk": write.partition_key, "sk": write.sort_key, "v": value, **optional}
+    return entry
+
+
+def batch_call(writes: Iterable[Write]) -> Call:
+    """A POST, which no proxy repeats by itself."""
+    entries = [batch_entry(write) for write in writes]
+    is_repeatable = all("ct" in entry for entry in entries)
+    safety = Safety.REPEATABLE_WRITE if is_repeatable else Safety.SINGLE_WRITE
+    return Call("POST", safety, query={"tokens": ""}, body=body(entries))
 
 
 def content(partition_key: str, entry: Mapping[str, Any]) -> Content:
-    siblings = list(zip(entry["v"], entry.get("expires") or [None] * len(entry["v"]), strict=True))
-    values = tuple(base64.b64decode(value, validate=True) for value, _ in siblings if value is not None)
-    expires = tuple(time for value, time in siblings if value is not None)
-    return Content(partition_key, entry["sk"], values, expires, has_tombstone=len(values) < len(siblings))
+    return Content(partition_key, entry["sk"], *_siblings(entry["v"], entry.get("expires")))
 
 
 def listed_item(partition_key: str, entry: Mapping[str, Any]) -> Item:
-    return Item(**vars(content(partition_key, entry)), token=entry["ct"], etag=entry["etag"])
+    return Item(partition_key, entry["sk"], *_siblings(entry["v"], entry.get("expires")), entry["ct"], entry["etag"])
 
 
 def read_item(partition_key: str, sort_key: str, answer: Answer) -> Item:
     values = [] if answer.status == 404 else json.loads(answer.body)
-    times = answer.headers.get_list("x-troupe-expires", split_commas=True)
+    times = answer.headers.get("x-troupe-expires", "").replace(",", " ").split()
     expires = [None if time == "never" else int(time) for time in times]
-    entry = {"sk": sort_key, "v": values, "expires": expires}
-    return listed_item(partition_key, {**entry, "ct": answer.headers[TOKEN], "etag": answer.headers["etag"]})
+    return Item(partition_key, sort_key, *_siblings(values, expires), answer.headers[TOKEN], answer.headers[ETAG])
 
 
 def version(answer: Answer) -> Version:
-    return Version(answer.headers[TOKEN], answer.headers["etag"])
+    return Version(answer.headers[TOKEN], answer.headers[ETAG])
+
+
+def versions(answer: Answer) -> list[Version]:
+    return [Version(entry["ct"], entry["etag"]) for entry in json.loads(answer.body)]
+
+
+def _siblings(
+    encoded: list[str | None], times: list[int | None] | None
+) -> tuple[tuple[bytes, ...], tuple[int | None, ...], bool]:
+    """The live values, their times of expiry, and whether there is a tombstone."""
+    values, expires = [], []
+    for value, time in zip(encoded, times or [None] * len(encoded), strict=True):
+        if value is not None:
+            values.append(base64.b64decode(value, validate=True))
+            expires.append(time)
+    return tuple(values), tuple(expires), len(values) < len(encoded)

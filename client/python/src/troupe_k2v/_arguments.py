@@ -1,0 +1,147 @@
+"""Checks what callers pass, before anything is sent. A wrong argument raises `InvalidRequest`.
+
+An optional bound, token, condition or expiry is left out, and is never `None`. A variable that is `None` by mistake
+would otherwise delete or overwrite more than was meant.
+"""
+
+import enum
+import math
+from collections.abc import Iterable
+from datetime import datetime, timedelta
+from typing import Final, TypeAlias, TypeVar
+
+from . import _limits as limits
+from ._errors import InvalidRequest
+
+T = TypeVar("T")
+
+
+class Omitted(enum.Enum):
+    """The default of an optional argument."""
+
+    OMITTED = enum.auto()
+
+
+class Delete(enum.Enum):
+    """The type of `DELETE`."""
+
+    DELETE = enum.auto()
+
+
+class Never(enum.Enum):
+    """The type of `NEVER`."""
+
+    NEVER = enum.auto()
+
+
+OMITTED: Final = Omitted.OMITTED
+
+DELETE: Final = Delete.DELETE
+"""Deletes the item, as the result of the function of `update` or `resolve`, or as the value of a `Write`."""
+
+NEVER: Final = Never.NEVER
+"""As `expires_in` or `expires_at`: the value does not expire."""
+
+Duration: TypeAlias = float | timedelta
+"""Seconds, or a `timedelta`. An expiry is rounded up to whole seconds."""
+
+ExpiresIn: TypeAlias = Duration | Never | Omitted
+
+ExpiresAt: TypeAlias = float | datetime | Never | Omitted
+"""Unix seconds, or a `datetime` with a time zone. It is rounded up to whole seconds."""
+
+
+def check(name: str, value: object, kind: type[T]) -> T:
+    if not isinstance(value, kind):
+        raise _wrong_type(name, value, f"of type {kind.__name__}")
+    return value
+
+
+def key(name: str, value: object) -> str:
+    """A string that is not empty."""
+    if not (text := check(name, value, str)):
+        raise InvalidRequest(f"{name} must not be empty")
+    return text
+
+
+def key_pair(value: object) -> tuple[str, str]:
+    if not isinstance(value, tuple | list) or len(value) != 2:
+        raise _wrong_type("each of keys", value, "a pair of a partition key and a sort key")
+    return key("the partition key", value[0]), key("the sort key", value[1])
+
+
+def etag(value: object) -> str:
+    if (text := key("etag", value)) in ("*", "absent", "exists"):
+        raise InvalidRequest(f"{text!r} is not an ETag: pass the `etag` of a read or a write")
+    return text
+
+
+def count(name: str, value: object, *, least: int) -> int:
+    if not isinstance(value, int) or isinstance(value, bool):
+        raise _wrong_type(name, value, "a whole number")
+    if value < least:
+        raise InvalidRequest(f"{name} must be at least {least}, not {value}")
+    return value
+
+
+def function(name: str, value: object) -> None:
+    if not callable(value):
+        raise _wrong_type(name, value, "a function")
+
+
+def elements(name: str, value: Iterable[T]) -> list[T]:
+    if isinstance(value, str | bytes) or not isinstance(value, Iterable):
+        raise _wrong_type(name, value, "a list or another iterable")
+    return list(value)
+
+
+def bounds(prefix: object, start: object, end: object) -> dict[str, str]:
+    """The bounds of a range that are given, by their names."""
+    named = {"prefix": prefix, "start": start, "end": end}
+    return {name: check(name, value, str) for name, value in named.items() if value is not OMITTED}
+
+
+def bounds_to_delete(prefix: object, start: object, end: object) -> dict[str, str]:
+    """Like `bounds`, but none may be empty: an empty prefix or start includes every key."""
+    return {name: key(name, value) for name, value in bounds(prefix, start, end).items()}
+
+
+def seconds(name: str, value: object) -> float:
+    number = value.total_seconds() if isinstance(value, timedelta) else _number(name, value, "seconds or a timedelta")
+    if not 0 < number < math.inf:
+        raise InvalidRequest(f"{name} must be a positive time, not {value!r}")
+    return number
+
+
+def expiry(expires_in: ExpiresIn, expires_at: ExpiresAt) -> dict[str, int]:
+    """The API's field `ttl` or `expires`, or neither for a value that does not expire."""
+    if expires_in is not OMITTED and expires_at is not OMITTED:
+        raise InvalidRequest("a write takes expires_in or expires_at, not both")
+    if expires_in is not OMITTED and expires_in is not NEVER:
+        return {"ttl": math.ceil(seconds("expires_in", expires_in))}
+    if expires_at is not OMITTED and expires_at is not NEVER:
+        return {"expires": math.ceil(_unix_seconds(expires_at))}
+    return {}
+
+
+def _unix_seconds(value: object) -> float:
+    if isinstance(value, datetime):
+        if value.utcoffset() is None:
+            raise InvalidRequest("expires_at needs a time zone, as in `datetime.now(UTC)`")
+        value = value.timestamp()
+    number = _number("expires_at", value, "Unix seconds, a datetime or NEVER")
+    if not limits.EXPIRES_AT_MIN <= number < math.inf:
+        raise InvalidRequest(f"expires_at must be a time in Unix seconds, not {number}: a duration is expires_in")
+    return number
+
+
+def _number(name: str, value: object, expected: str) -> float:
+    if not isinstance(value, int | float) or isinstance(value, bool):
+        raise _wrong_type(name, value, expected)
+    return value
+
+
+def _wrong_type(name: str, value: object, expected: str) -> InvalidRequest:
+    # Not the value itself, which may be a secret.
+    found = "None: pass a value, or leave an optional argument out" if value is None else type(value).__name__
+    return InvalidRequest(f"{name} must be {expected}, not {found}")
