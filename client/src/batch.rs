@@ -39,7 +39,7 @@ pub struct BatchInsert {
     /// The new value; a tombstone deletes.
     #[serde(rename = "v")]
     pub value: Value,
-    /// What the item must be. With a condition, the token is ignored.
+    /// What the item must be. A write with both a condition and a token is refused.
     #[serde(rename = "if", skip_serializing_if = "Option::is_none")]
     pub condition: Option<Condition>,
     /// When the value expires; `None` means never.
