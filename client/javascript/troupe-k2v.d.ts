@@ -1,5 +1,18 @@
-/** Bytes are stored as they are, a string as UTF-8, and anything else as JSON. */
+// Every method throws `InvalidRequest` for an option that it does not know, and for an argument of the wrong type. An
+// option that narrows a call (`prefix`, `start`, `end`, `token`, `etag`, `condition`, an expiry) may be left out, but
+// must not be `undefined` or `null`.
+
+/**
+ * Bytes are stored as they are, a string as UTF-8, and anything else as JSON. What JSON would lose is refused at any depth:
+ * `NaN`, `undefined` in an array, a function, nested bytes, and a `Set`, a `Map` or any other instance without `toJSON`.
+ */
 export type Value = ArrayBuffer | ArrayBufferView | string | number | boolean | object
+
+/** Deletes the item: as the result of the function of `update` or `resolve`, and as the value of an entry of a batch. */
+export const DELETE: unique symbol
+
+/** As `expiresIn` or `expiresAt` of a write: the value does not expire. */
+export const NEVER: unique symbol
 
 /** An access key. Temporary credentials also have a session token. */
 export interface Credentials {
@@ -26,10 +39,15 @@ export interface CallOptions {
   signal?: AbortSignal
 }
 
-export interface WriteOptions extends CallOptions {
-  /** The seconds after which the value expires, rounded up. Without it, the value stays. */
-  expiresIn?: number
+/** When a value expires: at most one of the two. Without either, it stays, unless `update` or `resolve` keeps an expiry. */
+export interface Expiry {
+  /** Seconds from now, rounded up. */
+  expiresIn?: number | typeof NEVER
+  /** A time by the nodes' clocks, rounded up to a second. A number is in Unix seconds, like those of `Content.expires`. */
+  expiresAt?: Date | number | typeof NEVER
 }
+
+export interface WriteOptions extends CallOptions, Expiry {}
 
 /** The keys that begin with `prefix`, from `start` up to, but not including, `end`, in the order of their UTF-8 bytes. */
 export interface RangeOptions extends CallOptions {
@@ -47,11 +65,14 @@ export interface ListOptions extends RangeOptions {
   pageSize?: number
 }
 
+/** The partitions whose keys begin with `prefix`, which must not be empty, or the whole bucket. */
+export type Scope = { prefix: string; allPartitions?: false } | { allPartitions: true; prefix?: never }
+
 export interface WatchOptions {
   /** Ends the loop, without an error. */
   signal?: AbortSignal
   /** The `cursor` of the last change that an earlier watch of the same partitions handled. */
-  since?: string
+  since?: string | null
   /** Called with each failure after which the watch reconnects. */
   onInterruption?: (error: K2VError) => void
 }
@@ -90,17 +111,15 @@ export interface Version {
 /** An item as it was read. */
 export interface Item extends Content, Version {}
 
-/** One entry of a batch. Without a token or a condition, its value is added beside those that are there. */
-export interface Write {
+/** One entry of a batch. It takes a token or a condition. With neither, its value is added beside those that are there. */
+export interface Write extends Expiry {
   partitionKey: string
   sortKey: string
-  /** `null` deletes, and needs a token or a condition. */
-  value: Value | null
+  /** `DELETE` needs a token or a condition. */
+  value: Value | typeof DELETE
   token?: string
   /** `'absent'`, `'exists'`, or an ETag. */
   condition?: string
-  /** Seconds. */
-  expiresIn?: number
 }
 
 /** A partition and its counters: items, items with siblings, live values, and their total length. */
@@ -121,7 +140,10 @@ export type Change =
   /** The watch has caught up. */
   | { kind: 'ready'; cursor: string | undefined }
 
-/** A bucket, reached through one or several nodes of a cluster. */
+/**
+ * A bucket, reached through one or several nodes of a cluster. If a node refuses a call because this machine's clock is
+ * wrong, the call is signed again with the node's time. Later calls, `presign` and `delegate` use that time too.
+ */
 export class Bucket {
   constructor(options: BucketOptions)
   /** In Node.js and Deno: takes the options that are not given from the variables that `troupe dev` prints. */
@@ -142,25 +164,32 @@ export class Bucket {
    * Streams the content of up to 64 partitions and then every change, on one connection: `reset`, an `item` for each item,
    * `ready`, and more of `item`. After a lost connection it resumes through the next endpoint. It may repeat an item and
    * skip states in between, but always delivers the latest. It throws only if an error is permanent, or if it never connected.
+   * In a browser, only a few watches and polls can be open at once: see the README.
    */
   watch(partitions: readonly string[], options?: WatchOptions): AsyncGenerator<Change, void>
   /** The same for the whole bucket, or for the partitions whose keys begin with `prefix`. */
-  watch(options?: WatchOptions & { prefix?: string }): AsyncGenerator<Change, void>
+  watch(options: WatchOptions & Scope): AsyncGenerator<Change, void>
   /**
-   * Derives temporary credentials for the partitions whose keys begin with `prefix`, for `expiresIn` seconds. No request
-   * is made. They may only read unless `write` is set, and never allow more than the access key does at the time of their use.
+   * Derives temporary credentials for some partitions or all, for `expiresIn` seconds. No request is made. They may only
+   * read unless `write` is set, and never allow more than the access key does at the time of their use.
    */
-  delegate(policy: { expiresIn: number; prefix?: string; read?: boolean; write?: boolean }): Promise<Credentials>
+  delegate(policy: Scope & { expiresIn: number; read?: boolean; write?: boolean }): Promise<Credentials>
 }
 
 /**
  * The items of a bucket that share a partition key. `fetch` cannot send the keys `.` and `..` in a path: for these two,
- * only listings, `deleteRange`, watches and the bucket's batches work, and other calls throw `InvalidRequest`.
+ * `get`, `poll`, `take`, `presign` and the writes that read first throw `InvalidRequest`.
  */
 export interface Partition {
   readonly key: string
   /** Reads an item. A missing one has no values, but a token and an ETag like any other. */
   get(sortKey: string, options?: CallOptions): Promise<Item>
+  /**
+   * Waits until the item differs from the read or write that returned `token`, and reads it. The result is `undefined` if
+   * the node stops, or if nothing changes within `timeout` milliseconds: 300,000 unless given, at most 600,000, rounded
+   * up to a second.
+   */
+  poll(sortKey: string, token: string, options?: CallOptions & { timeout?: number }): Promise<Item | undefined>
   /**
    * Writes a value in place of those that `token` covers. Given no token, it reads the item first. A value that another
    * client writes concurrently remains as a sibling.
@@ -169,8 +198,8 @@ export interface Partition {
   /** Adds a value without a read. Values that are already there become its siblings. */
   insert(sortKey: string, value: Value, options?: WriteOptions): Promise<Version>
   /**
-   * Deletes the values that `token` covers. With `etag`, it deletes the item only if that is still its ETag, and otherwise
-   * throws `PreconditionFailed`. Given neither, it reads the item first.
+   * Deletes the values that `token` covers. With `etag` instead, it deletes the item only if that is still its ETag, and
+   * otherwise throws `PreconditionFailed`. Given neither, it reads the item first.
    */
   delete(sortKey: string, options?: CallOptions & { token?: string; etag?: string }): Promise<Version>
   /** Writes only if the item has no live value, and otherwise throws `PreconditionFailed`. */
@@ -178,25 +207,29 @@ export interface Partition {
   /** Writes only if `etag` is still the item's ETag, and otherwise throws `PreconditionFailed`. */
   replace(sortKey: string, value: Value, options: WriteOptions & { etag: string }): Promise<Version>
   /**
-   * Replaces an item by what `change` makes of it, and returns that. `null` deletes. If another writer was faster, nothing
-   * is stored and `change` is called again with the new item. After 64 rounds `PreconditionFailed` is thrown. After
+   * Replaces an item by what `change` makes of it, and returns that. Only `DELETE` deletes: `undefined` and `null` are
+   * refused. Unless an expiry is given, the new value expires with the last of the old ones. If another writer was faster,
+   * nothing is stored and `change` is called again with the new item. After 64 rounds `PreconditionFailed` is thrown. After
    * `OutcomeUnknown` the last result may be stored, so there is no further round.
    */
-  update<T extends Value | null>(sortKey: string, change: (item: Item) => T | Promise<T>, options?: WriteOptions): Promise<T>
+  update<T extends Value | typeof DELETE>(sortKey: string, change: (item: Item) => T | Promise<T>, options?: WriteOptions): Promise<T>
   /**
-   * Replaces an item's siblings, if it has any, by what `merge` makes of them, and returns the item without siblings. `null`
-   * deletes. The result expires with the last of the siblings. Other clients may merge at the same time, so `merge` must not
-   * depend on the order of the values, or on how often they are merged. After 64 rounds against other writers, `Conflict` is thrown.
+   * Replaces an item's siblings, if it has any, by what `merge` makes of them, and returns the item without siblings.
+   * `DELETE` and the expiry are as in `update`. Other clients may merge at the same time, so `merge` must not depend on the
+   * order of the values, or on how often they are merged. After 64 rounds against other writers, `Conflict` is thrown.
    */
-  resolve(sortKey: string, merge: (item: Item) => Value | null | Promise<Value | null>, options?: CallOptions): Promise<Item>
+  resolve<T extends Value | typeof DELETE>(sortKey: string, merge: (item: Item) => T | Promise<T>, options?: WriteOptions): Promise<Item>
   /**
    * Reads and deletes the first items of a range in one step, so that each goes to at most one client. The result may be
    * shorter than `limit` (1 unless given, at most 1,000), and is empty only if the range is. After `OutcomeUnknown` items
-   * may have been deleted that no client received.
+   * may have been deleted that no client received. `prefix`, `start` and `end` must not be empty.
    */
   take(options?: RangeOptions & { reverse?: boolean; limit?: number }): Promise<Content[]>
-  /** Deletes a range, by default the whole partition. Returns how many items it found, as may a concurrent call. */
-  deleteRange(options?: RangeOptions): Promise<number>
+  /**
+   * Deletes a range, which needs a `prefix`, `start` or `end` that is not empty, or with `all` the whole partition. Returns
+   * how many items it found, as may a concurrent call.
+   */
+  deleteRange(options: RangeOptions & ({ prefix: string } | { start: string } | { end: string } | { all: true })): Promise<number>
   /** Streams the live items of a range. */
   items(options?: ListOptions & { conflictsOnly?: boolean }): AsyncGenerator<Item, void>
   /** The same, with one request for each array. */
@@ -222,6 +255,8 @@ export class InvalidRequest extends K2VError {
 /** The credentials or the bucket's quota do not allow the request. Nothing was stored. */
 export class Denied extends K2VError {
   readonly name: 'Denied'
+  /** The node's time in Unix seconds, if the code is `RequestTimeTooSkewed`. */
+  readonly serverTime?: number
 }
 
 /** A condition did not hold. Nothing was stored. */

@@ -25,6 +25,17 @@ const PAGE_SIZE = 1_000
 const RESPONSE_BYTES_MAX = 64 << 20
 /** The longest life of a presigned URL that a server accepts. */
 const PRESIGNED_SECONDS_MAX = 604_800
+/** How long a poll waits unless it is told, and the longest wait that a server accepts. */
+const POLL_TIMEOUT = { usual: 300_000, longest: 600_000 }
+/** The longest `timeout` of a bucket: a day. A timer of more than 24 days would fire at once. */
+const TIMEOUT_MAX = 86_400_000
+/** An earlier `expiresAt`, in Unix seconds, is a duration given by mistake. Its value would be gone at once. */
+const EXPIRES_AT_MIN = 1_000_000_000
+/**
+ * The watches and polls that the pages of a site may have open at one endpoint. Further ones fail with `TooManyWaits`.
+ * A browser queues all requests beyond six with HTTP/1.1, and beyond 100 with HTTP/2, which it speaks only over TLS.
+ */
+const BROWSER_WAITS_MAX = { 'http:': 4, 'https:': 90 }
 
 // --- Errors
 
@@ -67,11 +78,15 @@ export class Conflict extends K2VError {
 
 // --- Buckets and partitions
 
+export const DELETE = Symbol('DELETE')
+export const NEVER = Symbol('NEVER')
+
 export class Bucket {
   #caller
 
-  constructor({ bucket, endpoints, credentials, region = 'garage', timeout = TIMEOUT }) {
-    if (!bucket || !endpoints?.length || !credentials) {
+  constructor(options) {
+    const { bucket, endpoints, credentials, region = 'garage', timeout = TIMEOUT } = checked('Bucket', options, BUCKET)
+    if (!bucket || !endpoints || !credentials) {
       throw new InvalidRequest('a Bucket needs the options `bucket`, `endpoints` and `credentials`')
     }
     this.name = bucket
@@ -79,7 +94,8 @@ export class Bucket {
     this.#caller = new Caller(bucket, list.map(parseEndpoint), credentials, region, timeout)
   }
 
-  static fromEnv(options = {}) {
+  static fromEnv(options) {
+    options = checked('fromEnv', options, BUCKET)
     const optional = (name) => (globalThis.Deno ? Deno.env.get(name) : globalThis.process?.env[name])?.trim() || undefined
     const required = (name) => {
       if (optional(name)) return optional(name)
@@ -102,20 +118,23 @@ export class Bucket {
     return new Partition(this.#caller, checkKey(key))
   }
 
-  async write(writes, { signal } = {}) {
-    const entries = Array.from(writes, batchEntry)
-    const safety = entries.every((entry) => entry.ct && !entry.if) ? REPEATABLE_WRITE : SINGLE_WRITE
-    const call = { method: 'POST', safety, query: { tokens: '' }, body: jsonBytes(entries), signal }
-    return this.#caller.call(call, ({ text }) => JSON.parse(text).map(({ ct, etag }) => ({ token: ct, etag })))
+  async write(writes, options) {
+    const { signal } = checked('write', options, ['signal'])
+    return write(this.#caller, listOf('write', writes).map(batchEntry), signal)
   }
 
-  async read(keys, { signal } = {}) {
-    const queries = Array.from(keys, ([partitionKey, start]) => ({ partitionKey, start, singleItem: true, etags: true }))
+  async read(keys, options) {
+    const { signal } = checked('read', options, ['signal'])
+    const queries = listOf('read', keys).map((pair) => {
+      if (!Array.isArray(pair) || pair.length !== 2) throw new InvalidRequest('read takes pairs of a partition key and a sort key')
+      return { partitionKey: checkKey(pair[0]), start: checkKey(pair[1]), singleItem: true, etags: true }
+    })
     const first = ({ partitionKey, items }) => (items.length ? new Item(partitionKey, items[0]) : undefined)
     return this.#caller.call(search(queries, signal), ({ text }) => JSON.parse(text).map(first))
   }
 
-  async *partitions({ prefix, end, reverse, signal, ...paging } = {}) {
+  async *partitions(options) {
+    const { prefix, end, reverse, signal, ...paging } = checked('partitions', options, LISTING)
     const parse = ({ text }) => {
       const { partitionKeys, nextStart } = JSON.parse(text)
       return [partitionKeys.map(({ pk, ...counters }) => ({ partitionKey: pk, ...counters })), nextStart]
@@ -125,17 +144,25 @@ export class Bucket {
     for await (const page of paginate(fetchPage, paging)) yield* page
   }
 
-  watch(scope = {}, options = {}) {
-    if (Array.isArray(scope)) return follow(this.#caller, { partitions: JSON.stringify(scope.map(checkKey)) }, options)
-    if (scope?.constructor !== Object) throw new InvalidRequest('a watch takes an array of partition keys, or options')
-    return follow(this.#caller, { prefix: scope.prefix || undefined }, { ...scope, ...options })
+  watch(scope, options) {
+    if (Array.isArray(scope)) {
+      if (!scope.length) throw new InvalidRequest('watch needs at least one partition key')
+      return follow(this.#caller, { partitions: Array.from(scope, checkKey) }, checked('watch', options, WATCH))
+    }
+    if (options !== undefined) throw new InvalidRequest('watch takes an array of partition keys and options, or only options')
+    options = checked('watch', scope, ['prefix', 'allPartitions', ...WATCH])
+    checkScope('watch', options, ['prefix'], 'allPartitions')
+    return follow(this.#caller, { prefix: options.prefix }, options)
   }
 
-  async delegate({ expiresIn, prefix, read = true, write = false }) {
+  async delegate(options) {
+    options = checked('delegate', options, ['expiresIn', 'prefix', 'allPartitions', 'read', 'write'])
+    checkScope('delegate', options, ['prefix'], 'allPartitions')
+    const { expiresIn, prefix, allPartitions, read = true, write = false } = options
     const { accessKeyId, secretAccessKey, sessionToken: parentToken } = await this.#caller.credentials()
     if (parentToken) throw new InvalidRequest('temporary credentials cannot delegate: use the access key itself')
-    const expires = Math.floor(Date.now() / 1000) + wholeSeconds(expiresIn)
-    const policy = jsonBytes({ expires, bucket: this.name, prefix: prefix || undefined, read, write })
+    const expires = Math.floor(this.#caller.now() / 1000) + wholeSeconds(expiresIn)
+    const policy = jsonBytes({ expires, bucket: this.name, prefix, allPartitions: allPartitions || undefined, read, write })
     const sessionToken = toBase64(policy).replaceAll('+', '-').replaceAll('/', '_').replaceAll('=', '')
     const secret = await hmac(utf8(secretAccessKey), `troupe-delegation-v1\n${sessionToken}`)
     return { accessKeyId, secretAccessKey: hex(secret), sessionToken }
@@ -150,104 +177,114 @@ class Partition {
     this.key = key
   }
 
-  async get(sortKey, { signal } = {}) {
-    const query = { sort_key: checkKey(sortKey) }
-    const headers = { accept: 'application/json' }
-    const call = { method: 'GET', safety: READ, partitionKey: this.key, query, headers, signal }
-    return this.#caller.call(call, (answer) => {
-      const { token, etag } = version(answer)
-      const v = answer.status === 404 ? [] : JSON.parse(answer.text)
-      const times = answer.headers.get('x-troupe-expires')?.split(',')
-      const expires = times?.map((time) => (time.trim() === 'never' ? null : Number(time)))
-      return new Item(this.key, { sk: sortKey, v, expires, ct: token, etag })
-    })
+  async get(sortKey, options) {
+    return this.#read(sortKey, checked('get', options, ['signal']))
   }
 
-  async put(sortKey, value, { token, ...options } = {}) {
-    const body = encodeValue(value)
-    token ??= (await this.get(sortKey, options)).token
-    return this.#write(sortKey, body, { [TOKEN]: token }, options)
+  async poll(sortKey, token, options) {
+    const { timeout = POLL_TIMEOUT.usual, signal } = checked('poll', options, ['timeout', 'signal'])
+    if (!isName(token)) throw new InvalidRequest(`poll needs the token of a read or a write, not ${describe(token)}`)
+    if (timeout > POLL_TIMEOUT.longest) throw new InvalidRequest(`a poll waits at most ${POLL_TIMEOUT.longest} ms: poll in a loop`)
+    const seconds = Math.ceil(timeout / 1000)
+    return this.#read(sortKey, { signal, wait: seconds * 1000 }, { causality_token: token, timeout: seconds })
+  }
+
+  async put(sortKey, value, options) {
+    const { token, signal, ...expiry } = checked('put', options, ['token', ...WRITE])
+    const entry = { v: encodeValue(value), ...encodeExpiry(expiry) }
+    return this.#write(sortKey, { ...entry, ct: token ?? (await this.get(sortKey, { signal })).token }, signal)
   }
 
   async insert(sortKey, value, options) {
-    return this.#write(sortKey, encodeValue(value), {}, options)
+    const { signal, ...expiry } = checked('insert', options, WRITE)
+    return this.#write(sortKey, { v: encodeValue(value), ...encodeExpiry(expiry) }, signal)
   }
 
-  async delete(sortKey, { token, etag, signal } = {}) {
-    if (etag !== undefined) return this.#write(sortKey, null, { 'if-match': etag }, { signal })
-    if (token === undefined) {
-      const item = await this.get(sortKey, { signal })
-      if (!item.exists) return { token: item.token, etag: item.etag }
-      token = item.token
-    }
-    return this.#write(sortKey, null, { [TOKEN]: token }, { signal })
+  async delete(sortKey, options) {
+    const { token, etag, signal } = checked('delete', options, ['token', 'etag', 'signal'])
+    if (token && etag) throw new InvalidRequest('delete takes `token` or `etag`, not both')
+    if (token || etag) return this.#write(sortKey, { v: null, ct: token, if: etag }, signal)
+    const item = await this.get(sortKey, { signal })
+    return item.exists ? this.#write(sortKey, { v: null, ct: item.token }, signal) : { token: item.token, etag: item.etag }
   }
 
   async create(sortKey, value, options) {
-    return this.#write(sortKey, encodeValue(value), { 'if-none-match': '*' }, options)
+    const { signal, ...expiry } = checked('create', options, WRITE)
+    return this.#write(sortKey, { v: encodeValue(value), ...encodeExpiry(expiry), if: 'absent' }, signal)
   }
 
-  async replace(sortKey, value, { etag, ...options } = {}) {
+  async replace(sortKey, value, options) {
+    const { etag, signal, ...expiry } = checked('replace', options, ['etag', ...WRITE])
     if (!etag) throw new InvalidRequest('replace needs the option `etag`')
-    return this.#write(sortKey, encodeValue(value), { 'if-match': etag }, options)
+    return this.#write(sortKey, { v: encodeValue(value), ...encodeExpiry(expiry), if: etag }, signal)
   }
 
-  async update(sortKey, change, options = {}) {
+  async update(sortKey, change, options) {
+    const { signal, ...expiry } = checked('update', options, WRITE)
+    const successor = successorBy('update', change, encodeExpiry(expiry))
     for (let rounds = 1; ; rounds++) {
-      const item = await this.get(sortKey, options)
-      const value = await change(item)
+      const item = await this.get(sortKey, { signal })
+      const { value, entry } = await successor(item)
       try {
-        await this.#write(sortKey, value === null ? null : encodeValue(value), { 'if-match': item.etag }, options)
+        await this.#write(sortKey, { ...entry, if: item.etag }, signal)
         return value
       } catch (error) {
         if (!(error instanceof PreconditionFailed) || rounds === UPDATE_ROUNDS_MAX) throw error
       }
-      await backoff(rounds, UPDATE_BACKOFF, options.signal)
+      await backoff(rounds, UPDATE_BACKOFF, signal)
     }
   }
 
-  async resolve(sortKey, merge, { signal } = {}) {
+  async resolve(sortKey, merge, options) {
+    const { signal, ...expiry } = checked('resolve', options, WRITE)
+    const successor = successorBy('resolve', merge, encodeExpiry(expiry))
     for (let rounds = 0; rounds < UPDATE_ROUNDS_MAX; rounds++) {
       const item = await this.get(sortKey, { signal })
       if (item.values.length + Number(item.hasTombstone) <= 1) return item
-      const value = await merge(item)
-      const expires = value === null || item.expires.includes(null) ? undefined : Math.max(...item.expires)
-      await this.#write(sortKey, value === null ? null : encodeValue(value), { [TOKEN]: item.token }, { signal }, expires)
+      const { entry } = await successor(item)
+      await this.#write(sortKey, { ...entry, ct: item.token }, signal)
       if (rounds) await backoff(rounds, UPDATE_BACKOFF, signal)
     }
     throw new Conflict(`other writers keep adding values to ${JSON.stringify(sortKey)}`)
   }
 
-  async take({ prefix, start, end, reverse, limit, signal } = {}) {
-    const body = jsonBytes({ prefix, start, end, reverse, limit })
+  async take(options) {
+    const { signal, ...range } = checked('take', options, [...RANGE, 'reverse', 'limit', 'signal'])
+    checkNotEmpty('take', range, RANGE)
+    const body = jsonBytes(range)
     const call = { method: 'POST', safety: SINGLE_WRITE, partitionKey: this.key, query: { take: '' }, body, signal }
     return this.#caller.call(call, ({ text }) => JSON.parse(text).items.map((entry) => new Content(this.key, entry)))
   }
 
-  async deleteRange({ prefix, start, end, signal } = {}) {
+  async deleteRange(options) {
+    options = checked('deleteRange', options, [...RANGE, 'all', 'signal'])
+    checkScope('deleteRange', options, RANGE, 'all')
+    const { prefix, start, end, signal } = options
     const body = jsonBytes([{ partitionKey: this.key, prefix, start, end }])
     const call = { method: 'POST', safety: SINGLE_WRITE, query: { delete: '' }, body, signal }
     return this.#caller.call(call, ({ text }) => JSON.parse(text)[0].deletedItems)
   }
 
-  pages({ prefix, end, reverse, conflictsOnly, signal, ...paging } = {}) {
+  async *pages(options) {
+    const { prefix, end, reverse, conflictsOnly, signal, ...paging } = checked('a listing', options, [...LISTING, 'conflictsOnly'])
     const parse = ({ text }) => {
       const [{ items, nextStart }] = JSON.parse(text)
       return [items.map((entry) => new Item(this.key, entry)), nextStart]
     }
     const query = { partitionKey: this.key, prefix, end, reverse, conflictsOnly, etags: true }
-    return paginate((start, limit) => this.#caller.call(search([{ ...query, start, limit }], signal), parse), paging)
+    yield* paginate((start, limit) => this.#caller.call(search([{ ...query, start, limit }], signal), parse), paging)
   }
 
   async *items(options) {
     for await (const page of this.pages(options)) yield* page
   }
 
-  watch(options = {}) {
-    return follow(this.#caller, { partitions: JSON.stringify([this.key]) }, options)
+  watch(options) {
+    return follow(this.#caller, { partitions: [this.key] }, checked('watch', options, WATCH))
   }
 
-  async presign(sortKey, { method = 'GET', expiresIn = 3600 } = {}) {
+  async presign(sortKey, options) {
+    const { method = 'GET', expiresIn = 3600 } = checked('presign', options, ['method', 'expiresIn'])
     const seconds = wholeSeconds(expiresIn)
     if (seconds > PRESIGNED_SECONDS_MAX) {
       throw new InvalidRequest(`a presigned URL is valid for at most ${PRESIGNED_SECONDS_MAX} seconds`)
@@ -255,19 +292,52 @@ class Partition {
     return this.#caller.presign(method, this.key, checkKey(sortKey), seconds)
   }
 
-  /** Writes `body`, or deletes if it is null. */
-  #write(sortKey, body, headers, { expiresIn, signal } = {}, expires = undefined) {
-    const ttl = body && expiresIn !== undefined ? wholeSeconds(expiresIn) : undefined
-    const query = { sort_key: checkKey(sortKey), ttl, expires }
-    const safety = TOKEN in headers ? REPEATABLE_WRITE : SINGLE_WRITE
-    const method = body ? 'PUT' : 'DELETE'
-    return this.#caller.call({ method, safety, partitionKey: this.key, query, headers, body, signal }, version)
+  /** Reads an item. With the parameters of a poll, the result is undefined if the item has not changed. */
+  #read(sortKey, { signal, wait }, poll = {}) {
+    const query = { sort_key: checkKey(sortKey), ...poll }
+    const headers = { accept: 'application/json' }
+    const call = { method: 'GET', safety: READ, partitionKey: this.key, query, headers, wait, signal }
+    return this.#caller.call(call, (answer) => {
+      if (answer.status === 304) return undefined
+      const [ct, etag] = [answer.headers.get(TOKEN), answer.headers.get(ETAG)]
+      if (!ct || !etag) throw new TypeError(`the header ${TOKEN} or ${ETAG} is missing`)
+      const v = answer.status === 404 ? [] : JSON.parse(answer.text)
+      const times = answer.headers.get('x-troupe-expires')?.split(',')
+      const expires = times?.map((time) => (time.trim() === 'never' ? null : Number(time)))
+      return new Item(this.key, { sk: sortKey, v, expires, ct, etag })
+    })
+  }
+
+  async #write(sortKey, entry, signal) {
+    const [version] = await write(this.#caller, [{ pk: this.key, sk: checkKey(sortKey), ...entry }], signal)
+    return version
+  }
+}
+
+/** Every write is an InsertBatch. Proxies send a PUT or DELETE again if its answer is lost, but not a POST. */
+function write(caller, entries, signal) {
+  const safety = entries.every((entry) => entry.ct) ? REPEATABLE_WRITE : SINGLE_WRITE
+  const call = { method: 'POST', safety, query: { tokens: '' }, body: jsonBytes(entries), signal }
+  return caller.call(call, ({ text }) => {
+    const versions = JSON.parse(text)
+    if (versions.length !== entries.length) throw new TypeError('it does not have one version for each write')
+    return versions.map(({ ct, etag }) => ({ token: ct, etag }))
+  })
+}
+
+/** Wraps the function of `update` or `resolve`. The result has its value for an item, and the entry that stores it. */
+function successorBy(method, change, expiry) {
+  if (typeof change !== 'function') throw new InvalidRequest(`${method} takes a function, not ${describe(change)}`)
+  return async (item) => {
+    const kept = item.exists && !item.expires.includes(null) ? { expires: Math.max(...item.expires) } : {}
+    const value = await change(item)
+    if (value == null) throw new InvalidRequest(`the function of ${method} returned ${value}: return the new value, or DELETE`)
+    return { value, entry: value === DELETE ? { v: null } : { v: encodeValue(value), ...(expiry ?? kept) } }
   }
 }
 
 /** `fetchPage` takes the first key and the size of a page, and returns its entries and the key of the next page. */
 async function* paginate(fetchPage, { start, limit = Infinity, pageSize = PAGE_SIZE }) {
-  if (!(pageSize >= 1 && limit >= 0)) throw new InvalidRequest('pageSize must be at least 1, and limit at least 0')
   while (limit > 0) {
     const size = Math.min(pageSize, limit)
     let page
@@ -325,46 +395,181 @@ class Item extends Content {
   }
 }
 
+/** A value in base64. */
 function encodeValue(value) {
-  if (typeof value === 'string') return utf8(value)
-  // A copy: the caller may change its buffer between the signature and the last attempt.
-  if (value instanceof ArrayBuffer) return new Uint8Array(value).slice()
-  if (ArrayBuffer.isView(value)) return new Uint8Array(value.buffer, value.byteOffset, value.byteLength).slice()
-  // JSON would silently turn these into `null` or `{}`.
-  const isLossy = [Blob, Map, Set, Promise].some((type) => value instanceof type)
-  if (value == null || isLossy || (typeof value === 'number' && !Number.isFinite(value))) {
-    throw new InvalidRequest(`${value} is not a value: pass bytes, a string or JSON data`)
-  }
+  if (typeof value === 'string') return toBase64(utf8(value))
+  if (value instanceof ArrayBuffer) return toBase64(new Uint8Array(value))
+  if (ArrayBuffer.isView(value)) return toBase64(new Uint8Array(value.buffer, value.byteOffset, value.byteLength))
+  if (value == null) throw new InvalidRequest(`${value} is not a value: pass bytes, a string or JSON data`)
   try {
-    return jsonBytes(value)
+    return toBase64(utf8(JSON.stringify(value, refuseLoss)))
   } catch (cause) {
-    throw new InvalidRequest('the value is not bytes, a string or JSON data', { cause })
+    throw new InvalidRequest(`the value is not bytes, a string or JSON data: ${cause.message}`, { cause })
   }
 }
 
-function batchEntry({ partitionKey, sortKey, value, token, condition, expiresIn }) {
-  if (value === null && !token && !condition) {
-    throw new InvalidRequest(`deleting ${JSON.stringify(sortKey)} in a batch needs a token or a condition`)
-  }
-  const v = value === null ? null : toBase64(encodeValue(value))
-  const ttl = expiresIn === undefined ? undefined : wholeSeconds(expiresIn)
-  return { pk: checkKey(partitionKey), sk: checkKey(sortKey), v, ct: token, if: condition, ttl }
+/** A replacer for `JSON.stringify`, which would silently drop what it cannot represent, or write `null` or `{}`. */
+function refuseLoss(key, json) {
+  // `json` is the result of the original's `toJSON`, if it has one. An undefined property reads back as undefined.
+  const original = this[key]
+  if (original === null || (original === undefined && !Array.isArray(this))) return json
+  const isScalar = typeof json === 'string' || typeof json === 'boolean' || Number.isFinite(json)
+  if ((isScalar || Array.isArray(json) || isPlainObject(json)) && !ArrayBuffer.isView(original)) return json
+  throw new TypeError(`JSON cannot hold ${describe(original)}${key && ` at ${JSON.stringify(key)}`}, so convert it first`)
 }
 
-function version({ headers }) {
-  const [token, etag] = [headers.get(TOKEN), headers.get('etag')]
-  if (!token || !etag) throw new TypeError('the causality token or the ETag is missing')
-  return { token, etag }
+/** The fields of an entry that say when its value expires. Undefined if the options do not say. */
+function encodeExpiry({ expiresIn, expiresAt }) {
+  if (expiresIn && expiresAt) throw new InvalidRequest('a write takes `expiresIn` or `expiresAt`, not both')
+  if (expiresIn === NEVER || expiresAt === NEVER) return {}
+  if (expiresAt) return { expires: Math.ceil(unixSeconds(expiresAt)) }
+  return expiresIn && { ttl: wholeSeconds(expiresIn) }
+}
+
+function batchEntry(write) {
+  const { partitionKey, sortKey, value, token, condition, ...expiry } = checked('an entry of write', write, ENTRY)
+  const entry = { pk: checkKey(partitionKey), sk: checkKey(sortKey), ct: token, if: condition }
+  const what = `the entry for ${JSON.stringify(sortKey)}`
+  if (token && condition) throw new InvalidRequest(`${what} takes \`token\` or \`condition\`, not both`)
+  if (value === undefined) throw new InvalidRequest(`${what} needs a \`value\`: bytes, a string, JSON data or DELETE`)
+  if (value !== DELETE) return { ...entry, v: encodeValue(value), ...encodeExpiry(expiry) }
+  if (!token && !condition) throw new InvalidRequest(`${what} deletes, and needs a \`token\` or a \`condition\``)
+  if (encodeExpiry(expiry)) throw new InvalidRequest(`${what} deletes, and cannot expire`)
+  return { ...entry, v: null }
+}
+
+// --- Arguments
+
+const RANGE = ['prefix', 'start', 'end']
+const LISTING = [...RANGE, 'reverse', 'limit', 'pageSize', 'signal']
+const WRITE = ['expiresIn', 'expiresAt', 'signal']
+const ENTRY = ['partitionKey', 'sortKey', 'value', 'token', 'condition', 'expiresIn', 'expiresAt']
+const WATCH = ['since', 'onInterruption', 'signal']
+const BUCKET = ['bucket', 'endpoints', 'credentials', 'region', 'timeout']
+
+const BOOLEAN = { what: 'true or false', test: (value) => typeof value === 'boolean' }
+const STRING = { what: 'a string', test: (value) => typeof value === 'string' }
+const NAME = { what: 'a string that is not empty', test: isName }
+
+/**
+ * What each option must be. `undefined` and `null` count as absent, unless the option `narrows` a call: a missing
+ * variable would then make the call delete, overwrite, keep or reveal more than was meant.
+ */
+const OPTIONS = {
+  all: BOOLEAN,
+  allPartitions: BOOLEAN,
+  bucket: { ...NAME, narrows: true },
+  condition: { what: "'absent', 'exists' or an ETag", test: isName, narrows: true },
+  conflictsOnly: BOOLEAN,
+  credentials: {
+    what: 'a function, or an object with `accessKeyId` and `secretAccessKey`',
+    test: (value) => typeof value === 'function' || isCredentials(value),
+    narrows: true,
+  },
+  end: { ...STRING, narrows: true },
+  endpoints: {
+    what: 'a URL or an array of URLs',
+    test: (value) => isName(value) || (Array.isArray(value) && value.length > 0),
+    narrows: true,
+  },
+  etag: { ...NAME, narrows: true },
+  expiresAt: {
+    what: 'a Date or Unix seconds after 2001 (`expiresIn` takes a duration), or NEVER',
+    test: (value) => value === NEVER || (Number.isFinite(unixSeconds(value)) && unixSeconds(value) >= EXPIRES_AT_MIN),
+    narrows: true,
+  },
+  expiresIn: { what: 'a positive number of seconds', test: (value) => value === NEVER || isPositive(value), narrows: true },
+  limit: { what: 'a whole number', test: (value) => Number.isSafeInteger(value) && value >= 0 },
+  method: { what: 'GET, HEAD, PUT or DELETE', test: (value) => ['GET', 'HEAD', 'PUT', 'DELETE'].includes(value) },
+  onInterruption: { what: 'a function', test: (value) => typeof value === 'function' },
+  pageSize: { what: 'a positive whole number', test: (value) => Number.isSafeInteger(value) && value > 0 },
+  partitionKey: NAME,
+  prefix: { ...STRING, narrows: true },
+  read: { ...BOOLEAN, narrows: true },
+  region: NAME,
+  reverse: BOOLEAN,
+  signal: { what: 'an AbortSignal', test: (value) => typeof value.throwIfAborted === 'function' },
+  since: STRING,
+  sortKey: NAME,
+  start: { ...STRING, narrows: true },
+  timeout: { what: 'a positive number of milliseconds, at most a day', test: (value) => isPositive(value) && value <= TIMEOUT_MAX },
+  token: { ...NAME, narrows: true },
+  // `encodeValue` checks it.
+  value: { test: () => true },
+  write: BOOLEAN,
+}
+
+/** The options that are present. Throws unless all are among `names`, and are what `OPTIONS` says. */
+function checked(method, options = {}, names) {
+  const known = () => `{ ${names.join(', ')} }`
+  if (!isPlainObject(options)) throw new InvalidRequest(`${method} takes its options as ${known()}, not as ${describe(options)}`)
+  const present = {}
+  for (const [name, value] of Object.entries(options)) {
+    if (!names.includes(name)) throw new InvalidRequest(`${method} has no option \`${name}\`, only ${known()}`)
+    const { what, test, narrows } = OPTIONS[name]
+    if (value == null && !narrows) continue
+    if (value == null || !test(value)) throw new InvalidRequest(`\`${name}\` of ${method} must be ${what}, not ${describe(value)}`)
+    present[name] = value
+  }
+  return present
+}
+
+/** Throws unless the options have either some of the `bounds`, or the flag that means everything. */
+function checkScope(method, options, bounds, everything) {
+  checkNotEmpty(method, options, bounds)
+  if (bounds.some((name) => name in options) !== Boolean(options[everything])) return
+  const names = bounds.map((name) => `\`${name}\``).join(' or ')
+  throw new InvalidRequest(`${method} needs either ${names}, or \`${everything}: true\``)
+}
+
+function checkNotEmpty(method, options, bounds) {
+  const empty = bounds.find((name) => options[name] === '')
+  if (empty) throw new InvalidRequest(`\`${empty}\` of ${method} must not be empty`)
+}
+
+function listOf(method, iterable) {
+  if (typeof iterable === 'object' && iterable?.[Symbol.iterator]) return Array.from(iterable)
+  throw new InvalidRequest(`${method} takes an array or another iterable, not ${describe(iterable)}`)
 }
 
 function checkKey(key) {
-  if (typeof key !== 'string' || !key) throw new InvalidRequest('a key must be a string that is not empty')
+  if (!isName(key)) throw new InvalidRequest(`a key must be a string that is not empty, not ${describe(key)}`)
   return wellFormed(key)
 }
 
 function wholeSeconds(seconds) {
-  if (Number.isFinite(seconds) && seconds > 0) return Math.ceil(seconds)
-  throw new InvalidRequest(`expiresIn must be a positive number of seconds, not ${seconds}`)
+  if (isPositive(seconds)) return Math.ceil(seconds)
+  throw new InvalidRequest(`\`expiresIn\` must be a positive number of seconds, not ${describe(seconds)}`)
+}
+
+function unixSeconds(time) {
+  return time instanceof Date ? time.getTime() / 1000 : time
+}
+
+function isName(value) {
+  return typeof value === 'string' && value !== ''
+}
+
+function isPositive(value) {
+  return Number.isFinite(value) && value > 0
+}
+
+function isCredentials(value) {
+  return isName(value?.accessKeyId) && isName(value.secretAccessKey)
+}
+
+/** Whether this is an object of no class. It may come from another frame, which has its own `Object`. */
+function isPlainObject(value) {
+  if (typeof value !== 'object' || value === null) return false
+  const prototype = Object.getPrototypeOf(value)
+  return prototype === null || Object.getPrototypeOf(prototype) === null
+}
+
+/** Names a wrong argument in an error. It shows no text, which might be a secret. */
+function describe(value) {
+  if (typeof value === 'string') return value ? 'a string' : 'an empty string'
+  if (typeof value === 'function' || typeof value === 'bigint') return `a ${typeof value}`
+  return typeof value === 'object' && value !== null ? `this ${value.constructor?.name || 'object'}` : String(value)
 }
 
 // --- Watching
@@ -373,8 +578,10 @@ function wholeSeconds(seconds) {
 async function* follow(caller, scope, { since, signal, onInterruption }) {
   let [cursor, isEstablished, failures] = [since, false, 0]
   while (!signal?.aborted) {
-    const query = { watch: '', ...scope, last_event_id: cursor || undefined }
-    const call = { method: 'GET', safety: READ, query, headers: { accept: 'text/event-stream' }, signal }
+    // The cursor of many partitions is longer than proxies allow a URL or a header to be.
+    const body = jsonBytes({ ...scope, lastEventId: cursor || undefined })
+    const headers = { accept: 'text/event-stream' }
+    const call = { method: 'POST', safety: READ, query: { watch: '' }, headers, body, wait: Infinity, signal }
     let exchange
     try {
       exchange = await caller.openStream(call)
@@ -437,6 +644,8 @@ function parseChange({ name, data, cursor }) {
 // --- Calls: endpoints, retries, and the classes of failures
 
 const TOKEN = 'x-garage-causality-token'
+/** A copy of `ETag`, which proxies rewrite when they compress. */
+const ETAG = 'x-troupe-etag'
 
 // What repeating a call that may have been received can do.
 /** Nothing. */
@@ -453,14 +662,17 @@ function search(queries, signal) {
 function parseEndpoint(text) {
   try {
     const { protocol, origin, host, href } = new URL(text)
-    if (/^https?:$/.test(protocol) && href === `${origin}/`) return { origin, host, answeredAt: -Infinity }
+    if (/^https?:$/.test(protocol) && href === `${origin}/`) return { protocol, origin, host, answeredAt: -Infinity }
   } catch {
     // Refused below.
   }
   throw new InvalidRequest('an endpoint must look like http://localhost:3904, without a path or a user')
 }
 
-/** Makes the calls to one bucket. They stay with one endpoint until it fails, and then move to the next. */
+/**
+ * Makes the calls to one bucket. They stay with one endpoint until it fails, and then move to the next. A poll or a watch
+ * has a `wait`: how long the node may keep it open.
+ */
 class Caller {
   #bucket
   #endpoints
@@ -469,6 +681,8 @@ class Caller {
   #credentials
   #region
   #timeout
+  /** How far the nodes' clocks are ahead of this machine's. */
+  #clockOffset = 0
 
   constructor(bucket, endpoints, credentials, region, timeout) {
     this.#bucket = bucket
@@ -482,9 +696,9 @@ class Caller {
   /** Makes a call, and parses its successful answer. */
   async call(call, parse) {
     const answer = await this.#repeat(call, async (endpoint) => {
-      const answer = await (await this.#send(endpoint, call, this.#timeout)).answer()
+      const answer = await (await this.#send(endpoint, call, this.#timeout + (call.wait ?? 0))).answer()
       const isMissingItem = call.safety === READ && answer.status === 404 && answer.headers.has(TOKEN)
-      if (answer.ok || isMissingItem) return answer
+      if (answer.ok || isMissingItem || (call.wait && answer.status === 304)) return answer
       throw refusal(call, answer)
     })
     return parsing(call, () => parse(answer))
@@ -508,10 +722,20 @@ class Caller {
     this.#current = this.#endpoints[(this.#endpoints.indexOf(endpoint) + 1) % this.#endpoints.length]
   }
 
+  /** The present time, corrected by the last refusal that told a node's time. */
+  now() {
+    return new Date(Date.now() + this.#clockOffset)
+  }
+
   /** The credentials. Concurrent calls share one request to a function that provides them. */
   async credentials() {
     if (typeof this.#source !== 'function') return this.#source
-    this.#credentials ??= (async () => this.#source())().catch((cause) => {
+    const provide = async () => {
+      const credentials = await this.#source()
+      if (isCredentials(credentials)) return credentials
+      throw new InvalidRequest('the function for `credentials` must return `accessKeyId` and `secretAccessKey`')
+    }
+    this.#credentials ??= provide().catch((cause) => {
       this.#credentials = undefined
       throw cause instanceof K2VError ? cause : new Unavailable(`there are no credentials: ${cause}`, { cause })
     })
@@ -521,7 +745,7 @@ class Caller {
   async presign(method, partitionKey, sortKey, seconds) {
     const { origin, host } = this.#current
     const path = this.#path(partitionKey)
-    const signer = new Signer(await this.credentials(), this.#region, new Date())
+    const signer = new Signer(await this.credentials(), this.#region, this.now())
     return `${origin}${path}?${await signer.query(method, path, [['sort_key', sortKey]], { host }, 'UNSIGNED-PAYLOAD', seconds)}`
   }
 
@@ -538,7 +762,9 @@ class Caller {
         if (isTransient(error)) this.avoid(endpoint)
         const isRenewable = error.code === 'ExpiredToken' && typeof this.#source === 'function'
         if (isRenewable) this.#credentials = undefined
-        const mayRepeat = (isTransient(error) || isRenewable) && !(unknown && call.safety === SINGLE_WRITE)
+        const isSkewed = error.serverTime !== undefined
+        if (isSkewed) this.#clockOffset = error.serverTime * 1000 - Date.now()
+        const mayRepeat = (isTransient(error) || isRenewable || isSkewed) && !(unknown && call.safety === SINGLE_WRITE)
         // A later refusal does not undo an attempt that may have been applied.
         if (!mayRepeat || attempts === ATTEMPTS_MAX) throw unknown ?? error
       }
@@ -558,12 +784,12 @@ class Caller {
     const path = this.#path(call.partitionKey)
     const query = Object.entries(call.query).filter(([, value]) => value != null)
     const bodyHash = await sha256(call.body ?? new Uint8Array())
-    const signer = new Signer(await this.credentials(), this.#region, new Date())
+    const signer = new Signer(await this.credentials(), this.#region, this.now())
     const unsigned = { ...call.headers, host: endpoint.host, 'x-amz-content-sha256': bodyHash }
     // `fetch` sets the host itself.
     const { host: _, ...headers } = await signer.headers(call.method, path, query, unsigned, bodyHash)
     if (!Object.values(headers).every((value) => /^[ -~]*$/.test(value))) {
-      throw new InvalidRequest('tokens, ETags, the region and the access key id must be printable ASCII')
+      throw new InvalidRequest('the region, the access key id and the session token must be printable ASCII')
     }
     const exchange = new Exchange(endpoint, call, timeout)
     await exchange.send(`${endpoint.origin}${path}${query.length ? '?' : ''}${canonicalQuery(query)}`, headers)
@@ -585,6 +811,8 @@ class Exchange {
   #call
   #timeout
   #controller = new AbortController()
+  #abort = () => this.close()
+  #releaseSlot
 
   constructor(endpoint, call, timeout) {
     this.endpoint = endpoint
@@ -593,11 +821,14 @@ class Exchange {
   }
 
   async send(url, headers) {
-    const { method, body, safety, signal } = this.#call
+    const { method, body, safety, wait, signal } = this.#call
+    if (wait) this.#releaseSlot = await reserveSlot(this.endpoint)
+    if (signal?.aborted) this.close()
     signal?.throwIfAborted()
+    signal?.addEventListener('abort', this.#abort)
     const request = { method, headers, body, cache: 'no-store', redirect: 'manual', signal: this.#controller.signal }
     // Deno sends a request again if its connection breaks, unless the body is a stream.
-    if (globalThis.Deno && safety === SINGLE_WRITE) request.body = ReadableStream.from(body?.length ? [body] : [])
+    if (globalThis.Deno && safety === SINGLE_WRITE) request.body = ReadableStream.from([body])
     this.response = await this.#await(fetch(url, request))
   }
 
@@ -620,31 +851,54 @@ class Exchange {
       this.close()
       throw lost(this.#call, `the answer exceeds ${RESPONSE_BYTES_MAX} bytes`, { code: 'ResponseTooLarge' })
     }
+    this.#finish()
     const { ok, status, headers } = this.response
     return { ok, status, headers, text }
   }
 
   close() {
     this.#controller.abort()
+    this.#finish()
+  }
+
+  #finish() {
+    this.#call.signal?.removeEventListener('abort', this.#abort)
+    this.#releaseSlot?.()
   }
 
   async #await(promise) {
-    const { signal } = this.#call
-    const abort = () => this.close()
     const timer = setTimeout(() => this.#controller.abort(new Error(`silent for ${this.#timeout} ms`)), this.#timeout)
-    signal?.addEventListener('abort', abort)
-    if (signal?.aborted) abort()
     try {
       return await promise
     } catch (cause) {
-      signal?.throwIfAborted()
+      this.close()
+      this.#call.signal?.throwIfAborted()
       const message = `${this.endpoint.origin} did not answer: ${cause.cause?.message || cause.message}`
       throw !this.response && wasNotSent(cause) ? new Unavailable(message, { cause }) : lost(this.#call, message, { cause })
     } finally {
       clearTimeout(timer)
-      signal?.removeEventListener('abort', abort)
     }
   }
+}
+
+/**
+ * In a browser, takes one of the endpoint's slots for watches and polls, and returns the function that releases it. The
+ * slots are Web Locks, because all tabs of a site share its connections.
+ */
+async function reserveSlot({ protocol, origin }) {
+  const { locks, userAgent } = globalThis.navigator ?? {}
+  if (!locks || !userAgent?.startsWith('Mozilla/')) return undefined
+  for (let slot = 0; slot < BROWSER_WAITS_MAX[protocol]; slot++) {
+    const release = await new Promise((resolve) => {
+      const hold = (lock) => (lock ? new Promise(resolve) : resolve(null))
+      // A sandboxed frame may not use locks, and goes without a slot.
+      locks.request(`troupe-k2v ${origin} ${slot}`, { ifAvailable: true }, hold).catch(() => resolve(undefined))
+    })
+    if (release !== null) return release
+  }
+  const why = `this site has ${BROWSER_WAITS_MAX[protocol]} watches and polls open at ${origin}`
+  const message = `${why}, and the browser's other connections are kept for calls: follow several partitions with one watch`
+  throw new Unavailable(message, { code: 'TooManyWaits' })
 }
 
 /** Whether `fetch` failed while it connected. Node.js and Deno reveal that, and browsers do not. */
@@ -677,21 +931,18 @@ function parsing(call, parse) {
 }
 
 function refusal(call, { status, headers, text }) {
-  let [code, message, failed] = ['', `the answer has the status ${status}`, []]
+  let [code, message, failed, serverTime] = ['', `the answer has the status ${status}`, [], undefined]
   try {
     const body = JSON.parse(text)
     if (body.code) [code, message] = [body.code, `${status} ${body.code}: ${body.message}`]
+    if (code === 'RequestTimeTooSkewed' && new Date(body.serverTime * 1000) > 0) serverTime = body.serverTime
     failed = (body.failed ?? []).map(({ pk, sk, ct, etag }) => ({ partitionKey: pk, sortKey: sk, token: ct, etag }))
   } catch {
     // A proxy's error page: the status is enough.
   }
-  if (status === 412) {
-    const { partitionKey, query: { sort_key: sortKey } } = call
-    if (sortKey) failed = [{ partitionKey, sortKey, token: headers.get(TOKEN), etag: headers.get('etag') }]
-    return new PreconditionFailed(message, failed)
-  }
+  if (status === 412) return new PreconditionFailed(message, failed)
   const details = { code, status }
-  if (status === 401 || status === 403) return new Denied(message, details)
+  if (status === 401 || status === 403) return Object.assign(new Denied(message, details), serverTime && { serverTime })
   if ([408, 429, 507].includes(status) || headers.get('x-troupe-applied') === 'no') return new Unavailable(message, details)
   if (status >= 500 && status !== 501) return lost(call, message, details)
   return new InvalidRequest(message, details)
@@ -801,9 +1052,7 @@ function decodeText(bytes) {
 }
 
 function jsonBytes(data) {
-  const text = JSON.stringify(data)
-  if (text === undefined) throw new TypeError(`a ${typeof data} is not JSON data`)
-  return utf8(text)
+  return utf8(JSON.stringify(data))
 }
 
 function percentEncode(text) {

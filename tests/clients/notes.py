@@ -92,7 +92,8 @@ def use(browser: Browser, url: str, screenshots: str | None) -> None:
     expect(stranger.get_by_text("No notes yet")).to_be_visible()
     trespass = """async ([mine, theirs]) => {
       const session = async (hash) => (await fetch('/session', { headers: { authorization: `Bearer ${hash}` } })).json()
-      const kv = new (await import('/troupe-k2v.js')).Bucket(await session(mine))
+      const { prefix, ...options } = await session(mine)
+      const kv = new (await import('/troupe-k2v.js')).Bucket(options)
       return kv.partition(`${(await session(theirs)).prefix}notes`).get('any').catch((error) => error.name)
     }"""
     assert stranger.evaluate(trespass, [page.url.split("#")[1] for page in (stranger, laptop)]) == "Denied"

@@ -1,7 +1,7 @@
 // The behaviours of docs/client-behaviours.md, before and after a node is killed. The same file runs in Node.js, in Deno
 // and in a browser, so it uses nothing but the web platform. TypeScript checks it against the package's declarations.
 
-import { Bucket, Conflict, Denied, InvalidRequest, OutcomeUnknown, PreconditionFailed, Unavailable } from 'troupe-k2v'
+import { Bucket, Conflict, DELETE, Denied, InvalidRequest, NEVER, OutcomeUnknown, PreconditionFailed, Unavailable } from 'troupe-k2v'
 
 /** @typedef {import('troupe-k2v').Item} Item */
 /** @typedef {AsyncGenerator<import('troupe-k2v').Change, void>} Watch */
@@ -60,7 +60,7 @@ const behaviours = {
     equal((await items.get('empty')).text(), '')
     equal((await items.get('text')).text(), 'grün')
     equal((await items.get('json')).json(), document)
-    for (const lossy of [NaN, new Map(), () => {}]) await fails(InvalidRequest, () => items.put('lossy', lossy))
+    for (const lossy of [NaN, new Map(), () => {}, { a: new Set() }, { a: [NaN] }, [undefined], [new Date(NaN)]]) await fails(InvalidRequest, () => items.put('lossy', lossy))
   },
 
   async missing_item_has_no_value({ items }) {
@@ -76,7 +76,7 @@ const behaviours = {
     for (const naughty of naughtyKeys) {
       const [partition, sortKey] = [kv.partition(naughty), naughty + key]
       if (naughty === '.' || naughty === '..') {
-        await fails(InvalidRequest, () => partition.insert(sortKey, naughty))
+        await fails(InvalidRequest, () => partition.get(sortKey))
         await kv.write([{ partitionKey: naughty, sortKey, value: naughty }])
       } else {
         await partition.insert(sortKey, naughty)
@@ -143,7 +143,7 @@ const behaviours = {
     const counts = await race(async () => [await count(), await count(), await count()])
     equal(ascending(counts.flat()), range(3 * RACERS).map((count) => count + 1))
     equal((await items.get('n')).json(), 3 * RACERS)
-    await items.update('n', async () => null)
+    await items.update('n', async () => DELETE)
     equal((await items.get('n')).exists, false)
   },
 
@@ -175,10 +175,10 @@ const behaviours = {
       { partitionKey: other, sortKey: 'b', value: '2'.repeat(20_000) },
       { partitionKey: other, sortKey: 'c', value: '3' },
     ])
-    await kv.write([{ partitionKey: other, sortKey: 'c', value: null, token: c.token }])
+    await kv.write([{ partitionKey: other, sortKey: 'c', value: DELETE, token: c.token }])
     const read = await kv.read([[other, 'b'], [other, 'c'], [other, 'd'], [key, 'a']])
     equal(read.map((item) => item && [item.text(), item.etag]), [['2'.repeat(20_000), b.etag], undefined, undefined, ['1', a.etag]])
-    equal(await kv.partition(other).deleteRange(), 1)
+    equal(await kv.partition(other).deleteRange({ all: true }), 1)
   },
 
   async conditional_batch_is_all_or_nothing({ kv, key, items }) {
@@ -187,7 +187,7 @@ const behaviours = {
     const { failed } = await fails(PreconditionFailed, () => kv.write([a, b]))
     equal(failed.map(({ sortKey, etag }) => [sortKey, etag]), [['b', taken.etag]])
     equal((await items.get('a')).exists, false)
-    await kv.write([a, { ...b, value: null, condition: 'exists' }])
+    await kv.write([a, { ...b, value: DELETE, condition: 'exists' }])
     equal(await sortKeys(items.items()), 'a')
   },
 
@@ -246,7 +246,7 @@ const behaviours = {
     equal(await (await fetch(await writer.partition(ann).presign('a'))).text(), '1')
     equal((await reader.partition(ann).get('a')).text(), '1')
     await fails(Denied, () => reader.partition(ann).put('a', '2'))
-    await fails(InvalidRequest, () => writer.delegate({ expiresIn: 600 }))
+    await fails(InvalidRequest, () => writer.delegate({ expiresIn: 600, prefix: key }))
   },
 
   async errors_have_classes(fixture) {
@@ -255,10 +255,10 @@ const behaviours = {
     equal([status, code], [400, 'KeyTooLong'])
     const stranger = fixture.open({ credentials: { ...cluster.options.credentials, secretAccessKey: 'wrong' } })
     await fails(Denied, () => stranger.partition(key).get('a'))
-    await fails(Denied, () => next(stranger.watch()))
+    await fails(Denied, () => next(stranger.watch([key])))
     const nowhere = fixture.open({ endpoints: await fixture.faulty(Array(5).fill('dead')) })
     await fails(Unavailable, () => nowhere.partition(key).create('a', '1'))
-    await fails(Unavailable, () => next(nowhere.watch()))
+    await fails(Unavailable, () => next(nowhere.watch([key])))
     const controller = new AbortController()
     controller.abort()
     await fails(DOMException, () => items.get('a', { signal: controller.signal }))
@@ -293,6 +293,107 @@ const behaviours = {
     const lossy = await fixture.behind(fixture.losses[0])
     await fails(OutcomeUnknown, () => lossy.update('n', (item) => (calls++, increment(item))))
     equal([calls, (await fixture.items.get('n')).json()], [1, 1])
+  },
+
+  async widest_action_must_be_spelt_out({ kv, key, items, cluster }) {
+    const { etag } = await items.create('a', '1')
+    const [anyKv, anyItems] = /** @type {any[]} */ ([kv, items])
+    for (const slip of ['b/', { prefix: undefined }, { prefix: '' }, { start: '' }, { startsWith: 'b' }]) {
+      await fails(InvalidRequest, () => anyItems.take(slip))
+      await fails(InvalidRequest, () => anyItems.deleteRange(slip))
+    }
+    for (const slip of [{}, { prefix: undefined }, { prefix: '' }]) {
+      await fails(InvalidRequest, () => anyItems.deleteRange(slip))
+      await fails(InvalidRequest, () => anyKv.watch(slip))
+      await fails(InvalidRequest, () => anyKv.delegate({ expiresIn: 600, ...slip }))
+    }
+    for (const slip of [60, { etag }, { ttl: 60 }, { token: undefined }, { expiresIn: undefined }, { expiresAt: 60 }]) {
+      await fails(InvalidRequest, () => anyItems.put('a', '2', slip))
+    }
+    for (const slip of [etag, { etag: undefined }]) await fails(InvalidRequest, () => anyItems.delete('a', slip))
+    for (const slip of [undefined, null]) await fails(InvalidRequest, () => anyItems.update('a', () => slip))
+    const credentials = await kv.delegate({ expiresIn: 600, allPartitions: true })
+    const everywhere = new Bucket({ ...cluster.options, credentials })
+    equal((await everywhere.partition(key).get('a')).etag, etag)
+  },
+
+  async update_keeps_the_expiry({ items }) {
+    const at = Math.floor(Date.now() / 1000) + 3600
+    await items.create('n', 0, { expiresAt: at })
+    await items.update('n', increment)
+    equal((await items.get('n')).expires, [at])
+    await items.update('n', increment, { expiresAt: new Date((at + 5) * 1000) })
+    equal((await items.get('n')).expires, [at + 5])
+    await items.update('n', increment, { expiresIn: NEVER })
+    equal((await items.get('n')).expires, [null])
+  },
+
+  async poll_waits_for_a_change({ items }) {
+    const { token } = await items.put('a', '1')
+    equal(await items.poll('a', token, { timeout: 1000 }), undefined)
+    const [changed] = await Promise.all([items.poll('a', token), items.put('a', '2')])
+    equal(changed?.text(), '2')
+  },
+
+  async conditional_write_is_not_repeated_by_a_proxy(fixture) {
+    await fails(OutcomeUnknown, async () => (await fixture.behind('repeat')).create('n', 0))
+    await fails(OutcomeUnknown, async () => (await fixture.behind('repeat')).update('n', increment))
+    equal((await fixture.items.get('n')).json(), 1)
+  },
+
+  async etag_survives_a_compressing_proxy(fixture) {
+    const items = await fixture.behind('compress')
+    const { etag } = await items.create('n', 0)
+    equal((await items.get('n')).etag, etag)
+    equal(await items.update('n', increment), 1)
+  },
+
+  async watch_of_many_partitions_resumes(fixture) {
+    const [endpoint] = await fixture.faulty(['limit'])
+    const keys = range(64).map((index) => `${fixture.key}/${index}`)
+    const watch = fixture.open({ endpoints: endpoint }).watch(keys)
+    await untilReady(watch)
+    await fixture.control(`/cut/${new URL(endpoint).port}`)
+    await fixture.kv.partition(keys[63]).put('a', '1')
+    let change
+    while ((change = await next(watch)).kind !== 'item') equal(change.kind, 'ready')
+    equal(change.item.partitionKey, keys[63])
+    await watch.return()
+  },
+
+  async wrong_clock_is_corrected(fixture) {
+    const [now, { key }] = [Date.now, fixture]
+    const kv = fixture.open({ endpoints: fixture.cluster.options.endpoints[1] })
+    Date.now = () => now() - 1_200_000
+    try {
+      await kv.partition(key).create('a', '1')
+      equal(await (await fetch(await kv.partition(key).presign('a', { expiresIn: 600 }))).text(), '1')
+      const credentials = await kv.delegate({ expiresIn: 600, prefix: key })
+      equal((await fixture.open({ credentials }).partition(key).get('a')).text(), '1')
+    } finally {
+      Date.now = now
+    }
+  },
+
+  async watches_do_not_block_other_calls(fixture) {
+    const { options, isBrowser } = fixture.cluster
+    const items = fixture.open({ endpoints: options.endpoints[1] }).partition(fixture.key)
+    const watches = range(isBrowser ? 4 : 101).map(() => items.watch())
+    for (const watch of watches) await untilReady(watch)
+    if (isBrowser) equal((await fails(Unavailable, () => next(items.watch()))).code, 'TooManyWaits')
+    await items.put('a', '1')
+    for (const watch of watches) await watch.return()
+  },
+
+  async cancelled_calls_leave_the_client_usable({ items }) {
+    const { token } = await items.put('a', '1')
+    for (const round of range(20)) {
+      const controller = new AbortController()
+      setTimeout(() => controller.abort(), round)
+      await fails(DOMException, () => items.poll('a', token, { signal: controller.signal }))
+    }
+    await items.put('a', '2')
+    equal((await items.poll('a', token))?.text(), '2')
   },
 }
 

@@ -9,7 +9,7 @@ import { Bucket, Denied, OutcomeUnknown, Signer, Unavailable } from 'troupe-k2v'
 
 const VECTORS = new URL('../../../tests/vectors/sigv4/', import.meta.url)
 const KEY = { accessKeyId: 'id', secretAccessKey: 'secret' }
-const ITEM = { headers: { 'x-garage-causality-token': 't', etag: '"e"' } }
+const ITEM = { headers: { 'x-garage-causality-token': 't', 'x-troupe-etag': '"e"' } }
 
 /** Runs `body` with a bucket whose requests `answer` gets. */
 async function answeredBy(answer, body, credentials = KEY) {
@@ -74,13 +74,13 @@ test('a listing asks for less after an answer that is too large', () => {
 test('a watch resumes from the last complete event', () => {
   const resumed = []
   const events = ': alive\r\n\r\nevent: ready\r\ndata: {}\r\nid: 1\r\n\r\nid: 2\n\nid: 3\nevent: item\ndata: {"pk'
-  const answer = (url) => {
-    if (resumed.push([url.host, url.searchParams.get('last_event_id')]) === 2) return new Response('', { status: 403 })
+  const answer = (url, { body }) => {
+    if (resumed.push([url.host, JSON.parse(new TextDecoder().decode(body)).lastEventId]) === 2) return new Response('', { status: 403 })
     const singleBytes = ReadableStream.from([...events].map((character) => Uint8Array.of(character.charCodeAt(0))))
     return new Response(singleBytes, { headers: { 'content-type': 'text/event-stream' } })
   }
   return answeredBy(answer, async (kv) => {
-    const watch = kv.watch({ since: '0' })
+    const watch = kv.watch({ allPartitions: true, since: '0' })
     assert.deepEqual((await watch.next()).value, { kind: 'ready', cursor: '1' })
     await assert.rejects(watch.next(), Denied)
     assert.deepEqual(resumed, [['one', '0'], ['two', '2']])

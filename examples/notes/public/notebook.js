@@ -1,7 +1,7 @@
 // A user's notes in the browser's storage, and their synchronisation with Troupe. This file has all calls to K2V.
 
 import { merge } from './merge.js'
-import { Bucket, InvalidRequest, OutcomeUnknown, Unavailable } from './troupe-k2v.js'
+import { Bucket, DELETE, InvalidRequest, OutcomeUnknown, Unavailable } from './troupe-k2v.js'
 
 const TYPING_PAUSE_MS = 300
 const RETRY_PAUSE_MS = 3000
@@ -104,8 +104,8 @@ export class Notebook {
       try {
         // If another device writes in between, `update` merges again. Merging twice does no harm, so after an unknown
         // outcome the note simply stays unsent.
-        const merged = await this.#notes.update(id, (item) => merge(base, text, textOf(item)))
-        this.#receive(id, text, merged)
+        const merged = await this.#notes.update(id, (item) => merge(base, text, textOf(item)) ?? DELETE)
+        this.#receive(id, text, merged === DELETE ? null : merged)
       } catch (error) {
         if (!(error instanceof InvalidRequest)) throw error
         refusal = error
