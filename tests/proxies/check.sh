@@ -4,6 +4,7 @@
 #   tests/proxies/check.sh TROUPE K2V-CLI PROXY...    the programs' paths; a proxy is nginx, caddy, haproxy or traefik
 set -euo pipefail
 page=$(realpath "$(dirname "${BASH_SOURCE[0]}")/../../docs/operating.md")
+lossy_nodes=$(realpath "$(dirname "${BASH_SOURCE[0]}")/lossy_nodes.py")
 mapfile -t programs < <(realpath --no-symlinks "$@")
 troupe=${programs[0]} cli=${programs[1]}
 scratch=$(mktemp -d)
@@ -99,6 +100,25 @@ check_calls() { # NAME
     kill "$watch"
 }
 
+# Each write meets a new proxy with open connections to two nodes, which both lose their answers.
+check_lost_answers() { # PROGRAM
+    local k2v_port admin_port nodes method body
+    : >writes.log
+    python3 "$lossy_nodes" >>writes.log &
+    nodes=$!
+    await test -s writes.log
+    k2v_port=$(head -1 writes.log) admin_port=$(head -1 writes.log)
+    for method in PUT DELETE POST; do
+        body=(--data-binary value)
+        [ "$method" != DELETE ] || body=()
+        start_proxy "$1"
+        curl --silent --output /dev/null --request "$method" --header 'If-Match: "1"' "${body[@]}" "$K2V_ENDPOINT/b/p" || true
+        stop_proxy
+        [ "$(grep -cx "$method" writes.log)" -eq 1 ] || fail "$1 did not send a $method exactly once"
+    done
+    kill "$nodes"
+}
+
 is_watched() { # PARTITION
     "$cli" put "$1" news "$RANDOM" && [ "$(grep -c news watch.log)" -gt 1 ]
 }
@@ -115,6 +135,7 @@ for program in "${programs[@]:2}"; do
     start_proxy "$program"
     check_calls "$name"
     stop_proxy
+    check_lost_answers "$program"
     echo "$name: the recipe works"
     [ "$name" = nginx ] || continue
     start_proxy "$program" '/proxy_set_header Host/d'

@@ -1,0 +1,31 @@
+"""Two nodes that lose the answer to every write. They print their port, and then the method of each write."""
+
+import threading
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+
+class Node(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+
+    def read(self) -> None:
+        body = b"AccessDenied"
+        self.send_response_only(200)
+        self.send_header("content-length", str(len(body)))
+        self.end_headers()
+        if self.command == "GET":
+            self.wfile.write(body)
+
+    def write(self) -> None:
+        self.rfile.read(int(self.headers.get("content-length", 0)))
+        print(self.command, flush=True)
+        self.close_connection = True
+
+    do_GET = do_HEAD = read
+    do_PUT = do_DELETE = do_POST = write
+
+
+first = ThreadingHTTPServer(("127.0.0.1", 0), Node)
+second = ThreadingHTTPServer(("127.0.0.2", first.server_port), Node)
+print(first.server_port, flush=True)
+threading.Thread(target=second.serve_forever, daemon=True).start()
+first.serve_forever()
