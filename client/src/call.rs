@@ -119,6 +119,7 @@ impl Call {
         if op.condition.is_some() {
             return Ok(Self::insert_batch(bucket, std::slice::from_ref(op))?.asking_for_tokens());
         }
+        check_options(op)?;
         let method = if op.value.is_tombstone() { Method::DELETE } else { Method::PUT };
         let mut call = Self::new(method, partition_path(bucket, &op.partition_key)?, write_safety([op]));
         let expiry = op.expiry.map(Expiry::parameter).map(|(name, seconds)| (name, seconds.to_string()));
@@ -158,7 +159,7 @@ impl Call {
             partition_key(&op.partition_key)?;
             sort_key(&op.sort_key)?;
             op.token.as_ref().map(token_text).transpose()?;
-            op.condition.as_ref().map(Condition::check).transpose()?;
+            check_options(op)?;
         }
         let call = Self::new(Method::POST, bucket_path(bucket)?, write_safety(ops));
         call.with_json(&ops)
@@ -260,6 +261,16 @@ fn write_safety<'a>(ops: impl IntoIterator<Item = &'a BatchInsert>) -> Safety {
         (None, Some(_)) => Safety::CoveredWrite,
     };
     ops.into_iter().map(safety).max().unwrap_or(Safety::CoveredWrite)
+}
+
+fn check_options(op: &BatchInsert) -> Result<(), InvalidArgument> {
+    if op.token.is_some() && op.condition.is_some() {
+        return Err(InvalidArgument::TokenAndCondition);
+    }
+    if op.value.is_tombstone() && op.expiry.is_some() {
+        return Err(InvalidArgument::ExpiringDeletion);
+    }
+    op.condition.as_ref().map_or(Ok(()), Condition::check)
 }
 
 fn bucket_path(bucket: &str) -> Result<String, InvalidArgument> {
@@ -386,9 +397,21 @@ mod tests {
         let (covered, blind) = (BatchInsert::delete("p", "s", &token), BatchInsert::new("p", "s", "v"));
         assert_eq!(safety(Call::insert_batch("b", std::slice::from_ref(&covered))), Safety::CoveredWrite);
         assert_eq!(safety(Call::insert_batch("b", &[covered.clone(), blind])), Safety::BlindWrite);
-        let conditional = covered.clone().if_exists();
+        let conditional = BatchInsert::new("p", "s", "v").if_exists();
         assert_eq!(safety(Call::write("b", &conditional)), Safety::ConditionalWrite);
         assert_eq!(safety(Call::insert_batch("b", &[conditional, covered])), Safety::ConditionalWrite);
+    }
+
+    #[test]
+    fn options_that_exclude_each_other_are_refused_before_sending() {
+        let deletion = BatchInsert::delete("p", "s", &"tok".into());
+        let refusals = |op: BatchInsert| [Call::write("b", &op), Call::insert_batch("b", &[op])];
+        for call in refusals(deletion.clone().if_exists()) {
+            assert!(matches!(call, Err(InvalidArgument::TokenAndCondition)), "{call:?}");
+        }
+        for call in refusals(deletion.expires_in(Duration::from_secs(1))) {
+            assert!(matches!(call, Err(InvalidArgument::ExpiringDeletion)), "{call:?}");
+        }
     }
 
     #[test]

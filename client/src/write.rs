@@ -42,7 +42,7 @@ pub struct Write<'a> {
 }
 
 impl Write<'_> {
-    /// Replaces what `token` covers, instead of reading the item first.
+    /// Replaces what `token` covers, instead of reading the item first. A write with a condition takes no token.
     pub fn token(mut self, token: &CausalityToken) -> Self {
         self.op.token = Some(token.clone());
         self

@@ -81,6 +81,12 @@ pub enum InvalidArgument {
     /// An ETag is empty, or holds characters that no server puts into one.
     #[error("the ETag is empty or malformed: the read that it should come from may have failed")]
     ETag,
+    /// A write has both a causality token and a condition.
+    #[error("a write takes a causality token or a condition, not both: a condition replaces all values")]
+    TokenAndCondition,
+    /// A deletion has an expiry.
+    #[error("a deletion takes no expiry: to delete later, write the value with one")]
+    ExpiringDeletion,
     /// A presigned URL would be valid for longer than servers accept.
     #[error("a presigned URL is valid for seven days at most")]
     PresignedValidity,
