@@ -146,6 +146,10 @@ pub const PAGE_BYTES_MAX: usize = 256 << 10;
 /// Items that one page of a range read takes from a snapshot.
 pub const PAGE_ITEMS_MAX: usize = 1000;
 
+/// Siblings that one page of a range read decodes. Tombstones have no bytes, but take as long to decode as values. The item
+/// that exceeds it is the last one.
+pub const PAGE_SIBLINGS_MAX: usize = 8000;
+
 /// Items that one take may ask for. It deletes them in one conditional batch. Beyond it: 400.
 pub const TAKE_ITEMS_MAX: usize = CONDITIONAL_ITEMS_MAX;
 

@@ -2,7 +2,7 @@
 //! honour, because the client relies on it: a DeleteBatch that dropped a `limit` would delete more than was meant.
 
 use super::error::ApiError;
-use super::k2v::{ETAG_COPY, EXPIRES_HEADER, LAST_EVENT_ID, TOKEN_HEADER};
+use super::k2v::{ETAG_COPY, EXPIRES_HEADER, LAST_EVENT_ID, NON_MONOTONIC_HEADER, TOKEN_HEADER};
 use super::query::Query;
 use super::route::Call;
 use actix_web::http::header::{ETAG, HeaderMap, HeaderName, IF_MATCH, IF_NONE_MATCH};
@@ -44,8 +44,16 @@ const NAMES: [&str; 32] = [
 ];
 
 /// The headers that mean something in a request or in a response.
-static HEADERS: [HeaderName; 7] =
-    [TOKEN_HEADER, IF_MATCH, IF_NONE_MATCH, LAST_EVENT_ID, EXPIRES_HEADER, ETAG, ETAG_COPY];
+static HEADERS: [HeaderName; 8] = [
+    TOKEN_HEADER,
+    IF_MATCH,
+    IF_NONE_MATCH,
+    LAST_EVENT_ID,
+    EXPIRES_HEADER,
+    ETAG,
+    ETAG_COPY,
+    NON_MONOTONIC_HEADER,
+];
 
 /// Whether some call has a parameter or a field of this name. Case and separators do not count, so `seen_marker` is
 /// refused instead of being taken for an unknown name.
@@ -98,12 +106,12 @@ fn takes_header(call: Call, name: &HeaderName) -> bool {
     let is_condition = name == IF_MATCH || name == IF_NONE_MATCH;
     match call {
         Call::InsertItem | Call::DeleteItem => is_condition || name == TOKEN_HEADER,
-        Call::ReadItem => is_condition,
+        Call::ReadItem => is_condition || name == NON_MONOTONIC_HEADER,
+        Call::ReadBatch => name == NON_MONOTONIC_HEADER,
         Call::Watch => name == LAST_EVENT_ID,
         Call::PollItem
         | Call::ReadIndex
         | Call::InsertBatch
-        | Call::ReadBatch
         | Call::DeleteBatch
         | Call::PollRange
         | Call::Take => false,

@@ -246,3 +246,19 @@ fn strings_come_without_needless_escapes() {
     assert!(answer.text().contains(&format!("\"{}\"", base64("x"))), "{answer}");
     assert!(!answer.text().contains("\\u") && !answer.text().contains("\\/"), "{answer}");
 }
+
+#[test]
+fn only_reads_take_the_header_for_non_monotonic_reads() {
+    const HEADER: &str = "x-garage-non-monotonic-read";
+    let node = shared_node();
+    let (client, pk) = (node.client(), unique("monotonic"));
+    client.fill(&pk, &["a"]);
+    let batch = |keyword| client.request("POST", None, &[(keyword, "")]).with_body("[]");
+    for (value, status) in [("true", 200), ("false", 200), ("yes", 400)] {
+        client.call(batch("search").with(HEADER, value)).expect(status);
+        client
+            .call(client.request("GET", Some(&pk), &[("sort_key", "a")]).with(HEADER, value))
+            .expect(status);
+    }
+    client.call(batch("delete").with(HEADER, "true")).expect(400);
+}

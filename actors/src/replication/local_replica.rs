@@ -247,13 +247,12 @@ pub fn items_page<'s>(
     let mut page = SourcePage { items: Vec::new(), upto: None };
     let mut left = budget.clone();
     let mut visit = |items: &mut Vec<ItemEntry<'s>>, key: Cow<'s, str>, stored: StoredItem<'s>| {
-        let weight = weight(&key, &stored.item);
-        left.take(weight);
+        left.take_item(&key, &stored.item);
         let is_unseen = |unseen: Unseen| unseen.is_unseen(stored.changed) && stored.item.sibling_count() > 0;
         if query.unseen.is_none_or(is_unseen) && (query.with_tombstones || !stored.item.is_tombstone()) {
             items.push((key, stored.item));
         } else {
-            budget.take(weight);
+            budget.take_item(&key, &stored.item);
         }
         left.is_spent()
     };

@@ -10,6 +10,7 @@ use super::range_poll::shell::RangeChanges;
 use super::range_read::core::{ItemsReader, ReadProgress};
 use super::range_read::cursor::{PageBudget, PageLimits};
 use super::repair::damaged_row::{self, ReplaceRowError};
+use super::repair::read_repair::RepairTime;
 use super::router::{Layouts, Router};
 use super::stats::ReplicaCounts;
 use super::take::{self, TakeQuery, Taken};
@@ -29,6 +30,7 @@ use std::sync::Arc;
 #[derive(Clone)]
 pub struct Replicas {
     router: Arc<Router>,
+    repair_time: RepairTime,
 }
 
 impl Replicas {
@@ -40,7 +42,17 @@ impl Replicas {
     pub fn new(node: NodeId, shards: Shards, peers: Peers, layouts: Layouts) -> (Replicas, ReplicaService) {
         let router = Arc::new(Router::new(node, shards, peers, layouts));
         router.spawn(finish_idle_proposals(Arc::downgrade(&router), router.shards().proposal_accepted()));
-        (Replicas { router: Arc::clone(&router) }, ReplicaService::new(router))
+        (
+            Replicas { router: Arc::clone(&router), repair_time: RepairTime::BeforeAnswer },
+            ReplicaService::new(router),
+        )
+    }
+
+    /// A handle whose reads of items and ranges do not wait for their repairs. They include every acknowledged write, but a
+    /// later read may lack any other write that they return.
+    #[must_use]
+    pub fn non_monotonic(&self) -> Replicas {
+        Replicas { repair_time: RepairTime::Background, ..self.clone() }
     }
 
     /// The current layout. A layout change waits until older values are dropped, so take a new one for each page of a long
@@ -114,7 +126,7 @@ impl Replicas {
         bytes_max: usize,
         render: impl FnOnce(&Item<'_>) -> T,
     ) -> Result<(T, Vec<NodeId>), ReadError> {
-        item_read::shell::read(&self.router, partition, key, bytes_max, render).await
+        item_read::shell::read(&self.router, partition, key, bytes_max, self.repair_time, render).await
     }
 
     /// Advances `reader` at a quorum and passes its items to `emit`, until `budget` is spent or the range ends.
@@ -129,7 +141,23 @@ impl Replicas {
         budget: &mut PageBudget,
         emit: &mut (dyn FnMut(&str, &Item<'_>) + Send),
     ) -> Result<ReadProgress, ReadError> {
-        range_read::shell::read(&self.router, partition, reader, limits, budget, emit).await
+        range_read::shell::read(&self.router, partition, reader, limits, self.repair_time, budget, emit).await
+    }
+
+    /// Lets other tasks run, and then reads as [`Replicas::read_range`] does, with a whole budget. A loop over it yields
+    /// once for each budget, however little it finds.
+    ///
+    /// # Errors
+    /// As [`Replicas::read_range`].
+    pub async fn read_page(
+        &self,
+        partition: &Partition,
+        reader: &mut ItemsReader,
+        limits: PageLimits,
+        emit: &mut (dyn FnMut(&str, &Item<'_>) + Send),
+    ) -> Result<ReadProgress, ReadError> {
+        tokio::task::yield_now().await;
+        self.read_range(partition, reader, limits, &mut PageBudget::new(limits), emit).await
     }
 
     /// Lists at most `limit` partitions of a bucket.

@@ -5,6 +5,7 @@ mod deleted_runs;
 mod index;
 mod items;
 mod polls;
+mod ranges;
 mod seeded;
 mod world;
 mod writes;

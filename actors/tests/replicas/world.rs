@@ -54,6 +54,10 @@ pub(crate) fn with_nodes(storage: u8, nodes: u8, story: impl AsyncFnOnce(Cluster
 }
 
 fn layout(storage: u8, nodes: u8) -> Layout {
+    layout_of_copies(storage, nodes, storage.min(3))
+}
+
+pub(crate) fn layout_of_copies(storage: u8, nodes: u8, copies: u8) -> Layout {
     let role = |number| NodeRole {
         zone: format!("zone{number}"),
         capacity_bytes: (number < storage).then_some(1_000_000_000),
@@ -62,9 +66,7 @@ fn layout(storage: u8, nodes: u8) -> Layout {
     let roles: BTreeMap<NodeId, StagedRole> =
         (0..nodes).map(|number| (node_id(number), StagedRole::Assign(role(number)))).collect();
     Layout::new(Arc::new(
-        LayoutVersion::empty()
-            .next(&roles, LayoutParameters::replicated(storage.min(3)))
-            .expect("an assignment"),
+        LayoutVersion::empty().next(&roles, LayoutParameters::replicated(copies)).expect("an assignment"),
     ))
 }
 
@@ -74,7 +76,12 @@ fn node_id(number: u8) -> NodeId {
 
 impl Cluster {
     fn start(storage: u8, nodes: u8) -> Cluster {
-        let (network, layout) = (MemoryNetwork::new(), layout(storage, nodes));
+        Cluster::with_layout(layout(storage, nodes), nodes)
+    }
+
+    /// Starts the first `nodes` nodes.
+    pub(crate) fn with_layout(layout: Layout, nodes: u8) -> Cluster {
+        let network = MemoryNetwork::new();
         let start = |id| Node::start(id, &network, &layout, network.node(id), Services::default());
         let nodes = (0..nodes).map(node_id).map(start).collect();
         Cluster { nodes, network, layout }

@@ -18,7 +18,7 @@ use troupe_actors::ids::Partition;
 use troupe_actors::limits::{PAGE_BYTES_MAX, PARTITION_KEY_BYTES_MAX};
 use troupe_actors::replication::Replicas;
 use troupe_actors::replication::range_read::core::{ItemsReader, ReadProgress};
-use troupe_actors::replication::range_read::cursor::{PageBudget, PageLimits};
+use troupe_actors::replication::range_read::cursor::PageLimits;
 use troupe_actors::replication::range_read::delete::{deletion, tombstone};
 use troupe_actors::shard::{BatchPart, ItemWrite};
 use troupe_actors::store::range::KeyRange;
@@ -126,9 +126,8 @@ async fn delete_range(
             }
             deleted += count;
         }
-        match progress {
-            ReadProgress::More => tokio::task::yield_now().await,
-            ReadProgress::End | ReadProgress::Limit(_) => return Ok(deleted),
+        if progress != ReadProgress::More {
+            return Ok(deleted);
         }
     }
 }
@@ -141,11 +140,10 @@ async fn next_page(
     reader: &mut ItemsReader,
 ) -> Result<(ReadProgress, Vec<ItemWrite>), ApiError> {
     let mut tombstones = Vec::new();
-    let mut budget = PageBudget::new(PageLimits::default());
     let mut emit = |sort_key: &str, item: &Item<'_>| tombstones.push(tombstone(partition, sort_key, item));
     let read = async |item_bytes_max| {
         let limits = PageLimits { item_bytes_max, ..PageLimits::default() };
-        replicas.read_range(partition, reader, limits, &mut budget, &mut emit).await
+        replicas.read_page(partition, reader, limits, &mut emit).await
     };
     let (progress, _) = memory.read(PAGE_BYTES_MAX, read).await?;
     Ok((progress, tombstones.into_iter().collect::<Result<_, _>>()?))

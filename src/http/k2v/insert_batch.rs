@@ -22,7 +22,9 @@ use std::sync::Arc;
 use troupe_actors::causality::{Context, Expiry, TokenKey, Value};
 use troupe_actors::clock::WallMs;
 use troupe_actors::ids::{Partition, ShardIndex, SortKey};
-use troupe_actors::limits::{CONDITIONAL_ITEMS_MAX, PARTITION_KEY_BYTES_MAX, SORT_KEY_BYTES_MAX};
+use troupe_actors::limits::{
+    CONDITIONAL_ITEMS_MAX, PAGE_ITEMS_MAX, PARTITION_KEY_BYTES_MAX, SORT_KEY_BYTES_MAX,
+};
 use troupe_actors::shard::{BatchPart, ItemWrite, Receipt, WriteError};
 
 pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
@@ -65,7 +67,7 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
             return Ok(HttpResponse::NoContent().finish());
         }
         // Only a faulty peer sends too few receipts.
-        let body = versions(&order, &answered, &receipts, &tokens).ok_or(ApiError::PartlyWritten)?;
+        let body = versions(&order, &answered, &receipts, &tokens).await.ok_or(ApiError::PartlyWritten)?;
         Ok(HttpResponse::Ok().insert_header((CONTENT_TYPE, JSON)).body(body))
     })
 }
@@ -196,7 +198,7 @@ fn refusal(error: WriteError, partition: &Partition, tokens: &TokenKey) -> ApiEr
 }
 
 /// `[{"ct":…,"etag":…},…]` in the client's order. `receipts` has a list for each of `parts`. `None` if one is too short.
-fn versions(
+async fn versions(
     order: &[ShardIndex],
     parts: &[BatchPart],
     receipts: &[Vec<Receipt>],
@@ -207,6 +209,9 @@ fn versions(
         parts.map(|(part, receipts)| (part.shard, part.writes.iter().zip(receipts))).collect();
     let mut out = vec![b'['];
     for (at, shard) in order.iter().enumerate() {
+        if at > 0 && at.is_multiple_of(PAGE_ITEMS_MAX) {
+            tokio::task::yield_now().await;
+        }
         let (write, Receipt { context, etag }) = by_shard.get_mut(shard)?.next()?;
         out.extend_from_slice(if at > 0 { b",{" } else { b"{" });
         ItemVersion::seal(write.partition.hash, &write.sort_key, context, *etag, tokens)
@@ -246,7 +251,7 @@ fn value(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use troupe_actors::causality::TokenError;
+    use troupe_actors::causality::{Item, TokenError};
     use troupe_actors::ids::{BucketId, KeyError};
     use troupe_actors::shard::UnknownCause;
     use troupe_actors::store::lane::PersistError;
@@ -265,6 +270,23 @@ mod tests {
         let error = parse(body).unwrap_err();
         let ApiError::Element { cause, .. } = &error else { panic!("{body}: {error}") };
         assert!(is_expected(cause), "{body}: {cause}");
+    }
+
+    #[actix_web::test]
+    async fn sealing_many_tokens_lets_other_tasks_run() {
+        let body = vec![r#"{"pk":"p","sk":"a"}"#; 2 * PAGE_ITEMS_MAX + 1].join(",");
+        let InsertBatch { writes, order, .. } = parse(&format!("[{body}]")).unwrap();
+        let parts: Vec<_> =
+            writes.into_iter().map(|(shard, writes)| BatchPart { shard, writes: Arc::new(writes) }).collect();
+        let receipt = |_| Receipt { context: Context::empty(), etag: Item::empty().etag() };
+        let (receipts, tokens) = ([order.iter().map(receipt).collect::<Vec<_>>()], TokenKey::new(&[1; 32]));
+        let (mut sealed, mut polls) = (std::pin::pin!(versions(&order, &parts, &receipts, &tokens)), 0);
+        let counted = std::future::poll_fn(|cx| {
+            polls += 1;
+            sealed.as_mut().poll(cx)
+        });
+        assert!(counted.await.is_some());
+        assert_eq!(polls, 3);
     }
 
     #[test]

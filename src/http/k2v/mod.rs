@@ -27,7 +27,7 @@ mod watch;
 
 pub(crate) use expiry::EXPIRES_HEADER;
 pub(crate) use item_version::{ETAG_COPY, ItemVersion};
-pub(crate) use service::{Admitted, Outcome, Service, TOKEN_HEADER};
+pub(crate) use service::{Admitted, NON_MONOTONIC_HEADER, Outcome, Service, TOKEN_HEADER};
 pub(crate) use watch::LAST_EVENT_ID;
 
 use super::error::ApiError;

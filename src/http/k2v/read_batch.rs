@@ -24,7 +24,7 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
         request.count(Some(&query.partition));
     }
     let tokens = request.control.token_key.clone();
-    let pages = ReadBatchPages::new(service.replicas.clone(), tokens, queries);
+    let pages = ReadBatchPages::new(service.readers(request)?, tokens, queries);
     Outcome::later(json_response(pages, service.response_budget(request)))
 }
 

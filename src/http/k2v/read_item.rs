@@ -49,7 +49,7 @@ impl RequestedItem {
             key: ItemKey { partition: partition.hash, sort_key },
             partition,
             accept,
-            replicas: service.replicas.clone(),
+            replicas: service.readers(request)?,
             tokens: request.control.token_key.clone(),
             memory: service.response_budget(request),
         })

@@ -24,6 +24,9 @@ use troupe_actors::shard::{Condition, ItemWrite, UnknownCause, WriteError};
 /// Carries a causality token in either direction.
 pub(crate) const TOKEN_HEADER: HeaderName = HeaderName::from_static("x-garage-causality-token");
 
+/// With `true`, a read does not wait for its repair.
+pub(crate) const NON_MONOTONIC_HEADER: HeaderName = HeaderName::from_static("x-garage-non-monotonic-read");
+
 /// The type of every answer that is not raw bytes. Clients compare it by equality.
 pub(super) const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
@@ -131,6 +134,19 @@ impl Service {
     /// The memory budget for the response.
     pub(super) fn response_budget(&self, request: &Admitted<'_>) -> ResponseBudget {
         ResponseBudget::new(&self.answers, request.grant.key)
+    }
+
+    /// The replicas, as the request wants them read.
+    pub(super) fn readers(&self, request: &Admitted<'_>) -> Result<Replicas, ApiError> {
+        let mut values = request.head.headers().get_all(NON_MONOTONIC_HEADER).map(HeaderValue::as_bytes);
+        match (values.next(), values.next()) {
+            (None | Some(b"false"), None) => Ok(self.replicas.clone()),
+            (Some(b"true"), None) => Ok(self.replicas.non_monotonic()),
+            _ => Err(ApiError::Header {
+                name: "x-garage-non-monotonic-read",
+                rule: "must be sent once, as 'true' or 'false'",
+            }),
+        }
     }
 
     /// Writes the item that the request names: what InsertItem and DeleteItem have in common.

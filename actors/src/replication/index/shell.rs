@@ -13,6 +13,7 @@ use crate::replication::message::{Message, PageForm, PartitionRow, PartitionsAns
 use crate::replication::range_read::cursor::{PageLimits, Selection};
 use crate::replication::range_read::merge::{ReplicaPage, merge_pages};
 use crate::replication::range_read::shell::{PageFailure, state_pages};
+use crate::replication::repair::read_repair::RepairTime;
 use crate::replication::router::Router;
 use crate::store::counters::PartitionCounters;
 use crate::store::range::KeyRange;
@@ -203,6 +204,8 @@ async fn recount(
 async fn repair(router: Arc<Router>, partition: Partition, sort_keys: Vec<SortKey>) {
     for sort_key in sort_keys {
         let key = ItemKey { partition: partition.hash, sort_key };
-        let _ = item_read::shell::read(&router, &partition, &key, usize::MAX, |_| ()).await;
+        let _ =
+            item_read::shell::read(&router, &partition, &key, usize::MAX, RepairTime::BeforeAnswer, |_| ())
+                .await;
     }
 }

@@ -4,11 +4,11 @@ use super::core::{Effect, Event, ItemRead};
 use super::state::ReplicaItem;
 use crate::causality::Item;
 use crate::ids::{ItemKey, NodeId, Partition};
-use crate::layout::Layout;
+use crate::layout::{Layout, ReplicaSet};
 use crate::replication::error::ReadError;
 use crate::replication::local_replica::{self, Vote};
 use crate::replication::message::{DigestAnswer, Message, StateAnswer};
-use crate::replication::repair::read_repair::read_repair;
+use crate::replication::repair::read_repair::{RepairTime, read_repair};
 use crate::replication::router::Router;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -22,6 +22,7 @@ pub(crate) async fn read<T>(
     partition: &Partition,
     key: &ItemKey,
     bytes_max: usize,
+    repair_time: RepairTime,
     render: impl FnOnce(&Item<'_>) -> T,
 ) -> Result<(T, Vec<NodeId>), ReadError> {
     let (layout, shard) = (router.layout(), partition.shard());
@@ -32,7 +33,8 @@ pub(crate) async fn read<T>(
         return Ok((render(&item), Vec::new()));
     }
     // Boxed, so that a waiting poll does not carry the memory for it.
-    let (mut item, readers) = Box::pin(read_quorum(router, &layout, partition, key, bytes_max)).await?;
+    let (mut item, readers) =
+        Box::pin(read_quorum(router, &layout, partition, key, bytes_max, repair_time)).await?;
     hide_expired(router, &mut item);
     Ok((render(&item), readers))
 }
@@ -50,13 +52,21 @@ async fn read_quorum(
     partition: &Partition,
     key: &ItemKey,
     bytes_max: usize,
+    repair_time: RepairTime,
 ) -> Result<(Item<'static>, Vec<NodeId>), ReadError> {
     let (shard, own) = (partition.shard(), router.node());
     let set = layout.read_set(shard);
     let candidates = router.nearest(&set.nodes);
     router.await_row_check(&candidates, shard).await;
     let hedge_delay = router.hedge_delay(&candidates);
-    let (mut read, mut effects) = ItemRead::start(candidates, set, layout.other_sets(shard));
+    let (mut read, mut effects) = match repair_time {
+        RepairTime::BeforeAnswer => ItemRead::start(candidates, set, layout.other_sets(shard)),
+        RepairTime::Background => ItemRead::start(
+            candidates,
+            &ReplicaSet { repair_quorum: set.read_quorum, ..set.clone() },
+            Vec::new(),
+        ),
+    };
     let mut pending: FuturesUnordered<BoxFuture<'static, Reply>> = FuturesUnordered::new();
     let mut ready = Vec::new();
     let repair = |node, item: &Item<'_>| {
@@ -77,6 +87,10 @@ async fn read_quorum(
                     tokio::time::sleep(hedge_delay).await;
                     Ok(Event::Late)
                 })),
+                Effect::Repair(nodes, item) if repair_time == RepairTime::Background => {
+                    nodes.into_iter().for_each(|node| drop(repair(node, &item)));
+                    return Ok((item, read.readers()));
+                }
                 Effect::Repair(nodes, item) => {
                     for node in nodes {
                         let stored = repair(node, &item);
@@ -98,14 +112,18 @@ async fn read_quorum(
             Some(reply) => reply,
             None => pending.next().await.ok_or(ReadError::Unavailable)?,
         };
-        let event = reply.map_err(ReadError::TooLarge)?;
-        let is_late = matches!(event, Event::Late);
-        effects = read.step(event);
-        if is_late && effects.iter().any(|effect| matches!(effect, Effect::AskState(_) | Effect::AskHash(_)))
-        {
-            router.counts().hedged();
-        }
+        effects = step(router, &mut read, reply.map_err(ReadError::TooLarge)?);
     }
+}
+
+/// Passes an event to the core, and counts a hedged request.
+fn step(router: &Router, read: &mut ItemRead, event: Event) -> Vec<Effect> {
+    let is_late = matches!(event, Event::Late);
+    let effects = read.step(event);
+    if is_late && effects.iter().any(|effect| matches!(effect, Effect::AskState(_) | Effect::AskHash(_))) {
+        router.counts().hedged();
+    }
+    effects
 }
 
 fn local_state(router: &Router, key: &ItemKey, bytes_max: usize) -> Reply {

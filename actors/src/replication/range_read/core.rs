@@ -139,9 +139,9 @@ impl ItemsReader {
         budget: &mut PageBudget,
         emit: &mut dyn FnMut(&str, &Item<'_>),
     ) -> ReadProgress {
+        // Expired values, and items beyond the limit, were read all the same.
+        page.items.iter().for_each(|(key, item)| budget.take_item(key, item));
         for (key, mut item) in page.items {
-            // An expired value was read all the same, so it counts against the budget.
-            let weight = weight(&key, &item);
             if !is_on(Mutation::ExpiredValueListed) {
                 item.expire(self.now);
             }
@@ -154,7 +154,6 @@ impl ItemsReader {
                 self.emitted += 1;
                 emit(&key, &item);
             }
-            budget.take(weight);
         }
         self.items_wanted = self.items_wanted.saturating_mul(2);
         match page.upto {

@@ -2,7 +2,7 @@
 
 use crate::causality::Item;
 use crate::ids::SortKey;
-use crate::limits::{INDEX_PAGE_ROWS_MAX, PAGE_BYTES_MAX, PAGE_ITEMS_MAX};
+use crate::limits::{INDEX_PAGE_ROWS_MAX, PAGE_BYTES_MAX, PAGE_ITEMS_MAX, PAGE_SIBLINGS_MAX};
 use crate::mutation::{Mutation, is_on};
 use crate::store::range::KeyRange;
 
@@ -36,15 +36,22 @@ impl Default for PageLimits {
 pub struct PageBudget {
     items: usize,
     bytes: usize,
+    siblings: usize,
 }
 
 impl PageBudget {
     /// The budget of a whole page.
     pub fn new(limits: PageLimits) -> PageBudget {
-        PageBudget { items: limits.items_max, bytes: limits.bytes_max }
+        PageBudget { items: limits.items_max, bytes: limits.bytes_max, siblings: PAGE_SIBLINGS_MAX }
     }
 
-    /// Charges one scanned item or row.
+    /// Charges one decoded item, whether or not it is returned.
+    pub fn take_item(&mut self, sort_key: &str, item: &Item<'_>) {
+        self.take(weight(sort_key, item));
+        self.siblings = self.siblings.saturating_sub(item.sibling_count());
+    }
+
+    /// Charges one query, or one row of the index.
     pub fn take(&mut self, bytes: usize) {
         self.items = self.items.saturating_sub(1);
         self.bytes = self.bytes.saturating_sub(bytes);
@@ -52,7 +59,7 @@ impl PageBudget {
 
     /// Whether the page is full.
     pub fn is_spent(&self) -> bool {
-        self.items == 0 || self.bytes == 0
+        self.items == 0 || self.bytes == 0 || self.siblings == 0
     }
 
     /// How many items the page may still scan.

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! nearest replica ── states ──┐
-//! other replicas  ── hashes ──┴─▶ fetch what differs ─▶ merge ─▶ filter ─▶ limit ─▶ items, in key order
+//! other replicas  ── hashes ──┴─▶ fetch what differs ─▶ merge ─▶ repair ─▶ filter ─▶ limit ─▶ items, in key order
 //! ```
 //!
 //! Two laws, each with a test:
@@ -15,4 +15,5 @@ pub mod core;
 pub mod cursor;
 pub mod delete;
 pub mod merge;
+mod repair;
 pub(super) mod shell;

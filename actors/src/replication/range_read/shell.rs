@@ -1,21 +1,23 @@
 //! Fetches pages from replicas, merges them with [`super::merge`], and feeds an [`ItemsReader`].
 
-use super::core::{ItemEntry, ItemsReader, ReadProgress, SourcePage};
+use super::core::{ItemsReader, ReadProgress, SourcePage};
 use super::cursor::{PageBudget, PageLimits, Selection};
 use super::merge::{HashPage, MergedPage, ReplicaPage, differences, merge_differences, merge_fetched};
+use super::repair::PageRepair;
 use crate::causality::Item;
-use crate::ids::{NodeId, Partition, SortKey};
+use crate::ids::{NodeId, Partition};
 use crate::layout::Layout;
 use crate::limits::PAGE_ITEMS_MAX;
 use crate::replication::error::ReadError;
 use crate::replication::local_replica::{self, PageReply, PageRequest, Vote};
 use crate::replication::message::{Message, PageAnswer, PageForm, PageRows, WireItem, WireSelection};
-use crate::replication::repair::read_repair::read_repair;
+use crate::replication::repair::read_repair::RepairTime;
 use crate::replication::router::Router;
 use futures_util::future::join_all;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::iter::{once, repeat};
+use std::ops::Bound;
 
 /// Why replicas returned no merged page.
 pub(crate) enum PageFailure {
@@ -26,7 +28,7 @@ pub(crate) enum PageFailure {
 }
 
 /// One replica's state hashes, by sort key.
-type Hashes = BTreeMap<String, u64>;
+pub(crate) type Hashes = BTreeMap<String, u64>;
 
 /// See [`crate::replication::Replicas::read_range`].
 pub(crate) async fn read(
@@ -34,6 +36,7 @@ pub(crate) async fn read(
     partition: &Partition,
     reader: &mut ItemsReader,
     limits: PageLimits,
+    repair_time: RepairTime,
     budget: &mut PageBudget,
     emit: &mut (dyn FnMut(&str, &Item<'_>) + Send),
 ) -> Result<ReadProgress, ReadError> {
@@ -49,10 +52,11 @@ pub(crate) async fn read(
             partition: partition.hash,
             selection: query.selection,
             limits,
-            with_tombstones: query.with_tombstones,
+            with_tombstones: query.with_tombstones || is_one_key(query.selection),
         };
-        let page = Box::pin(quorum_page(router, &layout, partition, request)).await?;
-        // Omitted tombstones are not charged here, but a replica may have spent a whole budget on them.
+        let page = Box::pin(quorum_page(router, &layout, partition, request, repair_time)).await?;
+        // The replicas, of which this node may be one, may each have spent a whole budget on tombstones that they omit.
+        tokio::task::yield_now().await;
         let is_empty = page.items.is_empty();
         reader.set_time(router.shards().time().now());
         let progress = reader.step(page, budget, emit);
@@ -63,27 +67,41 @@ pub(crate) async fn read(
     Ok(ReadProgress::End)
 }
 
-/// A page of the nearest read quorum. A replica that fails is replaced by the next one.
+/// Whether the selection is one key, whose tombstone is as cheap to compare as to leave out.
+fn is_one_key(selection: &Selection) -> bool {
+    matches!(selection, Selection::Range(range) if matches!(range.low, Bound::Included(_)) && range.low == range.high)
+}
+
+/// A page of the nearest replicas: as many as must hold it, or at least a read quorum. A replica that fails is replaced by
+/// the next one.
 async fn quorum_page(
     router: &Router,
     layout: &Layout,
     partition: &Partition,
     request: PageRequest<'_>,
+    repair_time: RepairTime,
 ) -> Result<SourcePage<'static>, ReadError> {
     let (mut nodes, quorum) = router.readers(layout, partition.shard());
-    loop {
-        let asked = nodes.get(..quorum).filter(|asked| !asked.is_empty()).ok_or(ReadError::Unavailable)?;
+    let wanted = match repair_time {
+        RepairTime::BeforeAnswer => layout.read_set(partition.shard()).repair_quorum.max(quorum),
+        RepairTime::Background => quorum,
+    };
+    while nodes.len() >= quorum.max(1) {
+        let (asked, spare) = nodes.split_at(wanted.min(nodes.len()));
         match merged_page(router, asked, request, false).await {
             Ok((merged, hashes)) => {
-                for (node, hashes) in &hashes {
-                    repair_in_background(router, *node, hashes, partition, &merged.repairs);
-                }
-                return Ok(merged.page);
+                let repair = PageRepair::start(router, partition, &merged, asked, &hashes);
+                let is_readable = match repair_time {
+                    RepairTime::BeforeAnswer => repair.finish(layout, spare).await,
+                    RepairTime::Background => true,
+                };
+                return if is_readable { Ok(merged.page) } else { Err(ReadError::Unavailable) };
             }
             Err(PageFailure::Replica(failed)) => nodes.retain(|node| *node != failed),
             Err(PageFailure::TooLarge(bytes)) => return Err(ReadError::TooLarge(bytes)),
         }
     }
+    Err(ReadError::Unavailable)
 }
 
 /// Merges a page of all `nodes`. The first one sends states; the others send hashes, and then the states that differ. Each
@@ -203,20 +221,4 @@ fn decode_page(body: &[u8]) -> Option<PageReply<'static>> {
             PageReply::States(ReplicaPage { clock, page: SourcePage { items, upto: upto.map(Cow::Owned) } })
         }
     })
-}
-
-/// Sends a replica the merged items that it lacks. The response does not wait: a page promises acknowledged writes only.
-fn repair_in_background(
-    router: &Router,
-    node: NodeId,
-    hashes: &Hashes,
-    partition: &Partition,
-    merged: &[ItemEntry<'static>],
-) {
-    let is_stale = |key: &str, item: &Item<'_>| hashes.get(key).copied().unwrap_or(0) != item.state_hash();
-    let stale = merged.iter().filter(|(key, item)| is_stale(key, item));
-    let states: Vec<_> = stale.filter_map(|(key, item)| Some((SortKey::new(key).ok()?, item))).collect();
-    if !states.is_empty() {
-        router.spawn(read_repair(router, node, partition, states.iter().map(|(key, item)| (key, *item))));
-    }
 }

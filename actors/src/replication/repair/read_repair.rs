@@ -11,6 +11,15 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use std::time::Duration;
 
+/// Whether a read waits for its repair.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum RepairTime {
+    /// Every later read includes what this one returns.
+    BeforeAnswer,
+    /// The read includes every acknowledged write. A later one may lack any other write that it returns.
+    Background,
+}
+
 /// Asks the replica `node` to merge filled states. Resolves to whether they are durable there, after [`READ_REPAIR_TIMEOUT_MS`] at
 /// the latest. They may still become durable later.
 pub(crate) fn read_repair<'a>(

@@ -10,6 +10,7 @@ use crate::replication::message::{Message, TakeAnswer, WireTake};
 use crate::replication::range_read;
 use crate::replication::range_read::core::{ItemFilter, ItemsReader, ReadProgress};
 use crate::replication::range_read::cursor::{PageBudget, PageLimits, Selection, weight};
+use crate::replication::repair::read_repair::RepairTime::BeforeAnswer;
 use crate::replication::router::Router;
 use crate::replication::write::core::{Coordination, Effect, WriteAttempt};
 use crate::replication::write::shell::Writer;
@@ -135,9 +136,16 @@ impl ClaimedPage<'_> {
         loop {
             let mut emit = |sort_key: &str, item: &Item<'_>| self.offer(sort_key, item, claimant);
             let budget = &mut PageBudget::new(limits);
-            let progress =
-                range_read::shell::read(router, &query.partition, &mut reader, limits, budget, &mut emit)
-                    .await?;
+            let progress = range_read::shell::read(
+                router,
+                &query.partition,
+                &mut reader,
+                limits,
+                BeforeAnswer,
+                budget,
+                &mut emit,
+            )
+            .await?;
             match progress {
                 _ if !self.items.is_empty() || self.next_bytes.is_some() => return Ok(()),
                 ReadProgress::End => return Ok(()),

@@ -1,7 +1,7 @@
 use crate::causality::{Context, Dot, Item, Value};
 use crate::ids::{ActorId, SortKey};
 use crate::replication::range_read::core::{ItemFilter, ItemsReader, PageQuery, ReadProgress, SourcePage};
-use crate::replication::range_read::cursor::{PageBudget, PageLimits, Selection, weight};
+use crate::replication::range_read::cursor::{PageBudget, PageLimits, Selection};
 use crate::replication::range_read::merge::{ReplicaPage, merge_pages};
 use crate::store::range::KeyRange;
 use proptest::prelude::*;
@@ -24,7 +24,7 @@ fn answer<'s>(source: &'s Source, ask: PageQuery<'_>, budget: &PageBudget) -> So
         rows.reverse();
     }
     for (key, item) in rows {
-        left.take(weight(key, item));
+        left.take_item(key, item);
         page.items.push((Cow::Borrowed(key), item.clone()));
         if left.is_spent() || page.items.len() == ask.items_max {
             page.upto = Some(Cow::Borrowed(key));

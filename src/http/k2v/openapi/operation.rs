@@ -17,6 +17,9 @@ use troupe_actors::limits::{PARTITION_KEY_BYTES_MAX, SORT_KEY_BYTES_MAX};
 
 const ITEM_PATH: &str = "/{bucket}/{partition_key}";
 const TOKEN: &str = "X-Garage-Causality-Token";
+const NON_MONOTONIC: &str = "X-Garage-Non-Monotonic-Read";
+const ABOUT_NON_MONOTONIC: &str =
+    "`true`: do not wait for read repair. A later read may then lack an unacknowledged write. Not in a poll";
 
 /// One operation of the document.
 pub(super) struct Operation {
@@ -54,6 +57,7 @@ pub(super) fn all(schemas: &mut SchemaGenerator) -> Vec<Operation> {
             .json_body(items)
             .returns::<Vec<WrittenItem>>(schemas, "One entry for each item, in the order of the batch"),
         Operation::new(Call::ReadBatch, "post", "/{bucket}?search", "Read ranges of items")
+            .header(NON_MONOTONIC, ABOUT_NON_MONOTONIC)
             .json_body(list_of::<read_batch::RawQuery>(schemas, BATCH_QUERIES_MAX))
             .returns::<Vec<ReadResult>>(schemas, "One result for each query, in order"),
         Operation::new(Call::DeleteBatch, "post", "/{bucket}?delete", "Delete ranges of items")
@@ -105,6 +109,7 @@ fn read_item(method: &'static str, name: &str) -> Operation {
         .query("timeout", &timeout, unsigned())
         .header("If-Match", "Answer 412 unless the item has one of these ETags. Not in a poll")
         .header("If-None-Match", "Answer 304 if the item has one of these ETags. Not in a poll")
+        .header(NON_MONOTONIC, ABOUT_NON_MONOTONIC)
         .responds(204, "The item is deleted, and `Accept` allows raw bytes", Value::Null)
         .with_version(204, false)
         .responds(304, "The item has not changed", Value::Null)

@@ -1,0 +1,175 @@
+//! What a range read repairs before it answers, and how much it does before it yields.
+
+use crate::world::{Cluster, layout_of_copies, partition, with_cluster, with_nodes};
+use actix::System;
+use std::ops::Bound;
+use std::sync::Arc;
+use troupe_actors::causality::{Context, Item, Value};
+use troupe_actors::ids::{ItemKey, SortKey};
+use troupe_actors::limits::PAGE_SIBLINGS_MAX;
+use troupe_actors::replication::Replicas;
+use troupe_actors::replication::range_read::core::{ItemFilter, ItemsReader, ReadProgress};
+use troupe_actors::replication::range_read::cursor::{PageBudget, PageLimits, Selection};
+use troupe_actors::replication::range_read::delete::deletion;
+use troupe_actors::shard::{ItemWrite, WritePlan};
+use troupe_actors::store::range::KeyRange;
+use troupe_actors::transport::{Services, Subsystem};
+
+/// Writes `count` concurrent tombstones at one replica only.
+async fn delete_only_at(cluster: &Cluster, at: usize, sort_key: &str, context: &Context, count: usize) {
+    let write = |_| ItemWrite {
+        partition: partition("pk"),
+        sort_key: SortKey::new(sort_key).expect("it is short"),
+        context: context.clone(),
+        value: Value::Tombstone,
+        condition: None,
+    };
+    let (node, writes) = (&cluster.nodes[at], Arc::new((0..count).map(write).collect()));
+    let plan = WritePlan::sole_replica(node.id);
+    node.shards.write(partition("pk").shard(), writes, plan).await.expect("the replica is up");
+}
+
+async fn keys(replicas: &Replicas, range: KeyRange) -> Option<Vec<String>> {
+    let (mut reader, mut keys) = (deletion(range), Vec::new());
+    let mut emit = |key: &str, _: &Item<'_>| keys.push(key.to_owned());
+    replicas.read_page(&partition("pk"), &mut reader, PageLimits::default(), &mut emit).await.ok()?;
+    Some(keys)
+}
+
+fn holders(cluster: &Cluster, sort_key: &str, value: &str) -> usize {
+    (0..cluster.nodes.len()).filter(|at| cluster.held(*at, sort_key) == [value]).count()
+}
+
+/// Replica 0 alone has the item `key`. Replica `at` answers reads, but stores no merge.
+async fn refuse_the_repair(cluster: &Cluster, at: usize) {
+    cluster.write_only_at(0, "key", Context::empty(), "new").await;
+    let (node, layout) = (&cluster.nodes[at], cluster.layout.clone());
+    let (peers, layouts) = (cluster.network.node(node.id), Arc::new(move || layout.clone()));
+    let (_, service) = Replicas::new(node.id, node.shards.clone(), peers, layouts);
+    cluster.network.start(node.id, 2, Services::default().with(Subsystem::Replication, Arc::new(service)));
+}
+
+#[test]
+fn a_write_quorum_holds_what_a_range_read_returns() {
+    for (copies, write_quorum) in [(2, 2), (3, 2), (4, 3), (5, 3)] {
+        System::new().block_on(async {
+            let cluster = Cluster::with_layout(layout_of_copies(copies, copies, copies), copies);
+            cluster.write_only_at(0, "key", Context::empty(), "new").await;
+            assert_eq!(keys(&cluster.nodes[0].replicas, KeyRange::all()).await.expect("a quorum"), ["key"]);
+            assert!(holders(&cluster, "key", "new") >= write_quorum, "of {copies}");
+        });
+    }
+}
+
+#[test]
+fn half_of_an_even_number_of_replicas_still_lists() {
+    with_nodes(2, 2, async |cluster| {
+        cluster.sever(1);
+        cluster.write_only_at(0, "key", Context::empty(), "new").await;
+        assert_eq!(keys(&cluster.nodes[0].replicas, KeyRange::all()).await.expect("a quorum"), ["key"]);
+    });
+}
+
+#[test]
+fn a_value_that_a_listing_has_hidden_does_not_return() {
+    with_cluster(async |cluster| {
+        cluster.sever(2);
+        cluster.write(0, "key", Context::empty(), "old").await.expect("two replicas are up");
+        delete_only_at(&cluster, 0, "key", &cluster.held_of(0, "pk", "key").token_context(), 1).await;
+        assert_eq!(keys(&cluster.nodes[0].replicas, KeyRange::all()).await, Some(Vec::new()));
+        assert_eq!(cluster.held(1, "key"), ["(deleted)"]);
+    });
+}
+
+#[test]
+fn a_query_for_one_item_repairs_a_replica_that_has_no_row() {
+    with_cluster(async |cluster| {
+        cluster.sever(2);
+        delete_only_at(&cluster, 0, "key", &Context::empty(), 1).await;
+        let key = Bound::Included(b"key".to_vec());
+        let range = KeyRange { low: key.clone(), high: key, descending: false };
+        assert_eq!(keys(&cluster.nodes[0].replicas, range).await, Some(Vec::new()));
+        assert_eq!(cluster.held(1, "key"), ["(deleted)"]);
+    });
+}
+
+#[test]
+fn a_page_that_cannot_be_repaired_is_returned_only_to_a_non_monotonic_read() {
+    for is_monotonic in [true, false] {
+        with_cluster(async |cluster| {
+            cluster.sever(2);
+            refuse_the_repair(&cluster, 1).await;
+            let replicas = &cluster.nodes[0].replicas;
+            let replicas = if is_monotonic { replicas.clone() } else { replicas.non_monotonic() };
+            assert_eq!(keys(&replicas, KeyRange::all()).await.is_none(), is_monotonic);
+        });
+    }
+}
+
+#[test]
+fn a_non_monotonic_read_of_an_item_does_not_wait_for_its_repair() {
+    with_cluster(async |cluster| {
+        cluster.sever(2);
+        refuse_the_repair(&cluster, 1).await;
+        let (pk, replicas) = (partition("pk"), cluster.nodes[0].replicas.non_monotonic());
+        let key = ItemKey { partition: pk.hash, sort_key: SortKey::new("key").expect("it is short") };
+        let read = replicas.read_item(&pk, &key, usize::MAX, |item| item.siblings().count()).await;
+        assert_eq!((read.expect("a quorum").0, holders(&cluster, "key", "new")), (1, 1));
+    });
+}
+
+#[test]
+fn another_replica_stands_in_for_one_that_does_not_store_the_repair() {
+    for (refuses, other) in [(1, 2), (2, 1)] {
+        with_cluster(async |cluster| {
+            refuse_the_repair(&cluster, refuses).await;
+            assert_eq!(keys(&cluster.nodes[0].replicas, KeyRange::all()).await.expect("a quorum"), ["key"]);
+            assert_eq!(cluster.held(other, "key"), ["new"]);
+        });
+    }
+}
+
+#[test]
+fn siblings_are_charged_although_no_item_is_returned() {
+    with_nodes(1, 1, async |cluster| {
+        for number in 0..PAGE_SIBLINGS_MAX / 250 {
+            delete_only_at(&cluster, 0, &format!("key{number}"), &Context::empty(), 250).await;
+        }
+        let (limits, replicas, pk) = (PageLimits::default(), &cluster.nodes[0].replicas, partition("pk"));
+        // With the limit 0, each query decodes one item. Without tombstones, it decodes all of them.
+        for (with_tombstones, expected) in [(true, PAGE_SIBLINGS_MAX / 250), (false, 1)] {
+            let (mut budget, mut queries) = (PageBudget::new(limits), 0);
+            while !budget.is_spent() && queries <= expected {
+                let filter = ItemFilter { with_tombstones, ..ItemFilter::default() };
+                let mut reader = ItemsReader::new(Selection::Range(KeyRange::all()), filter, Some(0));
+                let mut emit = |key: &str, _: &Item<'_>| assert_eq!(key, "", "nothing is returned");
+                let read = replicas.read_range(&pk, &mut reader, limits, &mut budget, &mut emit).await;
+                assert_ne!(read.expect("the replica is up"), ReadProgress::End);
+                queries += 1;
+            }
+            assert_eq!(queries, expected);
+        }
+    });
+}
+
+#[test]
+fn pages_without_a_result_yield_also_if_no_other_node_is_asked() {
+    // A page of a quorum yields once more, because what its replicas omit is charged to no budget.
+    for (nodes, yields) in [(1, 10), (2, 20)] {
+        with_nodes(nodes, nodes, async |cluster| {
+            cluster.sever(0);
+            let mut pages = std::pin::pin!(async {
+                for _ in 0..10 {
+                    assert_eq!(keys(&cluster.nodes[0].replicas, KeyRange::all()).await, Some(Vec::new()));
+                }
+            });
+            let mut polls = 0;
+            let counted = std::future::poll_fn(|cx| {
+                polls += 1;
+                pages.as_mut().poll(cx)
+            });
+            counted.await;
+            assert!(polls > yields, "{polls} polls with {nodes} nodes");
+        });
+    }
+}
