@@ -11,18 +11,21 @@
 
 mod limiter;
 mod limits;
+mod writer;
 
 use crate::config::variable;
-use env_logger::{Builder, Env, Logger, Target};
+use env_logger::{Builder, Env, Logger, Target, WriteStyle};
 use limiter::{Limiter, Site, Suppressed};
 use log::kv::{Error, Key, Value, VisitSource};
 use log::{Level, Log, Metadata, Record};
 use serde_json::{Map, json};
 use std::fmt::Write as _;
-use std::io::Write;
+use std::io::{IsTerminal, Write, stderr};
 use std::os::fd::AsFd;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use troupe_actors::clock::wall_now;
+use writer::LogWriter;
 
 /// The default filter: this program's lines and the HTTP server's warnings. Malformed HTTP is not logged, because any
 /// client could fill the log with it.
@@ -37,7 +40,13 @@ pub(crate) fn start() {
     let filter = filter.unwrap_or_else(|| FILTER_DEFAULT.to_owned());
     let format = variable("TROUPE_LOG_FORMAT").unwrap_or_default();
     let mut builder = Builder::from_env(Env::default());
-    builder.parse_filters(&filter).target(Target::Stderr);
+    let dropped = Arc::new(AtomicU64::new(0));
+    // Without another thread, each thread writes its own lines.
+    let writer = LogWriter::start(stderr(), Arc::clone(&dropped));
+    builder.parse_filters(&filter).target(writer.map_or(Target::Stderr, |to| Target::Pipe(Box::new(to))));
+    if stderr().is_terminal() && variable("NO_COLOR").is_none() {
+        builder.write_style(WriteStyle::Always);
+    }
     if format == "json" {
         builder.format(|out, record| writeln!(out, "{}", json_line(record)));
     } else if journal_reads_stderr() {
@@ -48,7 +57,7 @@ pub(crate) fn start() {
     }
     let output = builder.build();
     log::set_max_level(output.filter());
-    if log::set_boxed_logger(Box::new(LimitedLogger { output, limiter: Mutex::default() })).is_ok() {
+    if log::set_boxed_logger(Box::new(LimitedLogger { output, limiter: Mutex::default(), dropped })).is_ok() {
         actix_rt::spawn(async {
             loop {
                 tokio::time::sleep(limits::WINDOW).await;
@@ -65,6 +74,8 @@ pub(crate) fn start() {
 struct LimitedLogger {
     output: Logger,
     limiter: Mutex<Limiter>,
+    /// Lines that standard error did not take in time, and that were not reported yet.
+    dropped: Arc<AtomicU64>,
 }
 
 impl LimitedLogger {
@@ -100,6 +111,14 @@ impl Log for LimitedLogger {
             let message = format_args!("{count} similar lines were left out, the last one: {last}");
             self.output.log(&Record::builder().level(site.level).target(site.module).args(message).build());
         }
+        let dropped = self.dropped.load(Ordering::Relaxed);
+        if dropped > 0 {
+            let message = format_args!("{dropped} lines were lost, because standard error was blocked");
+            self.output
+                .log(&Record::builder().level(Level::Warn).target(module_path!()).args(message).build());
+            // If this line was dropped too, the count stays for the next window.
+            let _ = self.dropped.compare_exchange(dropped, 0, Ordering::Relaxed, Ordering::Relaxed);
+        }
     }
 }
 
@@ -116,7 +135,7 @@ fn priority(level: Level) -> u8 {
 /// Whether standard error is the very stream that systemd has named in `JOURNAL_STREAM`, and not redirected since.
 fn journal_reads_stderr() -> bool {
     let Ok(named) = std::env::var("JOURNAL_STREAM") else { return false };
-    let Ok(status) = rustix::fs::fstat(std::io::stderr().as_fd()) else { return false };
+    let Ok(status) = rustix::fs::fstat(stderr().as_fd()) else { return false };
     named == format!("{}:{}", status.st_dev, status.st_ino)
 }
 

@@ -35,6 +35,7 @@ mod repair;
 mod replicas;
 mod row_check;
 mod rpc;
+mod sample;
 mod servers;
 mod stop_signals;
 mod totals;
@@ -62,6 +63,7 @@ use lanes::Lanes;
 use last_time::TimeSaver;
 use operator::OperatorService;
 use rpc::Rpc;
+use sample::Sample;
 use servers::{K2vPort, UnopenedPort};
 use std::net::SocketAddr;
 use std::num::NonZeroUsize;
@@ -222,6 +224,8 @@ impl Node {
         let view = Arc::new(StoreView {
             dir: dir.clone(),
             stores,
+            free_space: Sample::default(),
+            trees: Sample::default(),
             shards: shards.clone(),
             replicas: replicas.clone(),
             control: control.clone(),

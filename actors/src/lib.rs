@@ -16,6 +16,9 @@
 //!       ids, limits, clock, cluster_time, mutation, coverage, request_timing, prefetch, wake, whole_file, blocking
 //! ```
 
+#[cfg(not(target_os = "linux"))]
+compile_error!("the server needs Linux: on other systems, run it in a container (deploy/Dockerfile)");
+
 pub mod antientropy;
 pub mod blocking;
 pub mod causality;

@@ -138,6 +138,8 @@ mutations! {
     ShardDroppedBeforeRetirement,
     /// Recovery skips the newest journal record.
     ReplayStopsOneRecordEarly,
+    /// Recovery only syncs the journal, although a sync skips pages whose earlier sync has failed.
+    ReplayTrustsThePageCache,
     /// Reads move to a layout version when the first of a shard's new replicas has compared.
     ReadsMovedBeforeEveryReplicaSynced,
     /// A new layout version reads fewer replicas, and the replicas that stay are not compared first.

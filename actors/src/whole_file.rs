@@ -15,9 +15,12 @@ use std::path::Path;
 /// needs free space only if the content is longer than both previous versions.
 ///
 /// # Errors
-/// An I/O error. The file then keeps its old content.
+/// An I/O error. The file then has its old or its new content.
 pub fn replace(folder: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     let (path, new) = (folder.join(name), folder.join(format!("{name}.new")));
+    let folder = File::open(folder)?;
+    // If the last call did not get its swap to the disk, a crash would make the file that is overwritten now the current one.
+    folder.sync_all()?;
     write(&new, bytes)?;
     // Swap the two files, so that the older one keeps its blocks.
     if renameat_with(CWD, &new, CWD, &path, RenameFlags::EXCHANGE).is_err() {
@@ -25,7 +28,7 @@ pub fn replace(folder: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
         // If the disk is full now, the next version has to allocate its own blocks.
         let _ = write(&new, bytes);
     }
-    File::open(folder)?.sync_all()
+    folder.sync_all()
 }
 
 /// Overwrites the file in place, which keeps its blocks allocated.

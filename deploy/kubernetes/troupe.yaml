@@ -204,7 +204,8 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # Checks that the node reaches a quorum and is not about to stop.
+          # Checks that the node reaches a quorum, has caught up with its shards, and is not about to stop. The disruption
+          # budget and rolling updates rely on it.
           readinessProbe:
             httpGet:
               path: /readyz?readOnly=true

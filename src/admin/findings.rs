@@ -185,6 +185,9 @@ pub(crate) enum Finding {
          node; `troupe bucket list` shows what fills it", Bytes(*.0)
     )]
     DiskLow(u64),
+    /// The last automatic snapshot failed. Holds the reason.
+    #[error("the automatic snapshot of this node failed, and is tried again within a minute: {0}")]
+    SnapshotFailed(String),
     /// Clients refuse the certificate of a port.
     #[error(
         "the certificate in `{port}.tls_cert_file` expired at {}, and clients refuse it: renew it and send the node SIGHUP",
@@ -240,7 +243,7 @@ fn of(node: &Option<NodeLabel>) -> String {
 }
 
 /// Every kind of finding, by its name in the metrics. Each has a series, so alerts can rely on it.
-const KINDS: [(&str, Severity); 24] = [
+const KINDS: [(&str, Severity); 25] = [
     ("duplicate", Severity::Critical),
     ("not_served", Severity::Critical),
     ("cut_off", Severity::Critical),
@@ -265,6 +268,7 @@ const KINDS: [(&str, Severity); 24] = [
     ("no_role", Severity::Notice),
     ("clock_jumped", Severity::Notice),
     ("clock_unconfirmed", Severity::Notice),
+    ("snapshot_failed", Severity::Warning),
 ];
 
 impl Finding {
@@ -295,6 +299,7 @@ impl Finding {
             Finding::NoRole(_) => 21,
             Finding::ClockJumped { .. } => 22,
             Finding::ClockUnconfirmed(_) => 23,
+            Finding::SnapshotFailed(_) => 24,
         }]
     }
 
@@ -308,6 +313,7 @@ impl Finding {
             Finding::ClockUnconfirmed(_) => Finding::ClockUnconfirmed(0),
             Finding::NodeAway { node, .. } => Finding::NodeAway { node, state: "", under_way: None },
             Finding::DiskLow(_) => Finding::DiskLow(0),
+            Finding::SnapshotFailed(_) => Finding::SnapshotFailed(String::new()),
             other => other,
         }
     }
@@ -355,7 +361,7 @@ pub(crate) async fn keep_logging(admin: Admin) {
 
 /// All current findings, the most urgent first. Queries the replicas.
 pub(crate) async fn all(admin: &Admin) -> Vec<Finding> {
-    let served = admin.view.served().await.by_quorum;
+    let (served, space) = tokio::join!(admin.view.served(), admin.view.free_space());
     let mut findings = BTreeSet::new();
     findings.extend(admin.view.duplicates().into_iter().map(Finding::Duplicate));
     if is_removed(admin) {
@@ -363,9 +369,10 @@ pub(crate) async fn all(admin: &Admin) -> Vec<Finding> {
         let peer_addr = format!("{}@{}", admin.identity.node, admin.identity.rpc_addr);
         return findings.into_iter().chain([Finding::Removed(peer_addr)]).collect();
     }
-    findings.extend(not_serving_finding(admin, served));
+    findings.extend(not_serving_finding(admin, served.by_quorum));
     findings.extend(admin.view.turned_away().into_iter().filter_map(|(addr, why)| turned_away(addr, why)));
-    findings.extend(of_disk(admin.view.disk(), None).or_else(|| of_free_space(admin.view.free_space()?)));
+    findings.extend(of_disk(admin.view.disk(), None).or_else(|| of_free_space(space?)));
+    findings.extend(admin.view.automatic_snapshot_failure().map(Finding::SnapshotFailed));
     findings.extend(of_expiry(admin, wall_now()));
     findings.extend(admin.view.clock_jump_ms().map(|jump_ms| Finding::ClockJumped {
         seconds: jump_ms.unsigned_abs() / 1000,

@@ -3,9 +3,10 @@
 use super::model::GetClusterHealthResponse;
 use super::{Admin, ShardAvailability};
 use std::collections::BTreeSet;
-use troupe_actors::ids::NodeId;
+use troupe_actors::ids::{NodeId, ShardIndex};
 use troupe_actors::layout::{LayoutParameters, LayoutVersion};
 use troupe_actors::limits::SHARD_COUNT;
+use troupe_actors::transport::DiskState;
 
 /// The name and version of this program.
 pub(super) fn version() -> String {
@@ -44,10 +45,33 @@ pub(super) async fn not_readable(admin: &Admin) -> Option<String> {
     })
 }
 
+/// Why this node is no substitute for another one yet. An orchestrator stops the next node as soon as this one is ready.
+///
+/// A node that only gains further shards stays ready, because one layout change can give shards to every node.
+pub(super) fn not_caught_up(admin: &Admin) -> Option<String> {
+    let (node, votes) = (admin.identity.node, admin.view.serving().votes);
+    let layout = admin.control.snapshot().layout.clone();
+    // Until the oldest version retires, requests need quorums in it, to which a newcomer adds nothing.
+    let is_in_oldest =
+        |shard| layout.live_replicas(shard).first().is_some_and(|(_, nodes)| nodes.contains(&node));
+    let is_newcomer = !ShardIndex::all().any(is_in_oldest);
+    let is_missing = |shard: &ShardIndex| match is_newcomer {
+        true => layout.replicas(*shard).contains(&node),
+        false => layout.read_set(*shard).nodes.contains(&node) && !votes.contains(*shard),
+    };
+    let missing = ShardIndex::all().filter(is_missing).count();
+    (missing > 0).then(|| {
+        format!("the node does not count as a replica of {missing} of its shards yet: `troupe status` shows its progress")
+    })
+}
+
 /// Why this node serves no clients, regardless of the other nodes.
 fn not_open(admin: &Admin) -> Option<String> {
     if let Some(reason) = admin.view.not_serving() {
         return Some(reason.to_owned());
+    }
+    if admin.view.disk() == DiskState::Stuck {
+        return Some("the node's disk has completed no write for seconds".to_owned());
     }
     (admin.control.snapshot().layout.version().number == 0).then(|| "no layout has been applied".to_owned())
 }

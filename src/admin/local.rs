@@ -103,6 +103,14 @@ pub(crate) async fn answer(admin: &Admin, call: LocalCall) -> LocalAnswer {
         LocalCall::ListFindings => {
             Ok(findings::all(admin).await.iter().map(|finding| json!(FindingResp::from(finding))).collect())
         }
+        LocalCall::GetNodeStatistics => {
+            admin.view.measure_stores().await;
+            Ok(json!(LocalGetNodeStatisticsResponse { freeform: freeform(&*admin.view) }))
+        }
+        LocalCall::GetFreeSpace => {
+            let space = admin.view.free_space().await.map(|space| json!(space));
+            space.ok_or_else(|| "the free space of its disk cannot be determined".to_owned())
+        }
         LocalCall::GetTraffic => Ok(json!(activity::traffic(admin))),
         LocalCall::ListRecentRequests => Ok(json!(activity::recent_requests(admin))),
         call => {
@@ -119,6 +127,8 @@ fn answer_blocking(node: NodeId, view: &dyn NodeView, call: LocalCall) -> Result
     match call {
         LocalCall::GetTop { .. }
         | LocalCall::ListFindings
+        | LocalCall::GetNodeStatistics
+        | LocalCall::GetFreeSpace
         | LocalCall::GetTraffic
         | LocalCall::ListRecentRequests => unreachable!("`answer` handles these itself"),
         LocalCall::GetNodeInfo => Ok(json!(LocalGetNodeInfoResponse {
@@ -128,9 +138,6 @@ fn answer_blocking(node: NodeId, view: &dyn NodeView, call: LocalCall) -> Result
             rust_version: env!("CARGO_PKG_RUST_VERSION").to_owned(),
             db_engine: "lmdb".to_owned(),
         })),
-        LocalCall::GetNodeStatistics => {
-            Ok(json!(LocalGetNodeStatisticsResponse { freeform: freeform(view) }))
-        }
         LocalCall::ListWorkers(wanted) => {
             let workers = view.workers().into_iter().filter(|worker| is_wanted(worker, wanted));
             Ok(json!(workers.collect::<Vec<_>>()))
@@ -155,10 +162,6 @@ fn answer_blocking(node: NodeId, view: &dyn NodeView, call: LocalCall) -> Result
                 Err(error) => Err(error.to_string()),
             }
         }
-        LocalCall::GetFreeSpace => view
-            .free_space()
-            .map(|space| json!(space))
-            .ok_or_else(|| "the free space of its disk cannot be determined".to_owned()),
         LocalCall::LaunchRepairOperation(LocalLaunchRepairOperationRequest { repair_type }) => {
             view.launch_repair(repair_type).map(|()| Value::Null)
         }

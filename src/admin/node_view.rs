@@ -17,6 +17,8 @@ use troupe_actors::store::StoreError;
 use troupe_actors::transport::{DiskState, Duplicate, Goodbye, PeerAddr};
 
 /// The admin API's view of the running node. The node's composition root implements it.
+///
+/// The methods that report the node's state answer even while its disk hangs.
 pub trait NodeView: Send + Sync + 'static {
     /// A bucket's usage in the whole cluster, from one replica of each shard. It is exact once the replicas are equal.
     ///
@@ -65,11 +67,14 @@ pub trait NodeView: Send + Sync + 'static {
     /// The gateway's recent past.
     fn activity(&self) -> &Activity;
 
+    /// Reads the stores' sizes for the next gauges and metrics. If the disk hangs, the previous sizes stay.
+    fn measure_stores(&self) -> BoxFuture<'static, ()>;
+
     /// The node's current gauges.
     fn gauges(&self) -> Vec<Gauge>;
 
-    /// The space on the node's disk; `None` if the system does not report it.
-    fn free_space(&self) -> Option<FreeSpaceResp>;
+    /// The space on the node's disk; `None` if the system does not report it. If the disk hangs, the last known one.
+    fn free_space(&self) -> BoxFuture<'static, Option<FreeSpaceResp>>;
 
     /// The ports that use TLS, by their section of the configuration, and when their certificates expire.
     fn certificates(&self) -> Vec<(&'static str, WallMs)>;
@@ -115,6 +120,9 @@ pub trait NodeView: Send + Sync + 'static {
 
     /// Takes a snapshot that exists only until the archive is dropped. Blocks until it is done.
     fn archive_snapshot(&self) -> Result<SnapshotArchive, String>;
+
+    /// Why the last automatic snapshot failed; `None` if it succeeded.
+    fn automatic_snapshot_failure(&self) -> Option<String>;
 
     /// How far this node's wall clock has jumped ahead, or back if negative, as long as the node distrusts it.
     fn clock_jump_ms(&self) -> Option<i64>;

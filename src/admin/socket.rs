@@ -3,7 +3,7 @@
 use std::fs::{DirBuilder, Permissions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileTypeExt, PermissionsExt};
-use std::os::unix::net::UnixListener;
+use std::os::unix::net::{SocketAddr, UnixListener};
 use std::path::{Path, PathBuf};
 
 /// The socket cannot be created.
@@ -38,6 +38,8 @@ pub fn listen(path: &Path) -> Result<UnixListener, SocketError> {
 }
 
 fn listen_privately(path: &Path) -> io::Result<UnixListener> {
+    // The socket is bound under a shorter name, but the commands connect to this one.
+    SocketAddr::from_pathname(path)?;
     if std::fs::symlink_metadata(path).is_ok_and(|file| !file.file_type().is_socket()) {
         return Err(io::Error::new(
             io::ErrorKind::AlreadyExists,
@@ -88,11 +90,18 @@ mod tests {
     }
 
     #[test]
-    fn a_path_too_long_for_a_socket_is_explained() {
+    fn a_socket_is_either_reachable_or_refused_with_the_reason() {
         let folder = tempfile::tempdir().unwrap();
-        let deep = folder.path().join("d".repeat(120));
-        std::fs::create_dir(&deep).unwrap();
-        let error = listen(&deep.join("admin.sock")).unwrap_err().to_string();
-        assert!(error.contains("choose a shorter metadata_dir"), "{error}");
+        for bytes in 90..120 {
+            let deep = folder.path().join("d".repeat(bytes - folder.path().as_os_str().len() - 1));
+            std::fs::create_dir(&deep).unwrap();
+            let path = deep.join("admin.sock");
+            match listen(&path) {
+                Ok(_listener) => drop(UnixStream::connect(&path).unwrap()),
+                Err(error) => {
+                    assert!(bytes > 96 && error.to_string().contains("a shorter metadata_dir"), "{error}")
+                }
+            }
+        }
     }
 }

@@ -17,9 +17,16 @@ use std::path::{Path, PathBuf};
 use troupe_actors::control::NewCluster;
 use troupe_actors::limits::SHARD_COUNT;
 
+/// The limit of a download, for an operator who takes it for a backup of the cluster.
+const ONE_NODE: &str =
+    "It has only this node's data: in a cluster, acknowledged writes may be on other nodes alone.";
+
 #[derive(Debug, Subcommand)]
 pub(super) enum MetaCommand {
     /// Take a snapshot of a running node: a folder that the node can be started with
+    ///
+    /// It holds what this node has stored. In a cluster that may lack acknowledged writes, above all after the node was
+    /// down, and it lacks the shards of other nodes. Only the snapshots of all nodes together (--all) hold everything.
     Snapshot(SnapshotArgs),
     /// Turn the data of this stopped node, or of a snapshot, into a new cluster
     ///
@@ -78,7 +85,8 @@ async fn download(client: &Client, path: &Path) -> Result<Report, CliError> {
     };
     let bytes = receive.await.inspect_err(|_| _ = fs::remove_file(&partial))?;
     let path = path.display().to_string();
-    let text = format!("Wrote {path} ({}). It holds all secret keys: keep it private.", Bytes(bytes));
+    let text =
+        format!("Wrote {path} ({}). It holds all secret keys: keep it private.\n{ONE_NODE}", Bytes(bytes));
     Ok(Report::new(&json!({ "file": path, "bytes": bytes }), text).short(path))
 }
 

@@ -56,7 +56,6 @@ impl AcceptGate {
 }
 
 /// Drops new connection attempts: packets with SYN but without ACK in the fourteenth byte of the TCP header.
-#[cfg(target_os = "linux")]
 fn ignore_new_clients(socket: &Socket) -> io::Result<()> {
     use socket2::SockFilter;
     const LOAD_BYTE: u16 = 0x30;
@@ -75,11 +74,6 @@ fn ignore_new_clients(socket: &Socket) -> io::Result<()> {
         SockFilter::new(RETURN, 0, 0, 0),
         SockFilter::new(RETURN, 0, 0, u32::MAX),
     ])
-}
-
-#[cfg(not(target_os = "linux"))]
-fn ignore_new_clients(_: &Socket) -> io::Result<()> {
-    Err(io::ErrorKind::Unsupported.into())
 }
 
 /// Connections that wait to be accepted.
@@ -184,7 +178,6 @@ mod tests {
     }
 
     #[test]
-    #[cfg(target_os = "linux")]
     fn through_a_narrow_gate_only_those_come_who_had_begun_to() {
         let bound = BoundSocket::bind(&ListenAddr::Tcp("127.0.0.1:0".into())).unwrap();
         let addr = bound.addrs()[0];

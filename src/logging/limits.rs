@@ -10,3 +10,9 @@ pub(super) const SITE_LINES_MAX: usize = 100;
 
 /// Equal lines among them: enough to show that something recurs, and few enough to hide no other cause.
 pub(super) const EQUAL_LINES_MAX: usize = 5;
+
+/// How long a thread waits until its line is written. After that no thread waits until the log has caught up.
+pub(super) const WRITE_PATIENCE: Duration = Duration::from_secs(1);
+
+/// Lines that wait for a log that takes none: more than the limits above let a node write in most minutes.
+pub(super) const QUEUED_LINES_MAX: usize = 4096;

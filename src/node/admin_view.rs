@@ -24,7 +24,8 @@ use troupe_actors::clock::WallMs;
 use troupe_actors::ids::{BucketId, NodeId};
 use troupe_actors::limits::SHARD_COUNT;
 use troupe_actors::replication::ReadError;
-use troupe_actors::store::journalled::NodeStats;
+use troupe_actors::store::journalled::JournalStats;
+use troupe_actors::store::lmdb::StoreStats;
 use troupe_actors::transport::{DiskState, Duplicate, Goodbye, PeerAddr, Transport};
 
 /// The delay between attempts to count a bucket's usage.
@@ -105,6 +106,12 @@ impl NodeView for StoreView {
         self.shards.poller_count()
     }
 
+    fn measure_stores(&self) -> BoxFuture<'static, ()> {
+        let stores = self.stores.clone();
+        let read = move || stores.iter().map(|store| Some(store.stats().ok()?.tree)).collect();
+        self.trees.clone().refresh(read).boxed()
+    }
+
     fn gauges(&self) -> Vec<Gauge> {
         let mut gauges = vec![
             Gauge {
@@ -115,29 +122,29 @@ impl NodeView for StoreView {
             Gauge { name: "lanes", help: "Stores, each with a writer.", value: self.stores.lanes() as f64 },
         ];
         // An unreadable store has no statistics. Item reads report the error.
-        let stats: Result<Vec<_>, _> = self.stores.iter().map(|store| store.stats()).collect();
-        let Ok(stats) = stats else { return gauges };
-        let mut sum = |name, help, of: fn(&NodeStats) -> u64| {
-            gauges.push(Gauge { name, help, value: stats.iter().map(of).sum::<u64>() as f64 });
+        if let Some(trees) = self.trees.latest() {
+            let mut sum = |name, help, of: fn(&StoreStats) -> u64| {
+                gauges.push(Gauge { name, help, value: trees.iter().map(of).sum::<u64>() as f64 });
+            };
+            sum("items", "Items, tombstones included.", |tree| tree.items);
+            sum("partitions", "Partitions that hold a value.", |tree| tree.partitions);
+            sum("store_used_bytes", "Bytes of the store that are in use.", |tree| tree.used_bytes);
+            sum("store_map_bytes", "The maximum size of the store: lmdb_map_size.", |tree| tree.map_bytes);
+        }
+        let journals: Vec<_> = self.stores.iter().map(|store| store.journal_stats()).collect();
+        let mut sum = |name, help, of: fn(&JournalStats) -> u64| {
+            gauges.push(Gauge { name, help, value: journals.iter().map(of).sum::<u64>() as f64 });
         };
-        sum("items", "Items, tombstones included.", |store| store.tree.items);
-        sum("partitions", "Partitions that hold a value.", |store| store.tree.partitions);
-        sum("store_used_bytes", "Bytes of the store that are in use.", |store| store.tree.used_bytes);
-        sum("store_map_bytes", "The maximum size of the store: lmdb_map_size.", |store| store.tree.map_bytes);
-        sum("journal_bytes", "Bytes of the journal that are not checkpointed yet.", |s| {
-            s.journal.journal_bytes
-        });
-        sum("journal_max_bytes", "The capacity of the journal.", |s| s.journal.journal_bytes_max);
-        sum("memtable_bytes", "Memory of rows that are not checkpointed yet.", |s| s.journal.memtable_bytes);
-        sum("checkpoint_lag_groups", "Groups that are not checkpointed yet.", |s| s.journal.lag_groups);
-        let mut longest = |name, help, of: fn(&NodeStats) -> Duration| {
-            let value = stats.iter().map(of).max().unwrap_or_default().as_secs_f64();
+        sum("journal_bytes", "Bytes of the journal that are not checkpointed yet.", |j| j.journal_bytes);
+        sum("journal_max_bytes", "The capacity of the journal.", |j| j.journal_bytes_max);
+        sum("memtable_bytes", "Memory of rows that are not checkpointed yet.", |j| j.memtable_bytes);
+        sum("checkpoint_lag_groups", "Groups that are not checkpointed yet.", |j| j.lag_groups);
+        let mut longest = |name, help, of: fn(&JournalStats) -> Duration| {
+            let value = journals.iter().map(of).max().unwrap_or_default().as_secs_f64();
             gauges.push(Gauge { name, help, value });
         };
-        longest("checkpoint_seconds", "How long the last checkpoint took.", |s| s.journal.last_checkpoint);
-        longest("checkpoint_lag_seconds", "Age of the oldest data that is not checkpointed yet.", |s| {
-            s.journal.lag
-        });
+        longest("checkpoint_seconds", "How long the last checkpoint took.", |j| j.last_checkpoint);
+        longest("checkpoint_lag_seconds", "Age of the oldest data that is not checkpointed yet.", |j| j.lag);
         self.peering.gauges(&mut gauges);
         entropy::add_gauges(
             &self.entropy,
@@ -149,8 +156,10 @@ impl NodeView for StoreView {
         gauges
     }
 
-    fn free_space(&self) -> Option<FreeSpaceResp> {
-        local::free_space(&self.dir)
+    fn free_space(&self) -> BoxFuture<'static, Option<FreeSpaceResp>> {
+        let (sample, dir) = (self.free_space.clone(), self.dir.clone());
+        let reading = sample.clone().refresh(move || local::free_space(&dir));
+        reading.map(move |()| sample.latest()).boxed()
     }
 
     fn certificates(&self) -> Vec<(&'static str, WallMs)> {
@@ -240,6 +249,10 @@ impl NodeView for StoreView {
 
     fn archive_snapshot(&self) -> Result<SnapshotArchive, String> {
         self.upkeep.backups.archive().map_err(|error| error.to_string())
+    }
+
+    fn automatic_snapshot_failure(&self) -> Option<String> {
+        self.upkeep.backups.progress().automatic_failure
     }
 
     fn clock_jump_ms(&self) -> Option<i64> {

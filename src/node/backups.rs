@@ -20,6 +20,7 @@ use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io;
 use std::ops::ControlFlow;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -37,7 +38,7 @@ const NAME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 const AUTOMATIC: &str = "-auto";
 const PARTIAL: &str = ".partial";
 
-/// How many automatic snapshots are kept.
+/// How many automatic snapshots are kept. On a disk without room for one more, all but the newest make way for it.
 const AUTOMATIC_MAX: usize = 2;
 
 /// How often the node checks whether an automatic snapshot is due, and the delay before a failed one is retried.
@@ -94,6 +95,8 @@ pub(super) struct SnapshotProgress {
     pub(super) failures: u64,
     pub(super) consecutive_failures: u64,
     pub(super) last_failure: Option<(String, Instant)>,
+    /// Why the last automatic snapshot failed, if it did.
+    pub(super) automatic_failure: Option<String>,
     pub(super) last: Option<PathBuf>,
 }
 
@@ -151,25 +154,20 @@ impl Backups {
         let parts = Arc::clone(&self.0);
         actix_rt::spawn(async move {
             loop {
-                let wait = parts.until_due(interval);
-                tokio::time::sleep(wait.min(CHECK_INTERVAL)).await;
-                if !parts.until_due(interval).is_zero() {
-                    continue;
-                }
                 let inner = Arc::clone(&parts);
-                let taken = blocking::run(move || inner.take_automatic()).await;
-                match taken {
-                    Ok(Ok(path)) => log::info!("took the snapshot {}", path.display()),
+                let failure = match blocking::run(move || inner.take_if_due(interval)).await {
+                    Ok(Ok(wait)) => {
+                        parts.progress().automatic_failure = None;
+                        tokio::time::sleep(wait.min(CHECK_INTERVAL)).await;
+                        continue;
+                    }
                     Ok(Err(SnapshotError::Stopping)) => return,
-                    Ok(Err(error)) => {
-                        log::warn!("the automatic snapshot failed and will be retried: {error}");
-                        tokio::time::sleep(CHECK_INTERVAL.min(interval)).await;
-                    }
-                    Err(error) => {
-                        log::warn!("the automatic snapshot failed and will be retried: {error}");
-                        tokio::time::sleep(CHECK_INTERVAL.min(interval)).await;
-                    }
-                }
+                    Ok(Err(error)) => error.to_string(),
+                    Err(error) => error.to_string(),
+                };
+                log::warn!("the automatic snapshot failed and will be retried: {failure}");
+                parts.progress().automatic_failure = Some(failure);
+                tokio::time::sleep(CHECK_INTERVAL.min(interval)).await;
             }
         });
     }
@@ -180,14 +178,20 @@ impl BackupsInner {
         self.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn take_automatic(&self) -> Result<PathBuf, SnapshotError> {
+    /// Takes an automatic snapshot if one is due. Returns the time until the next check.
+    fn take_if_due(&self, interval: Duration) -> Result<Duration, SnapshotError> {
+        let wait = self.until_due(interval);
+        if !wait.is_zero() {
+            return Ok(wait);
+        }
         let path = self.take(AUTOMATIC)?;
+        log::info!("took the snapshot {}", path.display());
         let mut older = of_kind(&self.dir, AUTOMATIC);
         older.truncate(older.len().saturating_sub(AUTOMATIC_MAX));
         for (_, path) in older {
             discard(&path).map_err(|source| SnapshotError::Io { path, source })?;
         }
-        Ok(path)
+        Ok(Duration::ZERO)
     }
 
     /// The time until the next automatic snapshot is due. Snapshots dated in the future are ignored, because the clock
@@ -230,8 +234,11 @@ impl BackupsInner {
         fs::create_dir_all(&self.dir).map_err(failed(&self.dir))?;
         remove_partial(&self.dir).map_err(failed(&self.dir))?;
         let all_bytes = self.bytes()?;
-        let free = free_bytes(&self.dir).map_err(failed(&self.dir))?;
         let needed = all_bytes.saturating_add(FREE_BYTES_MIN);
+        let mut free = free_bytes(&self.dir).map_err(failed(&self.dir))?;
+        if free < needed && kind == AUTOMATIC {
+            free += make_room(&self.dir, needed - free).map_err(failed(&self.dir))?;
+        }
         if free < needed {
             return Err(SnapshotError::NoRoom { dir: self.dir.clone(), needed, free });
         }
@@ -332,6 +339,27 @@ fn discard(path: &Path) -> io::Result<()> {
     fs::remove_dir_all(partial)
 }
 
+/// Removes the automatic snapshots before the newest one, if that frees at least `missing_bytes`. Returns the bytes
+/// freed.
+fn make_room(dir: &Path, missing_bytes: u64) -> io::Result<u64> {
+    let mut older = of_kind(dir, AUTOMATIC);
+    older.pop();
+    let bytes = older.iter().map(|(_, path)| disk_usage(path)).sum::<io::Result<u64>>()?;
+    if bytes < missing_bytes {
+        return Ok(0);
+    }
+    older.iter().try_for_each(|(_, path)| discard(path))?;
+    Ok(bytes)
+}
+
+fn disk_usage(path: &Path) -> io::Result<u64> {
+    let found = fs::symlink_metadata(path)?;
+    if !found.is_dir() {
+        return Ok(found.blocks().saturating_mul(512));
+    }
+    fs::read_dir(path)?.map(|entry| disk_usage(&entry?.path())).sum()
+}
+
 /// Removes the partial snapshots that a crash left.
 fn remove_partial(dir: &Path) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
@@ -374,6 +402,22 @@ mod tests {
         assert_eq!(seconds, 1_896_091_201);
         remove_partial(dir.path()).unwrap();
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 3);
+    }
+
+    #[test]
+    fn an_older_automatic_snapshot_makes_room_only_if_that_is_enough_and_the_newest_never() {
+        let dir = tempfile::tempdir().unwrap();
+        let names = ["20300101T000000Z", "20300102T000000Z-auto", "20300103T000000Z-auto"];
+        for name in names {
+            fs::create_dir_all(dir.path().join(name).join("store")).unwrap();
+            let mut file = File::create(dir.path().join(name).join("store/data")).unwrap();
+            let noise: Vec<u8> = (0..100_000).map(|_| rand::random()).collect();
+            io::Write::write_all(&mut file, &noise).and_then(|()| file.sync_all()).unwrap();
+        }
+        let left = || names.map(|name| dir.path().join(name).exists());
+        assert_eq!((make_room(dir.path(), 190_000).unwrap(), left()), (0, [true; 3]));
+        assert!(make_room(dir.path(), 90_000).unwrap() >= 90_000);
+        assert_eq!((make_room(dir.path(), 1).unwrap(), left()), (0, [true, false, true]));
     }
 
     #[test]

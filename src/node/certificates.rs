@@ -5,6 +5,7 @@ use crate::config::{Config, TlsFiles};
 use crate::edge::Certificate;
 use std::sync::Arc;
 use tokio::signal::unix::Signal;
+use troupe_actors::blocking;
 
 /// The certificates of the ports that use TLS.
 #[derive(Clone)]
@@ -28,15 +29,22 @@ impl Certificates {
     /// Reloads the certificates on each signal. Open connections are not affected.
     pub(crate) async fn follow(self, mut signal: Signal) {
         while signal.recv().await.is_some() {
-            let certificates = || self.k2v.iter().chain(&self.admin);
-            if certificates().next().is_none() {
-                log::info!("SIGHUP: no port uses TLS, so there is no certificate to reload");
+            let certificates = self.clone();
+            if let Err(error) = blocking::run(move || certificates.reload()).await {
+                log::error!("SIGHUP: the previous certificates stay in use: {error}");
             }
-            for certificate in certificates() {
-                match certificate.reload() {
-                    Ok(()) => log::info!("SIGHUP: {} is in use from now on", certificate.path().display()),
-                    Err(error) => log::error!("SIGHUP: the previous certificate stays in use: {error}"),
-                }
+        }
+    }
+
+    fn reload(&self) {
+        let certificates = || self.k2v.iter().chain(&self.admin);
+        if certificates().next().is_none() {
+            log::info!("SIGHUP: no port uses TLS, so there is no certificate to reload");
+        }
+        for certificate in certificates() {
+            match certificate.reload() {
+                Ok(()) => log::info!("SIGHUP: {} is in use from now on", certificate.path().display()),
+                Err(error) => log::error!("SIGHUP: the previous certificate stays in use: {error}"),
             }
         }
     }

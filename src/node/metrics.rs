@@ -75,8 +75,7 @@ fn held(view: &StoreView, out: &mut Exposition) {
         *sum = sum.and(total);
     }
     let all = buckets.values().copied().fold(BucketTotal::default(), BucketTotal::and);
-    let rows: u64 =
-        view.stores.iter().filter_map(|store| store.stats().ok()).map(|stats| stats.tree.items).sum();
+    let rows: u64 = view.trees.latest().iter().flatten().map(|tree| tree.items).sum();
     let mut gauge = |name, help, value: u64| out.single(name, help, Kind::Gauge, value as f64);
     gauge(
         "troupe_tombstones",

@@ -122,11 +122,12 @@ impl Repairs {
             ScrubCommand::Resume => progress.state = RepairState::Running,
             ScrubCommand::Cancel => progress.state = RepairState::Idle,
         }
+        let (text, is_running) = (progress.to_text(), progress.state == RepairState::Running);
+        // Reports read the progress, and the rest waits for the disk.
+        drop(progress);
         if (kind, command) == (RepairKind::Compact, ScrubCommand::Cancel) {
             self.0.parts.stores.iter().for_each(|store| store.tree().stop_compaction());
         }
-        let (text, is_running) = (progress.to_text(), progress.state == RepairState::Running);
-        drop(progress);
         self.0.save(&text);
         if is_running {
             self.spawn();

@@ -247,18 +247,12 @@ fn commit_positions(stores: &StoreSet) -> Vec<Environment> {
     stores.iter().map(position).collect()
 }
 
-/// Reads the stores' latest commits outside the links' tasks, because a store may have to finish a commit first.
+/// Publishes the stores' latest commits for the links.
 async fn keep_reading_positions(stores: StoreSet, environments: Arc<ArcSwap<Vec<Environment>>>) {
     let mut interval = tokio::time::interval(CHECK_INTERVAL);
     loop {
         interval.tick().await;
-        let stores = stores.clone();
-        match blocking::run(move || commit_positions(&stores)).await {
-            Ok(seen) => environments.store(Arc::new(seen)),
-            Err(error) => {
-                log::warn!("cannot read this node's latest commits to report them to peers: {error}");
-            }
-        }
+        environments.store(Arc::new(commit_positions(&stores)));
     }
 }
 

@@ -5,8 +5,10 @@ use super::certificates::Certificates;
 use super::data_loss::DataLossStatus;
 use super::index::Index;
 use super::rpc::Peering;
+use super::sample::Sample;
 use super::upkeep::Upkeep;
 use super::variables::Variables;
+use crate::admin::model::FreeSpaceResp;
 use crate::metrics::{CallMetrics, CountedPeers, Top};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -17,6 +19,7 @@ use troupe_actors::control::Control;
 use troupe_actors::membership::Membership;
 use troupe_actors::replication::Replicas;
 use troupe_actors::shard::Shards;
+use troupe_actors::store::lmdb::StoreStats;
 use troupe_actors::store::set::StoreSet;
 
 /// A node's stores and shards.
@@ -24,6 +27,9 @@ pub(super) struct StoreView {
     /// `metadata_dir`.
     pub(super) dir: PathBuf,
     pub(super) stores: StoreSet,
+    pub(super) free_space: Sample<Option<FreeSpaceResp>>,
+    /// The size of each store; `None` if one is unreadable.
+    pub(super) trees: Sample<Option<Vec<StoreStats>>>,
     pub(super) shards: Shards,
     pub(super) replicas: Replicas,
     pub(super) control: Control,

@@ -1,5 +1,6 @@
 //! Snapshots that a node takes while it serves, and nodes that start from them.
 
+use crate::harness::cluster::wait_until;
 use crate::harness::node::{run, troupe};
 use crate::harness::{Home, Node};
 use std::collections::BTreeSet;
@@ -106,4 +107,25 @@ fn a_node_keeps_eight_requested_snapshots_and_refuses_more_until_one_is_removed(
     assert!(answer.json()["error"].to_string().contains("at most 8 requested snapshots"), "{answer}");
     fs::remove_dir_all(first).unwrap();
     take(&node);
+}
+
+#[test]
+fn automatic_snapshots_that_fail_are_an_alarm_until_one_succeeds() {
+    let home = Home::new();
+    let in_the_way = home.write("copies", "");
+    let environment = [
+        ("TROUPE_METADATA_AUTO_SNAPSHOT_INTERVAL", "1s"),
+        ("TROUPE_METADATA_SNAPSHOTS_DIR", in_the_way.to_str().unwrap()),
+    ];
+    let node = Node::dev_in(home, &environment);
+    let wait_for = |count: u8| {
+        let line = format!("troupe_findings{{finding=\"snapshot_failed\",severity=\"warning\"}} {count}");
+        wait_until(&line, || {
+            let metrics = node.admin().get("/metrics", &[]).expect(200);
+            if metrics.text().contains(&line) { Ok(()) } else { Err(metrics.to_string()) }
+        });
+    };
+    wait_for(1);
+    fs::remove_file(&in_the_way).unwrap();
+    wait_for(0);
 }

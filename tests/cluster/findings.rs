@@ -2,7 +2,8 @@
 
 use crate::cluster::{Cluster, RPC_SECRET, wait_until};
 use crate::harness::node::{free_address, run, troupe};
-use crate::harness::{Connection, Home, Node, Request, Response};
+use crate::harness::{Connection, Home, Node, Response};
+use crate::health::wait_until_ready;
 use std::time::Instant;
 
 const VALUE_BYTES: usize = 20_000;
@@ -168,8 +169,7 @@ fn what_follows_a_successful_healthcheck_succeeds_also_after_all_nodes_were_rest
             let sk = format!("{round} at {at}");
             cluster.client(at).get("pk", "sk").expect(200);
             cluster.client(at).put("pk", &sk, None, "value").expect(204);
-            let ready = cluster.admin(at).try_call(Request::new("GET", "/readyz", ""));
-            assert_eq!(ready.expect("it answers").status, 200);
         }
+        (0..3).for_each(|at| wait_until_ready(&cluster, at));
     }
 }

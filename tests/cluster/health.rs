@@ -2,6 +2,7 @@
 
 use crate::cluster::{Cluster, wait_until, wait_within};
 use crate::faults::lose_disk;
+use serde_json::json;
 use std::time::{Duration, Instant};
 
 /// How soon docs/operating.md promises that a lost or regained quorum is reported.
@@ -14,6 +15,78 @@ fn wait_for(cluster: &Cluster, path: &str, status: u16, when: &str) {
         if answer.status == status { Ok(()) } else { Err(answer.to_string()) }
     });
     println!("{path} is {status} {when}: after {} ms", began.elapsed().as_millis());
+}
+
+pub(crate) fn wait_until_ready(cluster: &Cluster, at: usize) {
+    wait_until(&format!("node {at} is ready"), || {
+        let answer = cluster.admin(at).get("/readyz", &[]);
+        if answer.status == 200 { Ok(()) } else { Err(answer.to_string()) }
+    });
+}
+
+/// Waits until the node's own shards are the only reason why it is not ready, by the probe of deploy/kubernetes.
+fn wait_until_it_only_lacks_shards(cluster: &Cluster, at: usize) {
+    wait_until(&format!("node {at} is catching up"), || {
+        let answer = cluster.admin(at).get("/readyz", &[("readOnly", "true")]);
+        assert_eq!(answer.status, 503, "it is ready without its shards");
+        if answer.text().contains("does not count as a replica") { Ok(()) } else { Err(answer.to_string()) }
+    });
+}
+
+/// Three nodes with so many items that a slowed repair does not end within a test.
+fn filled_cluster() -> Cluster {
+    let cluster = Cluster::start(3);
+    let items = (0..2000).map(|at| json!({ "pk": format!("{}", at % 200), "sk": format!("{at}"), "v": "" }));
+    cluster.client(0).insert_batch(&items.collect()).expect(204);
+    (0..3).for_each(|at| cluster.wait_until_compared(at));
+    cluster
+}
+
+fn set_repair_rate(cluster: &Cluster, items_per_second: &str) {
+    for at in (0..cluster.members.len()).filter(|at| cluster.is_running(*at)) {
+        cluster.command(at, &["worker", "set", "anti-entropy-items-per-second", items_per_second]);
+    }
+}
+
+/// A disruption budget lets one node stop when all are ready.
+fn check_that_a_node_can_be_spared(cluster: &mut Cluster, ready: [usize; 3]) {
+    ready.into_iter().for_each(|at| wait_until_ready(cluster, at));
+    cluster.stop(ready[1]);
+    for pk in 0..20 {
+        cluster.client(ready[2]).get(&pk.to_string(), &pk.to_string()).expect(200);
+        cluster.client(ready[2]).put(&pk.to_string(), "later", None, "value").expect(204);
+    }
+}
+
+#[test]
+fn a_replacement_is_ready_only_when_another_node_can_be_spared() {
+    let mut cluster = filled_cluster();
+    cluster.kill(2);
+    let new = cluster.add_node();
+    set_repair_rate(&cluster, "1");
+    let [dead, new_id] = [2, new].map(|at| cluster.members[at].id.clone());
+    cluster.command(0, &["layout", "replace", &dead, &new_id, "--yes", "--no-wait"]);
+    wait_until_it_only_lacks_shards(&cluster, new);
+    (0..2).for_each(|at| wait_until_ready(&cluster, at));
+    set_repair_rate(&cluster, "1000000");
+    cluster.command(0, &["layout", "replace", &dead, &new_id, "--yes"]);
+    check_that_a_node_can_be_spared(&mut cluster, [0, 1, new]);
+}
+
+#[test]
+fn a_node_that_lost_its_disk_is_ready_only_when_another_node_can_be_spared() {
+    let mut cluster = filled_cluster();
+    set_repair_rate(&cluster, "1");
+    cluster.wait_until_incarnation_is_persisted(2);
+    cluster.kill(2);
+    let meta = cluster.home(2).path().join("meta");
+    let variables = std::fs::read(meta.join("variables")).unwrap();
+    lose_disk(&meta);
+    std::fs::write(meta.join("variables"), variables).unwrap();
+    cluster.start_node(2);
+    wait_until_it_only_lacks_shards(&cluster, 2);
+    set_repair_rate(&cluster, "1000000");
+    check_that_a_node_can_be_spared(&mut cluster, [0, 1, 2]);
 }
 
 #[test]

@@ -39,6 +39,7 @@ mod repairs;
 mod replacement;
 mod slow_clients;
 mod snapshots;
+mod stalled_disk;
 mod top;
 mod trust;
 mod watch;

@@ -15,6 +15,18 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical}
             exp_annotations: {summary: No node with a role answers Prometheus}
+  - name: automatic snapshots fail once on one node, and for good on another
+    interval: 1m
+    input_series:
+      - {series: 'troupe_findings{instance="a",finding="snapshot_failed",severity="warning"}', values: 1x2 0x20}
+      - {series: 'troupe_findings{instance="b",finding="snapshot_failed",severity="warning"}', values: 1x22}
+    alert_rule_test:
+      - {eval_time: 20m, alertname: TroupeWarning, exp_alerts: []}
+      - eval_time: 20m
+        alertname: TroupeSnapshotsFail
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: b, finding: snapshot_failed}
+            exp_annotations: {summary: The automatic snapshots of b fail}
   - name: a disk hangs
     interval: 1m
     input_series:

@@ -42,6 +42,7 @@ pub(crate) fn breaks(mutation: Mutation) -> &'static [&'static str] {
         Mutation::JournalReusedBeforeTheCheckpoint => &[recovered::KEPT, recovered::OPENED],
         Mutation::OldTableHidesNewerTree => &[snapshots::MOMENT],
         Mutation::SecondCoordinatorAfterSilence
+        | Mutation::ReplayTrustsThePageCache
         | Mutation::ClockRaisedBeforeTheRound
         | Mutation::ClockRaisedToTheEndOfTheRound
         | Mutation::ClocklessRowsTakenForEqual

@@ -103,7 +103,7 @@ async fn free_space(admin: &Admin) -> BTreeMap<NodeId, FreeSpaceResp> {
             Ok(LocalAnswer::Error(_)) | Err(_) => None,
         }
     });
-    let own = admin.view.free_space().map(|space| (admin.identity.node, space));
+    let own = admin.view.free_space().await.map(|space| (admin.identity.node, space));
     join_all(asked).await.into_iter().flatten().chain(own).collect()
 }
 

@@ -22,14 +22,15 @@ pub(super) fn live() -> HttpResponse {
     HttpResponse::Ok().content_type(ContentType::plaintext()).body("live\n")
 }
 
-/// For load balancers: 200 while a read and a write through this node would succeed; with `readOnly`, a read.
+/// For load balancers and orchestrators: 200 while a read and a write through this node would succeed (with `readOnly`,
+/// a read), and the node counts as a replica of its shards.
 pub(super) async fn ready(admin: &Admin, call: &AdminCall) -> AdminResult {
     let not_ready = if call.flag("readOnly")? {
         health::not_readable(admin).await
     } else {
         health::of(admin).await.not_ready
     };
-    let (mut answer, text) = match not_ready {
+    let (mut answer, text) = match not_ready.or_else(|| health::not_caught_up(admin)) {
         None => (HttpResponse::Ok(), "ready\n".to_owned()),
         Some(reason) => (HttpResponse::ServiceUnavailable(), format!("not ready: {reason}\n")),
     };
@@ -38,7 +39,9 @@ pub(super) async fn ready(admin: &Admin, call: &AdminCall) -> AdminResult {
 
 /// Metrics in Prometheus' text format. Cluster metrics reflect this node's view and have Garage's names.
 pub(super) async fn metrics(admin: &Admin) -> HttpResponse {
-    let (health, findings) = (health::of(admin).await, findings::all(admin).await);
+    let health = health::of(admin).await;
+    let (findings, space, ()) =
+        tokio::join!(findings::all(admin), admin.view.free_space(), admin.view.measure_stores());
     let snapshot = admin.control.snapshot();
     let mut out = Exposition::default();
     let mut cluster = |name, help, value: usize| out.single(name, help, Kind::Gauge, value as f64);
@@ -63,7 +66,7 @@ pub(super) async fn metrics(admin: &Admin) -> HttpResponse {
     gauge("layout_version", "Number of the layout in force.", snapshot.layout.version().number as f64);
     gauge("buckets", "Buckets that exist.", snapshot.buckets().len() as f64);
     gauge("access_keys", "Access keys that exist.", snapshot.keys().len() as f64);
-    if let Some(space) = admin.view.free_space() {
+    if let Some(space) = space {
         gauge("disk_available_bytes", "Bytes available on the disk of metadata_dir.", space.available as f64);
         gauge("disk_size_bytes", "The size of that disk.", space.total as f64);
     }

@@ -101,8 +101,13 @@ impl NodeView for FixedView {
         vec![Gauge { name: "pollers", help: "Polls that wait.", value: 3.0 }]
     }
 
-    fn free_space(&self) -> Option<FreeSpaceResp> {
-        self.free_space.lock().unwrap().or(Some(FreeSpaceResp { available: 30, total: 40 }))
+    fn measure_stores(&self) -> BoxFuture<'static, ()> {
+        Box::pin(std::future::ready(()))
+    }
+
+    fn free_space(&self) -> BoxFuture<'static, Option<FreeSpaceResp>> {
+        let space = self.free_space.lock().unwrap().or(Some(FreeSpaceResp { available: 30, total: 40 }));
+        Box::pin(std::future::ready(space))
     }
 
     fn certificates(&self) -> Vec<(&'static str, WallMs)> {
@@ -183,6 +188,10 @@ impl NodeView for FixedView {
 
     fn take_snapshot(&self) -> Result<String, String> {
         Ok("snapshots/1".to_owned())
+    }
+
+    fn automatic_snapshot_failure(&self) -> Option<String> {
+        None
     }
 
     fn clock_jump_ms(&self) -> Option<i64> {

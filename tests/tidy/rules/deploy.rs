@@ -20,6 +20,9 @@ fn dockerfile(text: &str) -> Vec<String> {
         text.lines().filter_map(|line| line.strip_prefix("COPY ")).filter(|rest| !rest.starts_with("--from"));
     let sources = copied.flat_map(|rest| rest.split(' ').rev().skip(1));
     let mut complaints = missing(sources);
+    if !contents(".dockerignore").lines().any(|line| line == "deploy/secrets") {
+        complaints.push("the build copies deploy/secrets: list it in .dockerignore".to_owned());
+    }
     let asked = contents("Cargo.toml");
     let asked = values(&asked, "rust-version =").next().unwrap_or_default().trim_matches('"');
     for image in values(text, "FROM").filter_map(|image| image.strip_prefix("rust:")) {

@@ -1,7 +1,7 @@
 //! The open journal: appends records, tracks syncs, and releases records that the tree holds.
 
 use super::header::{HEADER_BYTES, JournalHeader};
-use super::record::{RecordBuilder, padded_bytes};
+use super::record::{self, RecordBuilder, RecordHead, padded_bytes};
 use super::recovery::{self, IntactRecord, JournalGap};
 use super::ring::Ring;
 use super::{JournalFile, RecordStamp};
@@ -45,8 +45,8 @@ impl<F: JournalFile> Journal<F> {
     /// Passes each record that the tree lacks to `apply`, in order and without padding. All of them are durable when
     /// this returns.
     ///
-    /// Writes nothing. The next record starts a new opening, whose number [`Journal::last`] returns. The tree must
-    /// store that number before a record is appended.
+    /// Changes no byte of the file. The next record starts a new opening, whose number [`Journal::last`] returns. The
+    /// tree must store that number before a record is appended.
     pub(crate) fn replay(
         file: F,
         header: JournalHeader,
@@ -62,13 +62,17 @@ impl<F: JournalFile> Journal<F> {
         if is_on(Mutation::ReplayStopsOneRecordEarly) {
             chain.pop();
         }
-        // A killed process's records may be only in the page cache. They must be durable before readers see them.
-        file.sync()?;
+        let durable = chain.last().map_or(0, |last| last.head.durable);
         for found in &chain {
-            let mut record = vec![0; found.head.bytes()];
-            file.read_at(&mut record, found.offset)?;
+            let record = read_again(&file, found)?;
+            // The record may be only in the page cache. If its sync failed, the kernel has marked its pages as clean,
+            // and only another write makes the next sync store them.
+            if found.head.stamp.sequence > durable && !is_on(Mutation::ReplayTrustsThePageCache) {
+                file.write_at(&record, found.offset)?;
+            }
             apply(record.into(), found);
         }
+        file.sync()?;
         let sequence = chain.last().map_or(known.applied.sequence, |last| last.head.stamp.sequence);
         let ring = match (chain.first(), chain.last()) {
             (Some(first), Some(last)) => Ring::holding(capacity, first.offset, last.end()),
@@ -157,4 +161,17 @@ impl<F: JournalFile> Journal<F> {
     pub(crate) fn capacity(&self) -> u64 {
         self.ring.capacity()
     }
+}
+
+/// Reads a record that the scan has found. The kernel may since have evicted a page that never reached the disk.
+fn read_again(file: &impl JournalFile, found: &IntactRecord) -> io::Result<Vec<u8>> {
+    let mut record = vec![0; found.head.bytes()];
+    file.read_at(&mut record, found.offset)?;
+    if RecordHead::decode(&record) == Some(found.head) && record::is_intact(&record) {
+        return Ok(record);
+    }
+    Err(io::Error::other(format!(
+        "the record at byte {} changed between two reads: check the disk, and start the node again",
+        found.offset
+    )))
 }

@@ -65,6 +65,7 @@ pub trait JournalFile: Send + Sync + 'static {
     /// Returns once everything that was written before is durable.
     ///
     /// # Errors
-    /// The I/O error; it is then unknown which writes are durable.
+    /// The I/O error. It is then unknown which writes are durable, and a later sync does not store the others, although
+    /// reads may still return them.
     fn sync(&self) -> io::Result<()>;
 }

@@ -46,7 +46,8 @@ impl NodeStore {
         self.tree().close_clean()
     }
 
-    /// Collects statistics. Looks up each memtable row in the tree, so the cost grows with the checkpoint lag.
+    /// Collects statistics. Looks up each memtable row in the tree, so the cost grows with the checkpoint lag, and
+    /// the call may wait for the disk.
     ///
     /// # Errors
     /// [`StoreError::Unreadable`].

@@ -40,7 +40,12 @@ pub struct JournalledStore<T, F> {
     /// The memtables as published to readers.
     tables: ArcSwap<Memtables>,
     digests: SegmentDigests,
+    /// Held while the journal is written and synced.
     writer: Mutex<WriteState<F>>,
+    /// A copy of the writer's figures, for callers that must not wait for the disk.
+    progress: Mutex<WriteProgress>,
+    /// Held during [`JournalledStore::sync_journal`]. The kernel reports a failure to only one of two concurrent syncs.
+    syncing: Mutex<()>,
     /// The checksums of the tree's metadata rows; `None` if they are not maintained.
     sums: Mutex<Option<MetadataSums>>,
     /// Held during a commit, so that groups become durable in order.
@@ -77,6 +82,20 @@ struct WriteState<F> {
     commits: Commits,
     /// Whether background threads must return.
     is_stopping: bool,
+}
+
+/// What [`WriteState`] reports.
+#[derive(Clone, Copy, Debug)]
+struct WriteProgress {
+    environment: u64,
+    last: RecordStamp,
+    last_durable: RecordStamp,
+    applied: RecordStamp,
+    journal_bytes: u64,
+    journal_bytes_max: u64,
+    active_since: Option<Instant>,
+    last_checkpoint: Duration,
+    commits: Commits,
 }
 
 /// A checkpoint in progress.
@@ -147,7 +166,9 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             deleted_run_rows_min: DELETED_RUN_ROWS_MIN,
             tables: ArcSwap::from_pointee(Memtables { active, frozen: None, generation: 0 }),
             digests: SegmentDigests::default(),
+            progress: Mutex::new(writer.progress()),
             writer: Mutex::new(writer),
+            syncing: Mutex::new(()),
             sums: Mutex::new(None),
             committing: Mutex::new(()),
             checkpoint: Mutex::new(None),
@@ -173,16 +194,15 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
 
     /// The random number that identifies this store and its journal.
     pub fn environment_number(&self) -> u64 {
-        self.writer().journal.environment()
+        self.progress().environment
     }
 
     /// The newest group that may have been acknowledged. A group whose sync failed is excluded: a peer that learned of
     /// it would conclude after the next start that this node lost data.
     pub fn last_commit(&self) -> RecordStamp {
-        let writer = self.writer();
         match self.durability {
-            Durability::Commit => writer.journal.last_durable(),
-            Durability::Relaxed => writer.journal.last(),
+            Durability::Commit => self.progress().last_durable,
+            Durability::Relaxed => self.progress().last,
         }
     }
 
@@ -194,20 +214,29 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         JournalledSnapshot::take(&self.tables, &self.tree, self.deleted_run_rows_min)
     }
 
-    /// How far the tree is behind.
+    /// How far the tree is behind. Never waits for the disk.
     pub fn journal_stats(&self) -> JournalStats {
-        let writer = self.writer();
-        let (since, tables) = (writer.active_since, self.tables.load());
+        let (progress, tables) = (self.progress(), self.tables.load());
+        let age = |since| monotonic_now().saturating_duration_since(since);
         JournalStats {
-            journal_bytes: writer.journal.used_bytes(),
-            journal_bytes_max: writer.journal.capacity(),
+            journal_bytes: progress.journal_bytes,
+            journal_bytes_max: progress.journal_bytes_max,
             memtable_bytes: tables.bytes(),
-            last_checkpoint: writer.last_checkpoint,
-            lag_groups: writer.journal.last().sequence - writer.applied.sequence,
-            lag: since.map_or(Duration::ZERO, |since| monotonic_now().saturating_duration_since(since)),
-            commits: writer.commits,
+            last_checkpoint: progress.last_checkpoint,
+            lag_groups: progress.last.sequence - progress.applied.sequence,
+            lag: progress.active_since.map_or(Duration::ZERO, age),
+            commits: progress.commits,
             is_checkpointing: tables.frozen.is_some(),
         }
+    }
+
+    fn progress(&self) -> WriteProgress {
+        *self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Call it after changing a figure of [`WriteProgress`], before the writer's lock is released.
+    fn publish(&self, writer: &WriteState<F>) {
+        *self.progress.lock().unwrap_or_else(PoisonError::into_inner) = writer.progress();
     }
 
     fn writer(&self) -> MutexGuard<'_, WriteState<F>> {
@@ -286,6 +315,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         writer.commits.groups += 1;
         writer.commits.rows += rows.iter().count() as u64;
         writer.commits.took += began.elapsed();
+        self.publish(&writer);
         if writer.is_checkpoint_due() {
             self.to_checkpointer.notify_one();
         }
@@ -384,6 +414,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         *self.sums() = sums;
         writer.journal.skip();
         writer.applied = stamp;
+        self.publish(&writer);
         Ok(())
     }
 }
@@ -462,6 +493,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         self.tables.store(Arc::new(self.tables.load().without_frozen()));
         writer.journal.release(checkpoint.head);
         writer.is_urgent = false;
+        self.publish(&writer);
         self.to_writer.notify_all();
         // Dropping a large memtable is slow, so the lock is released first.
         drop(writer);
@@ -487,6 +519,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         }
         let table = Arc::new(std::mem::take(&mut writer.active));
         writer.active_since = None;
+        self.publish(&writer);
         self.tables.store(Arc::new(self.tables.load().with_frozen(Arc::clone(&table))));
         let (last, head) = (writer.journal.last(), writer.journal.head());
         Some(Checkpoint { table, last, head, done: None, is_synced: self.durability == Durability::Commit })
@@ -506,7 +539,12 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     /// # Errors
     /// [`CommitError::Broken`]: the store accepts no more writes.
     pub fn sync_journal(&self) -> Result<(), CommitError> {
+        let _syncing = self.syncing.lock().unwrap_or_else(PoisonError::into_inner);
         let writer = self.writer();
+        // A sync after a failed one succeeds without storing what that one dropped.
+        if let Some(broken) = &writer.broken {
+            return Err(broken.clone());
+        }
         let (file, sequence) = (Arc::clone(writer.journal.file()), writer.journal.last().sequence);
         drop(writer);
         let outcome = file.sync();
@@ -514,6 +552,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         match outcome {
             Ok(()) => {
                 writer.journal.synced(sequence);
+                self.publish(&writer);
                 Ok(())
             }
             Err(error) => Err(writer.mark_broken(FailureCause::Journal(error))),
@@ -599,8 +638,9 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
                     return Ok(());
                 }
                 Ok(CheckpointStep::Finished) => {
-                    let took = monotonic_now().saturating_duration_since(began);
-                    self.writer().last_checkpoint = took;
+                    let mut writer = self.writer();
+                    writer.last_checkpoint = monotonic_now().saturating_duration_since(began);
+                    self.publish(&writer);
                     return Ok(());
                 }
                 Ok(CheckpointStep::Partial) => {
@@ -717,6 +757,20 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
 }
 
 impl<F: JournalFile> WriteState<F> {
+    fn progress(&self) -> WriteProgress {
+        WriteProgress {
+            environment: self.journal.environment(),
+            last: self.journal.last(),
+            last_durable: self.journal.last_durable(),
+            applied: self.applied,
+            journal_bytes: self.journal.used_bytes(),
+            journal_bytes_max: self.journal.capacity(),
+            active_since: self.active_since,
+            last_checkpoint: self.last_checkpoint,
+            commits: self.commits,
+        }
+    }
+
     /// Whether a checkpoint should start before the interval has passed.
     fn is_checkpoint_due(&self) -> bool {
         self.is_urgent

@@ -57,6 +57,9 @@ impl LmdbTree {
         let reserve = DiskReserve::find(dir).map_err(io)?;
         let set_up = || {
             let env = open_environment(dir, options.map_size)?;
+            // After a failed write of a root page, LMDB puts the older root back without a sync. The disk may still hold
+            // the newer one, whose pages the first transaction reuses.
+            env.force_sync().map_err(OpenAbort::Lmdb)?;
             clear_stale_readers(&env, dir);
             open::set_up(dir, &env, options, data_file).map(|(tables, epoch)| (env, tables, epoch))
         };

@@ -1,4 +1,5 @@
-//! A journal file that records a crash point at every write and sync.
+//! A journal file that records a crash point at every write and sync. A sync fails as it does on Linux: some sectors
+//! miss the disk, reads still return them, and no later sync stores them.
 
 use super::moment::Moments;
 use std::collections::BTreeMap;
@@ -21,6 +22,8 @@ pub(crate) struct FileState {
     written: Vec<u8>,
     /// Sectors written since the last sync, by offset.
     unsynced: BTreeMap<usize, Vec<u8>>,
+    /// If the next sync fails: a bit for each unsynced sector that reaches the disk all the same.
+    failure: Option<u64>,
 }
 
 impl FileState {
@@ -33,7 +36,20 @@ impl FileState {
     }
 
     fn on_disk(bytes: Vec<u8>) -> FileState {
-        FileState { written: bytes.clone(), synced: bytes, unsynced: BTreeMap::new() }
+        FileState { written: bytes.clone(), synced: bytes, unsynced: BTreeMap::new(), failure: None }
+    }
+
+    /// The file for the next process on the same machine. `evicts` decides for each synced sector whether the kernel
+    /// reads it from the disk again.
+    pub(crate) fn after_exit(&self, mut evicts: impl FnMut() -> bool) -> FileState {
+        let mut state = self.clone();
+        let sectors = state.written.chunks_mut(SECTOR_BYTES).zip(self.synced.chunks(SECTOR_BYTES));
+        for (at, (cached, stored)) in (0..).step_by(SECTOR_BYTES).zip(sectors) {
+            if !self.unsynced.contains_key(&at) && evicts() {
+                cached.copy_from_slice(stored);
+            }
+        }
+        state
     }
 
     /// The file after a crash. `keeps` decides for each unsynced sector whether it survives.
@@ -49,6 +65,11 @@ impl FileState {
 impl CrashFile {
     pub(crate) fn new(state: FileState, moments: Arc<Moments>) -> CrashFile {
         CrashFile { state: Arc::new(Mutex::new(state)), moments }
+    }
+
+    /// Makes the next sync fail. `stored` has a bit for each sector that reaches the disk.
+    pub(crate) fn fail_next_sync(&self, stored: u64) {
+        self.lock().failure = Some(stored);
     }
 
     fn lock(&self) -> MutexGuard<'_, FileState> {
@@ -76,8 +97,13 @@ impl JournalFile for CrashFile {
 
     fn sync(&self) -> io::Result<()> {
         let mut state = self.lock();
-        *state = FileState::on_disk(state.written.clone());
+        let failure = state.failure.take();
+        for (number, (at, sector)) in std::mem::take(&mut state.unsynced).into_iter().enumerate() {
+            if failure.is_none_or(|stored| stored & (1 << (number % 64)) != 0) {
+                state.synced[at..at + sector.len()].copy_from_slice(&sector);
+            }
+        }
         self.moments.journal(&state);
-        Ok(())
+        if failure.is_some() { Err(io::Error::other("the disk failed")) } else { Ok(()) }
     }
 }

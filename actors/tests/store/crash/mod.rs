@@ -1,5 +1,6 @@
 //! Crashes at every point. The journal and tree files track which sectors are synced, and a crash keeps or loses each
 //! of the others. The reopened store must hold every acknowledged group, and each other group completely or not at all.
+//! Some runs end with a failed sync instead, and the next one begins with the page cache that it left.
 //!
 //! `TROUPE_TEST_CRASH_IMAGES` sets the number of crash images.
 
@@ -46,6 +47,8 @@ struct CrashScenario {
     durability: Durability,
     /// The model after each group, from the empty one on.
     models: Vec<Model>,
+    /// The groups that must survive from earlier runs.
+    promised: usize,
     images: usize,
 }
 
@@ -55,7 +58,8 @@ impl CrashScenario {
     fn run(seed: u64, dir: &Path, new_tree: &[u8], images_max: usize) -> usize {
         let mut random = StdRng::seed_from_u64(seed);
         let durability = if random.random_bool(0.5) { Durability::Commit } else { Durability::Relaxed };
-        let mut scenario = CrashScenario { random, durability, models: vec![Model::default()], images: 0 };
+        let models = vec![Model::default()];
+        let mut scenario = CrashScenario { random, durability, models, promised: 0, images: 0 };
         let mut disk = (new_tree.to_vec(), FileState::new(HEADER));
         while scenario.images < images_max && scenario.models.len() < 80 {
             disk = scenario.run_once(dir, &disk);
@@ -63,13 +67,21 @@ impl CrashScenario {
         scenario.images
     }
 
-    /// Opens the store, runs some operations, checks a crash image for each crash point, and returns one of the images.
+    /// Opens the store, runs some operations, checks a crash image for each crash point, and returns the disk for
+    /// the next run.
     fn run_once(&mut self, dir: &Path, disk: &(Vec<u8>, FileState)) -> (Vec<u8>, FileState) {
-        let (store, moments) = self.open(dir, disk, self.models.len() - 1).unwrap();
+        let (store, file, moments) = self.open(dir, disk, self.promised).unwrap();
+        let groups = store.last_commit().sequence as usize;
+        assert!(groups >= self.promised, "{groups} groups are left of {}", self.promised);
+        self.models.truncate(groups + 1);
         for _ in 0..self.random.random_range(1..=STEPS_MAX) {
             self.step(&store, &moments);
         }
         self.models.last().unwrap().check(&store);
+        let has_failed = self.random.random_bool(0.25);
+        if has_failed {
+            self.fail_a_sync(&store, &file);
+        }
         drop(store);
         let moments = moments.take();
         let all = self.models.clone();
@@ -85,16 +97,32 @@ impl CrashScenario {
                 left = Some((disk, groups));
             }
         }
-        let (disk, groups) = left.unwrap_or_else(|| (disk.clone(), all.len() - 1));
-        self.models = all;
-        self.models.truncate(groups + 1);
+        let (disk, groups) = match moments.last() {
+            Some(last) if has_failed => {
+                let evicted = [0.0, 0.0, 0.3][self.random.random_range(0..3)];
+                let journal = last.journal.after_exit(|| self.random.random_bool(evicted));
+                ((last.tree.after_crash(|| true), journal), last.promised)
+            }
+            Some(_) | None => left.expect("opening the store is a crash point"),
+        };
+        self.promised = groups;
         disk
+    }
+
+    /// Writes one more group, whose sync fails.
+    fn fail_a_sync(&mut self, store: &CrashStore, file: &CrashFile) {
+        file.fail_next_sync(self.random.next_u64());
+        let writes = self.group();
+        // A relaxed commit does not sync.
+        let _ = store.commit(&mut writes.iter());
+        assert!(store.sync_journal().is_err());
+        assert!(store.sync_journal().is_err(), "a sync after a failed one proves nothing");
     }
 
     /// Checks that a crash image holds every group acknowledged at that point. Returns the number of groups in it.
     fn check(&mut self, dir: &Path, disk: &(Vec<u8>, FileState), moment: &Moment, all: &[Model]) -> usize {
         self.images += 1;
-        let (store, _) = self.open(dir, disk, 0).unwrap_or_else(|error| panic!("not opened: {error}"));
+        let (store, ..) = self.open(dir, disk, 0).unwrap_or_else(|error| panic!("not opened: {error}"));
         let groups = store.last_commit().sequence as usize;
         assert!(
             groups >= moment.promised,
@@ -115,7 +143,7 @@ impl CrashScenario {
         dir: &Path,
         (tree, journal): &(Vec<u8>, FileState),
         promised: usize,
-    ) -> Result<(CrashStore, Arc<Moments>), troupe_actors::store::journal::JournalError> {
+    ) -> Result<(CrashStore, CrashFile, Arc<Moments>), troupe_actors::store::journal::JournalError> {
         clear(dir);
         fs::write(dir.join("data.mdb"), tree).unwrap();
         // A process forked by another test holds the inherited lock until it calls `exec`.
@@ -129,19 +157,16 @@ impl CrashScenario {
         let moments = Arc::new(Moments::new(now));
         let tree = CrashTree::new(tree, dir, Arc::clone(&moments));
         let file = CrashFile::new(journal.clone(), Arc::clone(&moments));
-        let store = JournalledStore::recover(tree, file, HEADER, self.durability)?;
+        let store = JournalledStore::recover(tree, file.clone(), HEADER, self.durability)?;
         // A group that was visible once must survive.
         moments.promise(store.last_commit().sequence as usize);
-        Ok((store, moments))
+        Ok((store, file, moments))
     }
 
     fn step(&mut self, store: &CrashStore, moments: &Moments) {
         match self.random.random_range(0..10) {
             0..6 => {
-                let mut model = self.models.last().unwrap().clone();
-                let writes: Vec<Write> =
-                    (0..self.random.random_range(1..4)).map(|_| self.write(&mut model)).collect();
-                self.models.push(model);
+                let writes = self.group();
                 store.commit(&mut writes.iter()).unwrap();
                 if self.durability == Durability::Commit {
                     moments.promise(self.models.len() - 1);
@@ -156,6 +181,14 @@ impl CrashScenario {
                 moments.promise(self.models.len() - 1);
             }
         }
+    }
+
+    /// The next group. It is added to the models.
+    fn group(&mut self) -> Vec<Write> {
+        let mut model = self.models.last().unwrap().clone();
+        let writes = (0..self.random.random_range(1..4)).map(|_| self.write(&mut model)).collect();
+        self.models.push(model);
+        writes
     }
 
     fn write(&mut self, model: &mut Model) -> Write {
@@ -216,6 +249,7 @@ fn mutations_of_the_journal_are_detected() {
         Mutation::AcknowledgedBeforeTheSync,
         Mutation::JournalReusedBeforeTheCheckpoint,
         Mutation::ReplayStopsOneRecordEarly,
+        Mutation::ReplayTrustsThePageCache,
     ] {
         let found = std::thread::spawn(move || {
             turn_on(Some(mutation));

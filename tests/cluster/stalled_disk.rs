@@ -1,0 +1,52 @@
+//! A node whose disk hangs is not ready, and everything that reports on it keeps answering.
+
+use crate::cluster::{Cluster, wait_until};
+use crate::harness::Home;
+use crate::health::wait_until_ready;
+use std::process::Command;
+
+#[test]
+fn a_node_whose_disk_hangs_reports_that_and_is_not_ready_until_the_disk_goes_on() {
+    let tools = Home::new();
+    let (library, sign) = (tools.path().join("stalled_disk.so"), tools.path().join("stalled"));
+    let source = tools.write("stalled_disk.c", include_str!("stalled_disk.c"));
+    let built = Command::new("cc").args(["-shared", "-fPIC", "-o"]).arg(&library).arg(source).status();
+    assert!(built.unwrap().success());
+    let mut cluster = Cluster::start(3);
+    cluster.stop(2);
+    let environment = [("LD_PRELOAD", library.to_str().unwrap()), ("STALLED_WHILE", sign.to_str().unwrap())];
+    cluster.start_node_under(2, &environment);
+    (0..3).for_each(|at| wait_until_ready(&cluster, at));
+
+    tools.write("stalled", "");
+    // The third replica's commit of this write hangs.
+    cluster.client(0).put("pk", "sk", None, "value").expect(204);
+    for at in [2, 0] {
+        wait_until(&format!("node {at} reports the disk"), || {
+            let metrics = cluster.admin(at).get("/metrics", &[]).expect(200);
+            let mut findings = metrics.text().lines().filter(|line| line.contains("disk_stuck"));
+            if findings.any(|line| line.ends_with(" 1")) { Ok(()) } else { Err(metrics.to_string()) }
+        });
+        let status = cluster.command(at, &["status"]);
+        assert!(status.contains("has completed no write"), "{status}");
+        // With `status`, these make the calls of the console's overview.
+        assert!(cluster.command(at, &["stats", "--all-nodes"]).contains("journal_bytes"));
+        cluster.command(at, &["worker", "list", "-a"]);
+        cluster.command(at, &["activity"]);
+        assert!(String::from_utf8_lossy(&cluster.try_command(at, &["alarms"]).stdout).contains("no write"));
+    }
+    let stuck = cluster.admin(2);
+    stuck.get("/livez", &[]).expect(200);
+    assert!(stuck.get("/health", &[]).text().contains("shards"));
+    for query in [&[][..], &[("readOnly", "true")]] {
+        assert!(stuck.get("/readyz", query).expect(503).text().contains("disk"));
+    }
+    wait_until("the log has the finding", || {
+        let log = cluster.node(2).log();
+        if log.contains("critical, disk_stuck") { Ok(()) } else { Err(log) }
+    });
+    wait_until_ready(&cluster, 0);
+
+    std::fs::remove_file(sign).unwrap();
+    wait_until_ready(&cluster, 2);
+}
