@@ -179,6 +179,9 @@ impl Node {
         }
         let (shards, shard_arbiters) = start_shards(config, id, &rpc.peers(), &lanes, &beats)?;
         last_time::resume(dir, &shards);
+        // Without this, a peer's first write would take this node's clock for a majority.
+        let storage_nodes = control.snapshot().layout.version().storage_nodes();
+        shards.time().set_peers(storage_nodes.into_iter().filter(|peer| *peer != id));
         let (membership_service, inbox) = membership::inbox();
         membership_service.report_clocks_to(shards.time().clone());
         let membership = rpc.start_membership(id, inbox);

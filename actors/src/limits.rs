@@ -268,6 +268,11 @@ pub const READ_REPAIR_TIMEOUT_MS: u64 = 2_000;
 /// access key can stay valid this long on a partitioned node. Beyond it: 503 for every request.
 pub const CUT_OFF_AFTER_MS: u64 = 60_000;
 
+/// How long the new nodes of a layout change may be out of contact before the voters withdraw the change, in
+/// milliseconds. Writes that need those nodes get 503 meanwhile. It exceeds [`CUT_OFF_AFTER_MS`], with a margin for clocks
+/// that run at different rates, so a node that is only cut off has stopped serving by then.
+pub const NEWCOMER_ABSENT_MS: u64 = CUT_OFF_AFTER_MS + 2000;
+
 /// How far a peer's stamp may pull this node's clock ahead of the cluster time, in milliseconds. A register with a
 /// later stamp is still accepted, and is overwritten with a stamp just above its own.
 pub const CLOCK_PULL_MAX_MS: u64 = 60_000;
@@ -736,11 +741,11 @@ pub const CLOCK_JUMP_MS_MIN: u64 = 1000;
 /// How long a node distrusts its wall clock after a jump, unless an operator confirms it. Values expire late meanwhile.
 pub const CLOCK_DISTRUST_MS: u64 = 60 * 60 * 1000;
 
-/// How often a node saves the time that it trusts.
+/// How often a node saves the time that it trusts. It saves a jump within a second.
 pub const CLOCK_SAVE_INTERVAL_MS: u64 = 60_000;
 
-/// A node without peers trusts its clock at a start if it is at most this far ahead of the saved time, as after a reboot.
-/// Otherwise it deletes by the saved time for [`CLOCK_DISTRUST_MS`], unless an operator confirms the clock.
+/// A node trusts its clock at a start if it is at most this far ahead of the saved time, as after a reboot. Otherwise the
+/// saved time counts for deletions for [`CLOCK_DISTRUST_MS`], unless its peers or an operator confirm the clock.
 pub const CLOCK_START_GAP_MS_MAX: u64 = 5 * 60_000;
 
 /// A peer's clock that seems to have fallen back by more than this is taken for a delayed message at first.

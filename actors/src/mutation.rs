@@ -202,6 +202,10 @@ mutations! {
     SecretsSentToNodeWithoutRole,
     /// The control plane accepts a stamp that no later one can exceed.
     EveryStampTaken,
+    /// A voter withdraws a layout version whose new nodes it cannot reach, although the other voters can.
+    NewcomersJudgedByOneVoter,
+    /// A layout change stops waiting for a new node that is cut off but may still serve requests.
+    NewcomerSkippedWhileItServes,
     /// A node counts as up to date because it agrees with a node that lost data.
     RecoveringNodeConfirms,
     /// A replica accepts a proposal although it has promised a higher ballot.
@@ -246,8 +250,16 @@ mutations! {
     DeletedByOwnClock,
     /// A node trusts its wall clock right after a jump.
     ClockJumpTrusted,
-    /// A node without peers trusts its wall clock at a start, however far it is ahead of the saved time.
+    /// A node trusts its wall clock at a start, however far it is ahead of the saved time.
     ClockTrustedAtStart,
+    /// A restart makes a node trust a jump of its wall clock.
+    ClockJumpForgottenAtRestart,
+    /// A time to live that began after a distrusted jump ends by the time before the jump.
+    LeaseOutlivesAJump,
+    /// A write without a token leaves an expired value as a sibling.
+    ExpiredSiblingKept,
+    /// A write supersedes a value that is hidden by clocks which no majority trusts.
+    HiddenValueSuperseded,
     /// A listing shows an expired value until its row is rewritten.
     ExpiredValueListed,
     /// The index counts an expired value until its row is rewritten.

@@ -145,6 +145,18 @@ pub(crate) enum Finding {
         /// The newest layout version, if withdrawing it would take the node's role away.
         under_way: Option<u64>,
     },
+    /// The nodes withdrew a layout version by themselves.
+    #[error(
+        "layout version {version} was withdrawn, because writes had waited a minute for its new nodes. No acknowledged \
+         write is lost. To repeat the change, start those nodes ({nodes}), `troupe node connect` them, and assign and apply \
+         their roles again; to do without it, run `troupe layout revert`"
+    )]
+    LayoutWithdrawn {
+        /// The version.
+        version: u64,
+        /// The ids of the nodes that lost their roles.
+        nodes: String,
+    },
     /// This node is excluded from some or all read quorums.
     #[error("{0}: start its peers, or accept the data loss with `troupe repair lost-data`")]
     DataLoss(String),
@@ -172,7 +184,7 @@ pub(crate) enum Finding {
         /// `ahead` or `back`.
         side: &'static str,
     },
-    /// This node has no peers, and started long after it last ran. Holds the seconds in between.
+    /// This node started long after it last ran, and no peers confirm its clock. Holds the seconds in between.
     #[error(
         "by its clock, this node was stopped for {}: for an hour, values that expire are hidden but deleted late, \
          and range polls learn of them late. If the clock is right, confirm it with `troupe repair trust-clock`",
@@ -243,7 +255,7 @@ fn of(node: &Option<NodeLabel>) -> String {
 }
 
 /// Every kind of finding, by its name in the metrics. Each has a series, so alerts can rely on it.
-const KINDS: [(&str, Severity); 25] = [
+const KINDS: [(&str, Severity); 26] = [
     ("duplicate", Severity::Critical),
     ("not_served", Severity::Critical),
     ("cut_off", Severity::Critical),
@@ -269,6 +281,7 @@ const KINDS: [(&str, Severity); 25] = [
     ("clock_jumped", Severity::Notice),
     ("clock_unconfirmed", Severity::Notice),
     ("snapshot_failed", Severity::Warning),
+    ("layout_withdrawn", Severity::Warning),
 ];
 
 impl Finding {
@@ -300,6 +313,7 @@ impl Finding {
             Finding::ClockJumped { .. } => 22,
             Finding::ClockUnconfirmed(_) => 23,
             Finding::SnapshotFailed(_) => 24,
+            Finding::LayoutWithdrawn { .. } => 25,
         }]
     }
 
@@ -381,6 +395,7 @@ pub(crate) async fn all(admin: &Admin) -> Vec<Finding> {
     findings.extend(admin.view.clock_start_gap_ms().map(|ms| Finding::ClockUnconfirmed(ms / 1000)));
     let snapshot = admin.control.snapshot();
     findings.extend(of_peers(admin, &snapshot));
+    findings.extend(of_withdrawal(&snapshot));
     findings.extend(admin.view.data_loss_warning().map(Finding::DataLoss));
     let unlike = config_mismatches(snapshot.layout.version(), admin.identity.configured);
     findings.extend(unlike.into_iter().map(Finding::OtherConfiguration));
@@ -466,6 +481,14 @@ fn of_peers(admin: &Admin, snapshot: &ControlSnapshot) -> Vec<Finding> {
         }
     }
     findings
+}
+
+fn of_withdrawal(snapshot: &ControlSnapshot) -> Option<Finding> {
+    let version = snapshot.withdrawn_version?;
+    let withdrawn = snapshot.layout_history.iter().find(|withdrawn| withdrawn.number == version)?;
+    let nodes = withdrawn.roles.keys().filter(|node| !snapshot.layout.version().roles.contains_key(node));
+    let nodes = nodes.map(NodeId::to_string).collect::<Vec<_>>().join(", ");
+    Some(Finding::LayoutWithdrawn { version, nodes })
 }
 
 /// The certificates, access keys and admin tokens that expire soon.

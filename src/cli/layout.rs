@@ -54,7 +54,7 @@ pub(super) enum LayoutCommand {
         #[arg(long)]
         yes: bool,
     },
-    /// Discard the staged changes
+    /// Discard the staged changes, and end the alarm about a version that the nodes withdrew
     Revert {
         /// Accepted for scripts; no confirmation is needed
         #[arg(long)]

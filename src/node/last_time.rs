@@ -1,8 +1,9 @@
-//! The file `last-time` in `metadata_dir`. With it, a node without peers notices that it starts with a clock far ahead.
+//! The file `last-time` in `metadata_dir`. With it, a node notices that it starts with a clock far ahead, and remembers a
+//! jump that it distrusts.
 //!
 //! ```text
-//! 1798761600000 0     the latest time that the node trusted, and how long it has run since it began to doubt its clock,
-//!                     both in milliseconds
+//! 1798761600000 0 0     the latest time that the node trusted, how long it has run since it began to doubt its clock,
+//!                       and how far that clock has jumped ahead, all in milliseconds
 //! ```
 
 use std::io::ErrorKind;
@@ -21,16 +22,20 @@ use troupe_actors::{blocking, whole_file};
 
 const FILE: &str = "last-time";
 
-/// Tells the shards' clock when the node last ran, unless no stored value expires. Call it before values are deleted.
+/// How often the saver looks for a jump of the clock.
+const CHECK_INTERVAL_MS: u64 = 1000;
+
+/// Tells the shards' clock when the node last ran, unless the node trusted its clock and no stored value expires. Call it
+/// before the node writes or gossips.
 pub(super) fn resume(metadata_dir: &Path, shards: &Shards) {
     if let Some(saved) = read(metadata_dir)
-        && shards.stores().iter().any(|store| may_hold_expiring_values(&**store))
+        && (saved.jump_ms > 0 || shards.stores().iter().any(|store| may_hold_expiring_values(&**store)))
     {
         shards.time().resume(saved);
     }
 }
 
-/// Saves the time now, every [`CLOCK_SAVE_INTERVAL_MS`], and when it is stopped.
+/// Saves the time now, every [`CLOCK_SAVE_INTERVAL_MS`], after a jump, and when it is stopped.
 pub(super) struct TimeSaver {
     stop: oneshot::Sender<()>,
     task: JoinHandle<()>,
@@ -40,11 +45,17 @@ impl TimeSaver {
     pub(super) fn start(metadata_dir: PathBuf, clock: ClusterClock) -> TimeSaver {
         let (stop, mut stopped) = oneshot::channel();
         let task = actix_rt::spawn(async move {
-            save(&metadata_dir, &clock).await;
-            while timeout(Duration::from_millis(CLOCK_SAVE_INTERVAL_MS), &mut stopped).await.is_err() {
-                save(&metadata_dir, &clock).await;
+            let (mut saved, mut waited_ms) = (clock.to_save(), 0);
+            save(&metadata_dir, saved).await;
+            while timeout(Duration::from_millis(CHECK_INTERVAL_MS), &mut stopped).await.is_err() {
+                let time = clock.to_save();
+                waited_ms += CHECK_INTERVAL_MS;
+                if waited_ms >= CLOCK_SAVE_INTERVAL_MS || time.has_jumped_since(&saved) {
+                    (saved, waited_ms) = (time, 0);
+                    save(&metadata_dir, saved).await;
+                }
             }
-            save(&metadata_dir, &clock).await;
+            save(&metadata_dir, clock.to_save()).await;
         });
         TimeSaver { stop, task }
     }
@@ -56,10 +67,9 @@ impl TimeSaver {
     }
 }
 
-/// A failure leaves an older time in the file, which can only delay deletions after the next start.
-async fn save(metadata_dir: &Path, clock: &ClusterClock) {
-    let Some(SavedTime { deletes_upto, doubted_ms }) = clock.to_save() else { return };
-    let (dir, text) = (metadata_dir.to_owned(), format!("{} {doubted_ms}\n", deletes_upto.0));
+/// A failure leaves an older time in the file, until the next attempt.
+async fn save(metadata_dir: &Path, SavedTime { trusted, doubted_ms, jump_ms }: SavedTime) {
+    let (dir, text) = (metadata_dir.to_owned(), format!("{} {doubted_ms} {jump_ms}\n", trusted.0));
     if let Ok(Err(error)) = blocking::run(move || whole_file::replace(&dir, FILE, text.as_bytes())).await {
         log::debug!("cannot write the file `{FILE}`: {error}");
     }
@@ -83,8 +93,9 @@ fn read(metadata_dir: &Path) -> Option<SavedTime> {
 }
 
 fn parse(text: &str) -> Option<SavedTime> {
-    let (time, doubted) = text.trim().split_once(' ')?;
-    Some(SavedTime { deletes_upto: WallMs(time.parse().ok()?), doubted_ms: doubted.parse().ok()? })
+    let mut numbers = text.split_whitespace().map(|number| number.parse().ok());
+    let (trusted, doubted_ms) = (WallMs(numbers.next()??), numbers.next()??);
+    Some(SavedTime { trusted, doubted_ms, jump_ms: numbers.next().unwrap_or(Some(0))? })
 }
 
 fn may_hold_expiring_values(store: &dyn Store) -> bool {

@@ -178,3 +178,29 @@ fn an_expired_value_frees_its_quota_and_is_collected() {
     client.put("pk", "second", None, &large).expect(204);
     check_error(&client.put("pk", "third", None, &large), 403, "QuotaExceeded");
 }
+
+#[test]
+fn a_write_without_a_token_supersedes_what_has_expired() {
+    let node = shared_node();
+    let (client, pk) = (node.client(), unique("superseded"));
+    let entry = |sk: &str| json!({ "pk": pk, "sk": sk, "v": base64("new") });
+    let check = |sk: &str, write: &dyn Fn(&str)| {
+        put(&client, &pk, sk, ("expires", "1"), "expired").expect(204);
+        write(sk);
+        assert_eq!(get(&client, &pk, sk).json(), json!([base64("new")]), "{sk}");
+    };
+    check("plain", &|sk| _ = client.put(&pk, sk, None, "new").expect(204));
+    check("batch", &|sk| _ = client.insert_batch(&json!([entry(sk)])).expect(204));
+    check("conditional", &|sk| {
+        let request = client.request("PUT", Some(&pk), &[("sort_key", sk)]);
+        client.call(request.with("if-none-match", "*").with_body("new")).expect(204);
+    });
+    check("beside a condition", &|sk| {
+        let conditional = json!({ "pk": pk, "sk": "other", "v": base64("new"), "if": "absent" });
+        client.insert_batch(&json!([conditional, entry(sk)])).expect(204);
+    });
+    assert_eq!(counters(&client, &pk), json!([5, 0, 5, 5 * "new".len()]));
+
+    let beat = |at: usize| json!({ "pk": pk, "sk": "heartbeat", "v": base64(&at.to_string()), "expires": 1 });
+    client.insert_batch(&(0..600).map(beat).collect()).expect(204);
+}

@@ -134,6 +134,26 @@ fn a_single_node_deletes_nothing_after_a_jump_until_an_operator_confirms_it() {
 }
 
 #[test]
+fn a_lease_that_begins_after_a_jump_ends_in_time_and_older_values_stay() {
+    let Some(mut clocked) = Clocked::start(1) else { return };
+    put(&clocked.cluster.client(0), "live", "ttl", TTL_S);
+    clocked.jump(0, AHEAD);
+    for sk in ["before a restart", "after it"] {
+        let client = clocked.cluster.client(0);
+        put(&client, sk, "ttl", 2);
+        wait_until("the lease ends", || match get(&client, sk) {
+            answer if Item::of_answer(&answer).holds(&[None]) => Ok(()),
+            answer => Err(answer.to_string()),
+        });
+        assert!(client.write("pk", sk, None, "next").holds(&[Some("next")]));
+        assert!(client.write("pk", "live", None, "beside").holds(&[Some("v"), Some("beside")]));
+        clocked.restart(0, AHEAD);
+        clocked.cluster.wait_until_served(0);
+    }
+    check_a_poll_receives_an_expiry(&clocked.cluster.client(0));
+}
+
+#[test]
 fn a_single_node_that_starts_with_a_clock_far_ahead_hides_values_and_deletes_none() {
     let Some(mut clocked) = Clocked::start(1) else { return };
     let restart = |clocked: &mut Clocked, offset| {
@@ -161,16 +181,18 @@ fn a_single_node_that_starts_with_a_clock_far_ahead_hides_values_and_deletes_non
 }
 
 #[test]
-fn a_node_that_is_restarted_while_all_clocks_are_ahead_deletes_nothing_early() {
+fn a_rolling_restart_while_all_clocks_are_ahead_deletes_nothing_early() {
     let Some(mut clocked) = Clocked::start(3) else { return };
     let client = clocked.cluster.client(1);
     put(&client, "live", "ttl", TTL_S);
     (0..3).for_each(|at| clocked.jump(at, AHEAD));
-    clocked.restart(0, AHEAD);
-    clocked.cluster.wait_until_served(0);
+    for at in 0..3 {
+        clocked.restart(at, AHEAD);
+        clocked.cluster.wait_until_served(at);
+    }
     // Once this value is deleted, a pass has run with the clocks of a majority.
-    put(&clocked.cluster.client(0), "short", "expires", now_s() - 60);
-    clocked.wait_until_deleted(0, 1);
+    put(&clocked.cluster.client(2), "short", "expires", now_s() - TTL_S);
+    clocked.wait_until_deleted(2, 1);
 
     (0..3).for_each(|at| _ = clocked.set(at, "+0"));
     (0..3).for_each(|at| wait_until_shown(&clocked.cluster.client(at), true));

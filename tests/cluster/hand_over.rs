@@ -1,6 +1,6 @@
 //! During a layout change, dead new nodes and slow clients neither stop reads nor delay the change.
 
-use crate::cluster::{Cluster, wait_until};
+use crate::cluster::{Cluster, wait_until, wait_within};
 use crate::harness::k2v::base64;
 use crate::harness::{Connection, Request};
 use crate::membership::wait_until_settled;
@@ -66,6 +66,33 @@ fn a_version_whose_new_nodes_died_takes_nothing_offline_and_is_withdrawn() {
     wait_until_settled(&cluster);
     check_writes(&cluster);
     check_reads(&cluster, 1);
+}
+
+/// Nothing happens for a minute of this test.
+#[test]
+fn writes_go_on_without_an_operator_after_the_second_of_two_nodes_died_as_a_newcomer() {
+    let mut cluster = Cluster::start(1);
+    let client = cluster.client(0);
+    (0..ITEMS).for_each(|at| _ = client.put(&format!("pk-{at}"), "sk", None, "kept").expect(204));
+    let new = cluster.add_node();
+    cluster.command(0, &["layout", "assign", "-z", "other", "-c", "2G", &cluster.members[new].id]);
+    cluster.command(0, &["layout", "config", "--replication-factor", "2"]);
+    cluster.kill(new);
+    cluster.command(0, &["layout", "apply", "--version", "2", "--allow-down-nodes"]);
+    client.put("pk-0", "refused", None, "new").expect(503);
+
+    wait_within(Duration::from_secs(300), "the version is withdrawn", || {
+        std::thread::sleep(Duration::from_secs(1));
+        if cluster.layout_version() == 3 { Ok(()) } else { Err("version 2".to_owned()) }
+    });
+    check_writes(&cluster);
+    let create = client.request("PUT", Some("pk-0"), &[("sort_key", "with a condition")]);
+    cluster.client(0).call(create.with("if-none-match", "*").with_body("new")).expect(204);
+    assert!((0..ITEMS).all(|at| cluster.client(0).read(&format!("pk-{at}"), "sk").holds(&[Some("kept")])));
+    let is_reported = || cluster.command(0, &["status"]).contains("layout version 2 was withdrawn");
+    assert!(is_reported());
+    cluster.command(0, &["layout", "revert"]);
+    assert!(!is_reported());
 }
 
 #[test]

@@ -6,8 +6,9 @@
 //! sibling = time varint ‖ value
 //! value   = 0                                          a tombstone
 //!         | 1 ‖ length varint ‖ bytes
-//!         | 2 ‖ length varint ‖ bytes ‖ expiry varint   bytes that expire, in Unix seconds
+//!         | 2 ‖ length varint ‖ bytes ‖ expiry varint   bytes that expire
 //!         | 3 ‖ expiry varint                           the tombstone that they become
+//! expiry  = Unix seconds + 2^38 × the milliseconds by which a distrusted clock was ahead, which are nearly always 0
 //! ```
 //!
 //! `seen` is encoded as 0 if it equals the newest sibling's time, as in nearly every item. Otherwise it is larger than
@@ -76,10 +77,10 @@ impl<'a> Item<'a> {
     /// An upper bound on the encoding of `values` siblings with `bytes` bytes in total, and as many actors as a token
     /// can name.
     pub const fn encoded_bytes_max(values: u64, bytes: u64) -> u64 {
-        // Numbers of 64 bits take up to 10 bytes each, and so do a length and an expiry together. Actors take 8, and a
-        // value's kind takes 1.
+        // Numbers of 64 bits take up to 10 bytes each, a length 5 and an expiry 13. Actors take 8, and a value's kind
+        // takes 1.
         const ACTOR: u64 = 8 + 10 + 10;
-        const SIBLING: u64 = 10 + 1 + 10;
+        const SIBLING: u64 = 10 + 1 + 5 + 13;
         let siblings = values.saturating_mul(SIBLING).saturating_add(bytes);
         siblings.saturating_add(10 + TOKEN_ACTORS_MAX as u64 * ACTOR)
     }

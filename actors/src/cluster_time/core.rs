@@ -26,15 +26,51 @@ pub struct ClockReading {
 pub struct ClusterTime {
     /// Values are hidden by this time: the median of the known clocks, or the earlier of the two in the middle.
     pub now: WallMs,
-    /// A time to live counts from this time: the median, or the later of the two in the middle.
-    pub ttl_start: WallMs,
-    /// Values are deleted by this time, which this node's clock and those of a majority of all nodes have reached
-    /// without a distrusted jump. It is zero while no majority is known, and never later than `now`.
+    /// Where a time to live begins.
+    pub ttl_start: TtlStart,
+    /// The latest time that the clocks of a majority of all nodes have reached without a distrusted jump. It is zero
+    /// while no majority is known, and never later than `now`.
+    pub agreed: WallMs,
+    /// Values are deleted in the background by this time: `agreed`, or this node's clock if that is earlier.
     pub deletes_upto: WallMs,
     /// How far this node's wall clock has jumped ahead (or back, if negative), as long as the jump is distrusted.
     pub jump_ms: Option<i64>,
-    /// How far `deletes_upto` is held back because this node has no peers, and started long after it last ran.
+    /// How long this node was stopped by its clock, as long as it distrusts that.
     pub start_gap_ms: Option<u64>,
+}
+
+/// The time from which a time to live counts.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct TtlStart {
+    /// The median of the known clocks, or the later of the two in the middle.
+    pub at: WallMs,
+    /// How much earlier that would be without the jumps that their nodes distrust.
+    pub distrusted_ms: u64,
+}
+
+/// The part of the [`ClusterTime`] by which a request judges values. The fields ascend.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct ExpiryTime {
+    /// [`ClusterTime::agreed`].
+    pub agreed: WallMs,
+    /// [`ClusterTime::now`].
+    pub hides_upto: WallMs,
+    /// [`TtlStart::at`].
+    pub latest: WallMs,
+}
+
+impl ClusterTime {
+    /// The times by which a request judges values.
+    pub fn for_values(&self) -> ExpiryTime {
+        ExpiryTime { agreed: self.agreed, hides_upto: self.now, latest: self.ttl_start.at }
+    }
+}
+
+impl From<WallMs> for ExpiryTime {
+    /// The time of a cluster whose clocks all show `now`.
+    fn from(now: WallMs) -> ExpiryTime {
+        ExpiryTime { agreed: now, hides_upto: now, latest: now }
+    }
 }
 
 /// What a node tells its peers of its wall clock.
@@ -42,17 +78,26 @@ pub struct ClusterTime {
 pub struct ClockReport {
     /// The wall clock.
     pub wall: WallMs,
-    /// How far it has jumped ahead, as long as the node distrusts that. Peers delete by the time before the jump.
+    /// How far it is ahead of the time that the node trusts, after a jump or a long stop. Peers delete by that time.
     pub distrusted_ms: u64,
 }
 
 /// What a node remembers of the time across a stop.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SavedTime {
-    /// The latest [`ClusterTime::deletes_upto`].
-    pub deletes_upto: WallMs,
-    /// How long the node has run since a start made it doubt its clock; zero if it has no such doubt.
+    /// The latest time that the node trusted.
+    pub trusted: WallMs,
+    /// How long the node has run since it began to doubt its clock; zero if it has no doubt.
     pub doubted_ms: u64,
+    /// How far its clock had jumped ahead, if it distrusted that; otherwise zero.
+    pub jump_ms: u64,
+}
+
+impl SavedTime {
+    /// Whether the clock has jumped since `before`, so that saving must not wait.
+    pub fn has_jumped_since(&self, before: &SavedTime) -> bool {
+        self.jump_ms.abs_diff(before.jump_ms) > CLOCK_JUMP_MS_MIN
+    }
 }
 
 /// What a node knows of the clocks of its cluster.
@@ -60,9 +105,9 @@ pub struct SavedTime {
 pub struct ClockCore {
     /// The offset of this node's wall clock when it was last trusted.
     trusted: i64,
-    /// The offset that it has jumped to, and the monotonic time since which it has been there.
+    /// The offset that it has jumped to, and the monotonic time from which that is trusted.
     jump: Option<(i64, u64)>,
-    /// `None` unless the wall clock was far ahead of the previous run's time at the start.
+    /// `None` unless the node doubts how long it was stopped.
     resumed: Option<ResumedTime>,
     /// The other nodes whose clocks count; `None` until one has reported its clock.
     peers: BTreeMap<NodeId, Option<PeerClock>>,
@@ -81,6 +126,8 @@ struct PeerClock {
     offset: i64,
     /// [`ClockReport::distrusted_ms`].
     distrusted_ms: u64,
+    /// The monotonic time of the report.
+    reported_ms: u64,
     /// The monotonic time since which all reports have been too early.
     behind_since_ms: Option<u64>,
 }
@@ -89,7 +136,7 @@ struct PeerClock {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClockEstimate {
     trusted: i64,
-    /// The latest offset by which values may be deleted.
+    /// The latest offset at which this node's clock counts towards a majority.
     resumed: Option<i64>,
     /// The offsets of the peers that have reported, ascending.
     peers: Vec<i64>,
@@ -107,24 +154,37 @@ impl ClockCore {
 
     /// The node has just started, and has read what [`ClockCore::to_save`] returned in its previous run.
     ///
-    /// A clock far ahead of that means a long stop or a wrong clock. So a node without peers hides values by its clock,
-    /// but deletes them as if it had never stopped, until it has run for [`CLOCK_DISTRUST_MS`] in all.
+    /// A jump that the node distrusted stays distrusted. After such a jump, or if the clock is far ahead of the saved
+    /// time, the node cannot tell a long stop from a wrong clock. Its clock then counts for deletions as if the node had
+    /// never stopped, until its peers confirm the time or it has run for [`CLOCK_DISTRUST_MS`] in all.
     pub fn resume(&mut self, now: ClockReading, saved: SavedTime) {
-        let is_far_ahead = now.wall.0.saturating_sub(saved.deletes_upto.0) > CLOCK_START_GAP_MS_MAX;
-        if is_far_ahead && !is_on(Mutation::ClockTrustedAtStart) {
-            let until_ms = now.monotonic_ms + CLOCK_DISTRUST_MS.saturating_sub(saved.doubted_ms);
-            self.resumed = Some(ResumedTime { offset: offset(saved.deletes_upto, now), until_ms });
+        let (own, before) = (offset(now.wall, now), offset(saved.trusted, now));
+        let until_ms = now.monotonic_ms + CLOCK_DISTRUST_MS.saturating_sub(saved.doubted_ms);
+        let has_jumped = saved.jump_ms > 0 && !is_on(Mutation::ClockJumpForgottenAtRestart);
+        let without_jump = own.saturating_sub_unsigned(saved.jump_ms);
+        // Otherwise the clock was set back during the stop.
+        if has_jumped && !is_ahead(before, without_jump) {
+            (self.trusted, self.jump) = (without_jump, Some((own, until_ms)));
+        }
+        let is_far_ahead = self.trusted > before.saturating_add_unsigned(CLOCK_START_GAP_MS_MAX)
+            && !is_on(Mutation::ClockTrustedAtStart);
+        if is_far_ahead || (has_jumped && is_ahead(self.trusted, before)) {
+            self.resumed = Some(ResumedTime { offset: before, until_ms });
         }
     }
 
-    /// What the next run needs; `None` while the time is unknown.
-    pub fn to_save(&self, now: ClockReading) -> Option<SavedTime> {
-        let ClusterTime { deletes_upto, start_gap_ms, .. } = self.estimate().at(now);
-        let doubt = self.resumed.filter(|_| start_gap_ms.is_some());
-        let left_ms =
-            doubt.map_or(CLOCK_DISTRUST_MS, |doubt| doubt.until_ms.saturating_sub(now.monotonic_ms));
-        (deletes_upto > WallMs(0))
-            .then_some(SavedTime { deletes_upto, doubted_ms: CLOCK_DISTRUST_MS.saturating_sub(left_ms) })
+    /// What the next run needs.
+    pub fn to_save(&self, now: ClockReading) -> SavedTime {
+        let estimate = self.estimate();
+        let (time, report) = (estimate.at(now), estimate.own_report(now));
+        let in_an_hour_ms = now.monotonic_ms + CLOCK_DISTRUST_MS;
+        let of_jump = time.jump_ms.map(|_| self.jump.map_or(in_an_hour_ms, |(_, until_ms)| until_ms));
+        let of_gap = time.start_gap_ms.and(self.resumed).map(|resumed| resumed.until_ms);
+        SavedTime {
+            trusted: WallMs(report.wall.0.saturating_sub(report.distrusted_ms)),
+            doubted_ms: of_jump.max(of_gap).map_or(0, |until_ms| in_an_hour_ms.saturating_sub(until_ms)),
+            jump_ms: time.jump_ms.map_or(0, |jump_ms| jump_ms.max(0).cast_unsigned()),
+        }
     }
 
     /// Names the other nodes whose clocks count.
@@ -133,16 +193,34 @@ impl ClockCore {
     }
 
     /// Follows this node's wall clock, unless it has jumped. A jump is trusted once it has lasted for
-    /// [`CLOCK_DISTRUST_MS`].
+    /// [`CLOCK_DISTRUST_MS`]. So is the jump of a peer that has been silent for as long.
     pub fn tick(&mut self, now: ClockReading) {
         let own = offset(now.wall, now);
-        let since_ms = self.jump.filter(|(to, _)| !is_jump(*to, own)).map_or(now.monotonic_ms, |jump| jump.1);
-        if is_jump(self.trusted, own) && now.monotonic_ms.saturating_sub(since_ms) < CLOCK_DISTRUST_MS {
-            self.jump = Some((own, since_ms));
+        let same_jump = self.jump.filter(|(to, _)| !is_jump(*to, own));
+        let until_ms = same_jump.map_or(now.monotonic_ms + CLOCK_DISTRUST_MS, |(_, until_ms)| until_ms);
+        if is_jump(self.trusted, own) && now.monotonic_ms < until_ms {
+            self.jump = Some((own, until_ms));
         } else {
             (self.trusted, self.jump) = (own, None);
         }
-        self.resumed.take_if(|resumed| resumed.until_ms <= now.monotonic_ms);
+        for peer in self.peers.values_mut().flatten() {
+            if now.monotonic_ms.saturating_sub(peer.reported_ms) >= CLOCK_DISTRUST_MS {
+                peer.distrusted_ms = 0;
+            }
+        }
+        let is_confirmed = self.is_confirmed(own.min(self.trusted));
+        self.resumed.take_if(|resumed| is_confirmed || resumed.until_ms <= now.monotonic_ms);
+    }
+
+    /// Whether the trusted clocks of a majority have reached `own` without this node's, or that of its only peer.
+    fn is_confirmed(&self, own: i64) -> bool {
+        let confirming = self.peers.values().flatten().filter(|peer| !is_ahead(own, peer.trusted()));
+        confirming.count() >= self.majority().min(self.peers.len()).max(1)
+    }
+
+    fn majority(&self) -> usize {
+        let nodes = self.peers.len() + 1;
+        nodes / 2 + 1
     }
 
     /// Takes this node's wall clock as right, whether or not it has jumped.
@@ -166,21 +244,25 @@ impl ClockCore {
                 return;
             }
         }
-        *known = Some(PeerClock { offset: reported, distrusted_ms, behind_since_ms: None });
+        let reported_ms = now.monotonic_ms;
+        *known = Some(PeerClock { offset: reported, distrusted_ms, reported_ms, behind_since_ms: None });
     }
 
     /// The estimate that holds until the next change.
     pub fn estimate(&self) -> ClockEstimate {
-        let offsets =
-            |peer: &PeerClock| (peer.offset, peer.offset.saturating_sub_unsigned(peer.distrusted_ms));
         let (mut peers, mut peers_trusted): (Vec<_>, Vec<_>) =
-            self.peers.values().flatten().map(offsets).unzip();
+            self.peers.values().flatten().map(|peer| (peer.offset, peer.trusted())).unzip();
         peers.sort_unstable();
         peers_trusted.sort_unstable();
-        let nodes = self.peers.len() + 1;
-        // In a cluster, a majority of the clocks must agree anyway.
-        let resumed = self.resumed.filter(|_| self.peers.is_empty()).map(|resumed| resumed.offset);
-        ClockEstimate { trusted: self.trusted, resumed, peers, peers_trusted, majority: nodes / 2 + 1 }
+        let resumed = self.resumed.map(|resumed| resumed.offset);
+        ClockEstimate { trusted: self.trusted, resumed, peers, peers_trusted, majority: self.majority() }
+    }
+}
+
+impl PeerClock {
+    /// The offset that the peer trusts.
+    fn trusted(&self) -> i64 {
+        self.offset.saturating_sub_unsigned(self.distrusted_ms)
     }
 }
 
@@ -195,14 +277,19 @@ impl ClockEstimate {
         let time = |offset: i64| WallMs(now.monotonic_ms.saturating_add_signed(offset));
         let known = self.peers.len() + 1;
         let resumed = self.resumed.filter(|resumed| *resumed < early);
-        let agreed =
-            known.checked_sub(self.majority).map(|rank| ranked(&self.peers_trusted, rank, early).min(early));
-        let agreed = resumed.or(agreed);
+        let trusted_at = |rank, own| ranked(&self.peers_trusted, rank, resumed.unwrap_or(own));
+        let agreed = known.checked_sub(self.majority).map(|rank| trusted_at(rank, early));
+        let (start, trusted_start) = (ranked(&self.peers, known / 2, late), trusted_at(known / 2, other));
         let unless = |mutation, right: WallMs| if is_on(mutation) { time(early) } else { right };
+        let deletes_upto = agreed.map_or(WallMs(0), |agreed| time(agreed.min(early)));
         ClusterTime {
             now: unless(Mutation::HiddenByOwnClock, time(ranked(&self.peers, (known - 1) / 2, early))),
-            ttl_start: unless(Mutation::TtlFromOwnClock, time(ranked(&self.peers, known / 2, late))),
-            deletes_upto: unless(Mutation::DeletedByOwnClock, agreed.map_or(WallMs(0), time)),
+            ttl_start: TtlStart {
+                at: unless(Mutation::TtlFromOwnClock, time(start)),
+                distrusted_ms: if is_ahead(start, trusted_start) { start.abs_diff(trusted_start) } else { 0 },
+            },
+            agreed: agreed.map_or(WallMs(0), time),
+            deletes_upto: unless(Mutation::DeletedByOwnClock, deletes_upto),
             jump_ms,
             start_gap_ms: resumed.map(|resumed| early.abs_diff(resumed)),
         }
@@ -210,8 +297,9 @@ impl ClockEstimate {
 
     /// What this node tells its peers at `now`.
     pub fn own_report(&self, now: ClockReading) -> ClockReport {
-        let distrusted_ms = self.at(now).jump_ms.map_or(0, |jump_ms| jump_ms.max(0).cast_unsigned());
-        ClockReport { wall: now.wall, distrusted_ms }
+        let ClusterTime { jump_ms, start_gap_ms, .. } = self.at(now);
+        let jump_ms = jump_ms.map_or(0, |jump_ms| jump_ms.max(0).cast_unsigned());
+        ClockReport { wall: now.wall, distrusted_ms: jump_ms.saturating_add(start_gap_ms.unwrap_or(0)) }
     }
 }
 
@@ -227,4 +315,9 @@ fn offset(wall: WallMs, now: ClockReading) -> i64 {
 
 fn is_jump(from: i64, to: i64) -> bool {
     from.abs_diff(to) > CLOCK_JUMP_MS_MIN && !is_on(Mutation::ClockJumpTrusted)
+}
+
+/// Whether `offset` is later than `other` by more than right clocks differ.
+fn is_ahead(offset: i64, other: i64) -> bool {
+    offset > other.saturating_add_unsigned(CLOCK_JUMP_MS_MIN)
 }

@@ -1,7 +1,7 @@
 //! The shell of a [`ClockCore`]: it reads this machine's clocks, and publishes the estimate to all threads.
 
-use super::core::{ClockCore, ClockEstimate, ClockReading, ClockReport, ClusterTime, SavedTime};
-use crate::clock::{WallMs, monotonic_now, wall_now};
+use super::core::{ClockCore, ClockEstimate, ClockReading, ClockReport, ClusterTime, ExpiryTime, SavedTime};
+use crate::clock::{monotonic_now, wall_now};
 use crate::ids::NodeId;
 use arc_swap::ArcSwap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -29,9 +29,9 @@ impl ClusterClock {
         ClusterClock { shared: Arc::new(Shared { started, core: Mutex::new(core), estimate }) }
     }
 
-    /// The time by which values are hidden: [`ClusterTime::now`].
-    pub fn now(&self) -> WallMs {
-        self.read().now
+    /// The times by which a request judges values.
+    pub fn now(&self) -> ExpiryTime {
+        self.read().for_values()
     }
 
     /// The cluster's time for each purpose.
@@ -50,7 +50,7 @@ impl ClusterClock {
     }
 
     /// See [`ClockCore::to_save`].
-    pub fn to_save(&self) -> Option<SavedTime> {
+    pub fn to_save(&self) -> SavedTime {
         self.shared.core.lock().unwrap_or_else(PoisonError::into_inner).to_save(read(self.shared.started))
     }
 

@@ -7,5 +7,7 @@ mod handle;
 #[cfg(test)]
 mod tests;
 
-pub use self::core::{ClockCore, ClockEstimate, ClockReading, ClockReport, ClusterTime, SavedTime};
+pub use self::core::{
+    ClockCore, ClockEstimate, ClockReading, ClockReport, ClusterTime, ExpiryTime, SavedTime, TtlStart,
+};
 pub use handle::ClusterClock;

@@ -40,7 +40,7 @@ fn node(own: i64, peers: &[Option<i64>]) -> ClockCore {
 /// How wrong the times are by which values are hidden, times to live begin, and values are deleted.
 fn errors(core: &ClockCore, now: ClockReading) -> [i64; 3] {
     let time = core.estimate().at(now);
-    [time.now, time.ttl_start, time.deletes_upto]
+    [time.now, time.ttl_start.at, time.deletes_upto]
         .map(|time| time.0.cast_signed() - (START + now.monotonic_ms).cast_signed())
 }
 
@@ -48,12 +48,11 @@ fn errors(core: &ClockCore, now: ClockReading) -> [i64; 3] {
 fn a_single_node_that_starts_far_ahead_deletes_by_its_last_time_for_an_hour_or_until_it_is_confirmed() {
     let started = |ahead: i64, peers: &[Option<i64>]| {
         let mut core = node(ahead, peers);
-        core.resume(reading(0, ahead), SavedTime { deletes_upto: WallMs(START), doubted_ms: 0 });
+        core.resume(reading(0, ahead), SavedTime { trusted: WallMs(START), doubted_ms: 0, jump_ms: 0 });
         core
     };
     let reboot = CLOCK_START_GAP_MS_MAX.cast_signed();
     assert_eq!(errors(&started(reboot, &[]), reading(500, reboot)), [reboot; 3]);
-    assert_eq!(errors(&started(DAY, &[Some(DAY), None]), reading(500, DAY)), [DAY; 3], "a peer agrees");
 
     let mut core = started(DAY, &[]);
     let almost = reading(CLOCK_DISTRUST_MS - 1, DAY);
@@ -63,7 +62,7 @@ fn a_single_node_that_starts_far_ahead_deletes_by_its_last_time_for_an_hour_or_u
     assert_eq!(errors(&core, reading(500, -DAY)), [-DAY, DAY, -DAY], "never later than its clock");
 
     let mut restarted = node(DAY, &[]);
-    restarted.resume(reading(0, DAY), core.to_save(almost).unwrap());
+    restarted.resume(reading(0, DAY), core.to_save(almost));
     assert!(restarted.estimate().at(reading(0, DAY)).start_gap_ms.is_some());
     restarted.tick(reading(1, DAY));
     assert_eq!(errors(&restarted, reading(1, DAY)), [DAY; 3], "the hour does not begin anew");
@@ -73,6 +72,68 @@ fn a_single_node_that_starts_far_ahead_deletes_by_its_last_time_for_an_hour_or_u
     assert_eq!(errors(&confirmed, almost), [DAY; 3]);
     core.tick(reading(CLOCK_DISTRUST_MS, DAY));
     assert_eq!(errors(&core, reading(CLOCK_DISTRUST_MS, DAY)), [DAY; 3]);
+}
+
+/// The same node after a stop of `stopped_ms`, with a clock that is then wrong by `wrong_ms`. The monotonic clock goes on.
+fn restarted(saved: SavedTime, stopped_ms: u64, wrong_ms: i64) -> ClockCore {
+    let mut core = ClockCore::new(reading(stopped_ms, wrong_ms));
+    core.resume(reading(stopped_ms, wrong_ms), saved);
+    core
+}
+
+#[test]
+fn a_restart_keeps_a_jump_distrusted_for_the_rest_of_its_hour() {
+    for jump in [5000, DAY] {
+        let mut core = node(0, &[]);
+        core.tick(reading(0, jump));
+        let saved = core.to_save(reading(9000, jump));
+        assert!(saved.has_jumped_since(&core.to_save(reading(0, 0))));
+        let mut core = restarted(saved, 9500, jump);
+        assert_eq!(errors(&core, reading(9500, jump)), [0, jump, 0]);
+        assert_eq!(core.estimate().own_report(reading(9500, jump)), jumped(9500, jump));
+        core.tick(reading(CLOCK_DISTRUST_MS + 499, jump));
+        assert_eq!(errors(&core, reading(CLOCK_DISTRUST_MS + 499, jump)), [0, jump, 0]);
+        core.tick(reading(CLOCK_DISTRUST_MS + 500, jump));
+        assert_eq!(errors(&core, reading(CLOCK_DISTRUST_MS + 500, jump)), [jump; 3]);
+
+        assert_eq!(errors(&restarted(saved, 9500, 0), reading(9500, 0)), [0; 3], "the clock was corrected");
+        let further = jump + 60_000;
+        assert_eq!(errors(&restarted(saved, 9000, further), reading(9000, further))[2], 0);
+    }
+}
+
+#[test]
+fn a_node_that_was_off_for_long_trusts_its_clock_once_its_peers_confirm_it() {
+    let later = DAY.cast_unsigned();
+    let mut core = restarted(node(0, &[]).to_save(reading(0, 0)), later, 0);
+    core.set_peers([peer(0), peer(1)]);
+    for (number, deletes, distrusted_ms) in [(0, -DAY, later), (1, 0, 0)] {
+        core.report(reading(later, 0), peer(number), trusted(later, 0));
+        core.tick(reading(later, 0));
+        assert_eq!(errors(&core, reading(later, 0)), [0, 0, deletes]);
+        assert_eq!(core.estimate().own_report(reading(later, 0)).distrusted_ms, distrusted_ms);
+    }
+}
+
+#[test]
+fn a_peer_that_dies_while_it_distrusts_a_jump_holds_deletion_back_for_an_hour() {
+    let mut core = node(DAY, &[None]);
+    core.report(reading(0, DAY), peer(0), jumped(0, DAY));
+    for (at_ms, deletes) in [(CLOCK_DISTRUST_MS - 1, 0), (CLOCK_DISTRUST_MS, DAY)] {
+        core.tick(reading(at_ms, DAY));
+        assert_eq!(errors(&core, reading(at_ms, DAY)), [DAY, DAY, deletes]);
+    }
+}
+
+#[test]
+fn a_time_to_live_records_how_much_of_its_start_is_distrusted() {
+    let distrusted = |core: &ClockCore, own| core.estimate().at(reading(5, own)).ttl_start.distrusted_ms;
+    assert_eq!(distrusted(&node(0, &[]), DAY), DAY.cast_unsigned());
+    assert_eq!(distrusted(&node(0, &[]), -DAY), 0);
+    assert_eq!(distrusted(&node(0, &[Some(0), Some(0)]), DAY), 0, "the jump is outvoted");
+    let mut of_two = node(0, &[None]);
+    of_two.report(reading(5, 0), peer(0), jumped(5, DAY));
+    assert_eq!(distrusted(&of_two, 0), DAY.cast_unsigned());
 }
 
 #[test]

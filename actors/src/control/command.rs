@@ -198,7 +198,15 @@ pub enum Command {
         /// Nodes that are dead. The change does not wait for those of them that lose their role.
         dead: Vec<NodeId>,
     },
-    /// Discards the staged changes.
+    /// Like [`Command::WithdrawLayout`] without dead nodes, and records the version for an alarm. Nodes issue it
+    /// themselves when writes wait for new nodes that are absent.
+    WithdrawStalledLayout {
+        /// The newest version.
+        version: u64,
+        /// The version that is read.
+        back_to: u64,
+    },
+    /// Discards the staged changes, and the record of a [`Command::WithdrawStalledLayout`].
     RevertLayout,
     /// Stops layout changes from waiting for dead nodes.
     SkipDeadNodes {

@@ -23,6 +23,7 @@ use super::exchange::{ExchangeSchedule, in_messages};
 use super::lineage::LayoutSignature;
 use super::merge::{Latest, Merge};
 use super::message::{ControlMessage, Envelope};
+use super::newcomers::{self, Absences};
 use super::position::DecreePosition;
 use super::recent_decrees::RecentDecrees;
 use super::rows::{
@@ -85,6 +86,7 @@ pub struct ControlCore {
     /// The number for which the acceptor holds a decree that is not known to be chosen, and the uptime since then.
     open_since: Option<(u64, u64)>,
     linked: BTreeSet<NodeId>,
+    absences: Absences,
     /// By change number.
     unconfirmed: BTreeMap<u64, UnconfirmedChange>,
     next_change: u64,
@@ -226,6 +228,7 @@ impl ControlCore {
             recent: RecentDecrees::default(),
             open_since: None,
             linked: BTreeSet::new(),
+            absences: Absences::default(),
             unconfirmed: BTreeMap::new(),
             next_change: 0,
             recovery: None,
@@ -927,6 +930,25 @@ impl ControlCore {
         }
     }
 
+    /// Reports absent new nodes to the other voters, and proposes to go on without them once a majority agrees.
+    fn give_up_absent_newcomers(&mut self, now: WallMs) -> Vec<Effect> {
+        let is_unlinked = |node: &NodeId| *node != self.node && !self.linked.contains(node);
+        let nodes = self.absences.tick(self.uptime_ms, self.layout.nodes().into_iter().filter(is_unlinked));
+        let (voters, version) = (self.state.voters(), self.layout.version().number);
+        if !voters.contains(&self.node) || newcomers::next_step(&self.layout, &voters, &nodes).is_none() {
+            return Vec::new();
+        }
+        // Only a node with a role in the newest version can sign the next one.
+        let may_sign = self.layout.version().roles.contains_key(&self.node);
+        if may_sign && self.commands.is_empty() && self.proposal.is_none() {
+            let agreed = self.absences.agreed(&nodes, &voters, version);
+            let pending = |command| PendingCommand { request: None, command, since_ms: self.uptime_ms };
+            self.commands.extend(newcomers::next_step(&self.layout, &voters, &agreed).map(pending));
+        }
+        let report = ControlMessage::Absent { version, nodes };
+        voters.intersection(&self.linked).map(|voter| self.send(now, *voter, report.clone())).collect()
+    }
+
     /// The first decree that this node accepted and its cluster id, while the outcome is unknown.
     fn accepted_first_decree(&self) -> Option<(ClusterId, Box<Decree>)> {
         let accepted = self.acceptor.accepted(1).filter(|_| self.position.decided == 0)?;
@@ -1116,6 +1138,7 @@ impl ControlCore {
         if decreed.is_some_and(|state| !self.clock.can_overwrite(now, &self.state, &state)) {
             return Vec::new();
         }
+        self.absences.record_contact(from);
         self.clock.set_peer_clock(from, envelope.wall_ms);
         self.status.record_clock(from, now, envelope.wall_ms);
         let mut effects = self.catch_up_with(now, from, &envelope);
@@ -1161,6 +1184,10 @@ impl ControlCore {
             ControlMessage::Wanted { buckets } => self.send_buckets(now, from, &buckets),
             ControlMessage::Decree(message) => self.on_decree_message(now, from, message),
             ControlMessage::LayoutWanted { after } => self.send_layout(now, from, after),
+            ControlMessage::Absent { version, nodes } => {
+                self.absences.record_report(from, version, nodes);
+                Vec::new()
+            }
         }
     }
 
@@ -1231,6 +1258,7 @@ impl ControlCore {
         effects.extend(self.queue_own_update(OwnUpdate::Progress));
         effects.extend(self.retry_confirmations(now));
         self.move_electorate();
+        effects.extend(self.give_up_absent_newcomers(now));
         effects.extend(self.retry_proposal(now));
         effects.extend(self.retry_recovery(now));
         let peers = self.exchanges.periodic(uptime_ms, &self.linked);
@@ -1495,6 +1523,7 @@ impl ControlCore {
             ControlMessage::Same { .. }
             | ControlMessage::Buckets { .. }
             | ControlMessage::Wanted { .. }
+            | ControlMessage::Absent { .. }
             | ControlMessage::Decree(_) => return None,
         };
         Some(Effect::Send { to, envelope: Envelope { decided: 0, decreed: 0, message, ..envelope } })

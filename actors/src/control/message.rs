@@ -6,9 +6,10 @@
 
 use super::decree::{Decree, DecreeMessage};
 use super::rows::Row;
-use crate::ids::ClusterId;
+use crate::ids::{ClusterId, NodeId};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// A message with the header that every receiver checks first.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -84,6 +85,13 @@ pub enum ControlMessage {
     LayoutWanted {
         /// The newest version that the sender holds.
         after: u64,
+    },
+    /// A voter's report to the other voters, while a layout change waits for new nodes that are absent.
+    Absent {
+        /// The newest layout version that the sender holds.
+        version: u64,
+        /// The nodes with a role that it has had no contact with for [`crate::limits::NEWCOMER_ABSENT_MS`].
+        nodes: BTreeSet<NodeId>,
     },
 }
 

@@ -29,6 +29,7 @@ mod merge;
 mod message;
 mod names;
 mod new_cluster;
+mod newcomers;
 mod options;
 mod position;
 mod published_layouts;

@@ -20,6 +20,7 @@
 //! 11 ‖ text                          empty: marks the text as provisioned
 //! 12                                 the number u64 of the layout version whose storage nodes vote
 //! 13 ‖ number u64 BE                 LayoutSignature
+//! 14                                 Latest<Option<u64>>: the layout version that the nodes withdrew by themselves
 //! 80                                 Acceptor: local, never sent
 //! 81                                 cluster id[32] or zeros ‖ u64 BE: the cluster, and the last decree that this node holds
 //! ```
@@ -83,9 +84,10 @@ const QUOTAS: u8 = 16;
 const PROVISIONED: u8 = 17;
 const ELECTORATE: u8 = 18;
 const LAYOUT_SIGNATURE: u8 = 19;
+const WITHDRAWN: u8 = 20;
 
 /// The last kind that this version knows.
-const KIND_MAX: u8 = LAYOUT_SIGNATURE;
+const KIND_MAX: u8 = WITHDRAWN;
 
 /// Row kinds from here on are local to this node.
 const LOCAL: u8 = 0x80;
@@ -153,6 +155,7 @@ impl ControlState {
         let trackers = self.trackers.keys();
         keys.extend(trackers.map(|(node, now)| key(TRACKER, &[&node.0, &now.0.to_be_bytes()])));
         keys.extend(self.skipped.keys().map(|node| key(SKIPPED, &[&node.0])));
+        keys.extend(self.withdrawn.iter().map(|_| key(WITHDRAWN, &[])));
         keys.extend(self.provisioned.iter().map(|what| key(PROVISIONED, &[what.as_bytes()])));
         keys.extend((self.electorate > 0).then(|| key(ELECTORATE, &[])));
         keys
@@ -190,6 +193,7 @@ impl ControlState {
                 self.trackers.get(&(NodeId(*node), incarnation)).map(value)
             }
             SKIPPED => self.skipped.get(&NodeId(fixed(id)?)).map(value),
+            WITHDRAWN => self.withdrawn.as_ref().map(value),
             PROVISIONED => self.provisioned.contains(std::str::from_utf8(id).ok()?).then(|| value(&())),
             ELECTORATE => (self.electorate > 0).then(|| value(&self.electorate)),
             _ => None,
@@ -263,6 +267,7 @@ impl ControlState {
                 self.trackers.insert((NodeId(*node), incarnation), tracker);
             }
             SKIPPED => _ = self.skipped.insert(NodeId(fixed(id)?), read(body)?),
+            WITHDRAWN if id.is_empty() => self.withdrawn = Some(read(body)?),
             PROVISIONED => {
                 let what = std::str::from_utf8(id).ok()?;
                 read::<()>(body)?;

@@ -166,6 +166,9 @@ pub struct ControlSnapshot {
     pub cluster: Option<ClusterId>,
     /// Every layout version that was applied, the oldest first.
     pub layout_history: Vec<Arc<LayoutVersion>>,
+    /// The version that the nodes withdrew because its new nodes were absent, until an operator applies or reverts a
+    /// change.
+    pub withdrawn_version: Option<u64>,
     /// The storage nodes that vote on changes of the control plane.
     pub voters: BTreeSet<NodeId>,
     /// The layout version whose storage nodes are the voters. Versions from this one on are still needed.
@@ -270,6 +273,7 @@ impl ControlSnapshot {
             staged_parameters: state.staged_parameters(),
             cluster,
             layout_history,
+            withdrawn_version: state.withdrawn_version(),
             voters: state.voters(),
             electorate: state.electorate,
             trusted,

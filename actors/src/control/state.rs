@@ -47,6 +47,8 @@ pub struct ControlState {
     pub trackers: BTreeMap<(NodeId, Incarnation), Tracker>,
     /// Dead nodes for which a change of the layout does not wait.
     pub skipped: BTreeMap<NodeId, Skipped>,
+    /// The layout version that the nodes withdrew by themselves, until an operator applies or reverts a change.
+    pub withdrawn: Option<Latest<Option<u64>>>,
     /// What has been provisioned and is never provisioned again: see [`Command::Provision`](super::Command::Provision).
     pub provisioned: BTreeSet<String>,
     /// The number of the layout version whose storage nodes vote on decrees; 0 before the first one.
@@ -100,6 +102,7 @@ impl Merge for ControlState {
         self.incarnations.merge_with(&other.incarnations);
         self.trackers.merge_with(&other.trackers);
         self.skipped.merge_with(&other.skipped);
+        self.withdrawn.merge_with(&other.withdrawn);
         self.provisioned.extend(other.provisioned.iter().cloned());
         self.electorate = self.electorate.max(other.electorate);
     }
@@ -112,6 +115,8 @@ impl ControlState {
         secrets.merge_with(&other.secrets);
         let mut staged_parameters = other.staged_parameters.clone();
         staged_parameters.merge_with(&self.staged_parameters);
+        let mut withdrawn = other.withdrawn.clone();
+        withdrawn.merge_with(&self.withdrawn);
         ControlState {
             secrets: secrets.without(&self.secrets),
             buckets: gained(&self.buckets, &other.buckets),
@@ -130,6 +135,7 @@ impl ControlState {
             incarnations: gained(&self.incarnations, &other.incarnations),
             trackers: gained(&self.trackers, &other.trackers),
             skipped: gained(&self.skipped, &other.skipped),
+            withdrawn: withdrawn.filter(|merged| Some(merged) != self.withdrawn.as_ref()),
             provisioned: other.provisioned.difference(&self.provisioned).cloned().collect(),
             electorate: if other.electorate > self.electorate { other.electorate } else { 0 },
         }
@@ -203,7 +209,7 @@ impl ControlState {
         let quotas = self.quotas.values().map(Latest::stamp);
         let stamps = secret.chain(buckets).chain(global).chain(local).chain(keys).chain(permissions);
         let stamps = stamps.chain(tokens).chain(roles).chain(parameters).chain(incarnations).chain(closing);
-        stamps.chain(quotas)
+        stamps.chain(quotas).chain(self.withdrawn.iter().map(Latest::stamp))
     }
 }
 

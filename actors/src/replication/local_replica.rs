@@ -208,7 +208,7 @@ pub(super) fn lane_page(
     let snapshot = shards.stores()[lane].snapshot()?;
     let mut page =
         index_page(&snapshot, bucket, range, rows_max, &mut PageBudget::new(PageLimits::default()))?;
-    page.expire(&snapshot, bucket, shards.time().now())?;
+    page.expire(&snapshot, bucket, shards.time().now().hides_upto)?;
     Ok(page)
 }
 

@@ -27,6 +27,7 @@ use super::{
 };
 use crate::causality::{Context, Dot, Item, SeenMarker};
 use crate::clock::WallMs;
+use crate::cluster_time::ExpiryTime;
 use crate::coverage::{self, Situation};
 use crate::ids::{ActorId, ItemKey, NodeId, Partition, PartitionHash, ShardIndex, SortKey};
 use crate::layout::Layout;
@@ -410,7 +411,7 @@ impl ShardCore {
         if wants_receipts {
             staged.receipts = vec![Receipt::default(); writes.len()].into();
         }
-        let applied = self.apply_writes(now, writes, quota, read, Some(&mut staged));
+        let applied = self.apply_writes(now, expiry_time, writes, quota, read, Some(&mut staged));
         self.sync_actor();
         applied?;
         staged.batch.actors.extend(staged.batch.dots.iter().map(|(dot, _)| dot.actor));
@@ -429,7 +430,7 @@ impl ShardCore {
         read: ReadItem<'_, '_>,
     ) -> Result<Growth, WriteError> {
         self.admit_write(&plan.layout)?;
-        let applied = self.apply_writes(now, writes, plan.quota, read, None);
+        let applied = self.apply_writes(now, plan.expiry_time, writes, plan.quota, read, None);
         self.sync_actor();
         applied
     }
@@ -657,7 +658,7 @@ impl ShardCore {
         &mut self,
         writes: &[ItemWrite],
         layout: &Layout,
-        expiry_time: WallMs,
+        expiry_time: ExpiryTime,
         read: ReadItem<'_, '_>,
     ) -> Result<Option<Staged>, WriteError> {
         let (mut failed, mut after) = (Vec::new(), None);
@@ -698,6 +699,7 @@ impl ShardCore {
     fn apply_writes(
         &mut self,
         now: WallMs,
+        expiry_time: ExpiryTime,
         writes: &[ItemWrite],
         quota: Option<BucketQuota>,
         read: ReadItem<'_, '_>,
@@ -719,7 +721,7 @@ impl ShardCore {
             };
             let (mut new, mut changed) = (old.clone(), Position::default());
             for &(at, write) in item_writes {
-                let dot = self.apply_write(now, &mut new, write)?;
+                let dot = self.apply_write(now, expiry_time, &mut new, write)?;
                 changed = Position(dot.time);
                 if let Some(staged) = &mut staged {
                     staged.batch.dots.push((dot, key.clone()));
@@ -757,10 +759,12 @@ impl ShardCore {
     fn apply_write<'i>(
         &mut self,
         now: WallMs,
+        expiry_time: ExpiryTime,
         item: &mut Item<'i>,
         write: &'i ItemWrite,
     ) -> Result<Dot, WriteError> {
-        let dot = write.apply(item, &self.limits, |context, item| self.dots.mint(now, context, item))?;
+        let dot = write
+            .apply(item, &self.limits, expiry_time, |context, item| self.dots.mint(now, context, item))?;
         if item.branches().len() > 1 {
             item.strip(self.clock.strips_by());
         }

@@ -192,7 +192,7 @@ impl Shards {
         plan: WritePlan,
     ) -> Result<Vec<Receipt>, WriteError> {
         self.admit_write(shard).await?;
-        let expiry_time = self.expiry_time_for(&writes);
+        let expiry_time = self.time().now();
         let plan = WritePlan { quota: self.quota_of(&writes), expiry_time, ..plan };
         let timing = TimedWrite::begin();
         let request = |answer| ShardRequest::Write { writes, plan, timing: timing.clone(), answer };
@@ -210,12 +210,12 @@ impl Shards {
         parts: &[BatchPart],
         plan: WritePlan,
     ) -> Vec<Result<Vec<Receipt>, WriteError>> {
-        let plan = WritePlan { quota: parts.first().and_then(|part| self.quota_of(&part.writes)), ..plan };
+        let quota = parts.first().and_then(|part| self.quota_of(&part.writes));
+        let plan = WritePlan { quota, expiry_time: self.time().now(), ..plan };
         let (tally, answers) = Tally::new(parts.len());
         let timing = TimedWrite::begin();
         for (BatchPart { shard, writes }, answer) in parts.iter().zip(answers) {
             let (writes, plan, timing) = (Arc::clone(writes), plan.clone(), timing.clone());
-            let plan = WritePlan { expiry_time: self.expiry_time_for(&writes), ..plan };
             self.send_or_refuse(*shard, ShardRequest::Write { writes, plan, timing, answer });
         }
         drop(plan);
@@ -239,7 +239,7 @@ impl Shards {
     ) -> Result<Growth, WriteError> {
         self.admit_write(shard).await?;
         let (answer, answered) = oneshot::channel();
-        let plan = WritePlan { quota: self.quota_of(&writes), ..plan };
+        let plan = WritePlan { quota: self.quota_of(&writes), expiry_time: self.time().now(), ..plan };
         let request = ShardRequest::Check { writes, plan, answer };
         self.mailbox(shard).try_send(request).map_err(|refused| refused.into_parts().0)?;
         answered.await.unwrap_or(Err(WriteError::Stopping))
@@ -267,11 +267,6 @@ impl Shards {
             !has_quota && has_capacity && is_new(write).unwrap_or(false)
         };
         writes.map(can_skip).collect()
-    }
-
-    /// [`WritePlan::expiry_time`]. Writes without a condition do not need it, and read no clock for it.
-    fn expiry_time_for(&self, writes: &[ItemWrite]) -> WallMs {
-        if writes.iter().any(|write| write.condition.is_some()) { self.time().now() } else { WallMs(0) }
     }
 
     /// The quota of the one bucket that a request writes to, if it has one.

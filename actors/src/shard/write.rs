@@ -2,7 +2,7 @@
 
 use super::{BucketQuota, ShardLimits, WriteError};
 use crate::causality::{Context, Dot, ETag, Item, Value};
-use crate::clock::WallMs;
+use crate::cluster_time::ExpiryTime;
 use crate::ids::{ItemKey, NodeId, Partition, ShardIndex, SortKey};
 use crate::layout::{Layout, LayoutParameters, LayoutVersion, NodeRole, StagedRole};
 use crate::limits::TOKEN_ACTORS_MAX;
@@ -19,7 +19,7 @@ pub struct ItemWrite {
     pub partition: Partition,
     /// The item within the partition.
     pub sort_key: SortKey,
-    /// The values that the writer has seen. The write overwrites exactly those.
+    /// The values that the writer has seen. The write overwrites those, and the values that have expired.
     pub context: Context,
     /// The new value.
     pub value: Value<'static>,
@@ -81,8 +81,8 @@ pub struct WritePlan {
     pub quota: Option<BucketQuota>,
     /// Whether the answer has a [`Receipt`] for each write. Otherwise it has none.
     pub wants_receipts: bool,
-    /// The cluster's time: a condition takes the values that are due then for deleted. [`super::Shards`] fills it in.
-    pub expiry_time: WallMs,
+    /// The cluster's time, by which conditions and writes judge expiring values. [`super::Shards`] fills it in.
+    pub expiry_time: ExpiryTime,
 }
 
 impl BatchPart {
@@ -127,12 +127,18 @@ impl ItemWrite {
         &'i self,
         item: &mut Item<'i>,
         limits: &ShardLimits,
+        now: ExpiryTime,
         mint: impl FnOnce(&Context, &Item<'_>) -> Dot,
     ) -> Result<Dot, WriteError> {
         let context = if self.condition.is_some() {
             Cow::Owned(item.token_context())
         } else {
-            self.check(item, limits)?;
+            item.discard_expired(now);
+            if self.check(item, limits).is_err() {
+                // A heartbeat may repeat its value more often within a time to live than an item holds values.
+                item.discard_repeated(&self.value);
+                self.check(item, limits)?;
+            }
             Cow::Borrowed(&self.context)
         };
         let dot = mint(&context, item);
@@ -184,7 +190,7 @@ impl ItemWrite {
 impl WritePlan {
     /// A plan by `layout`, without a quota and without receipts.
     pub fn new(layout: Layout) -> WritePlan {
-        WritePlan { layout, quota: None, wants_receipts: false, expiry_time: WallMs(0) }
+        WritePlan { layout, quota: None, wants_receipts: false, expiry_time: ExpiryTime::default() }
     }
 
     /// [`WritePlan::majority_of`] a single node.

@@ -91,10 +91,10 @@ pub(super) fn grows(old: &Item<'_>, new: &Item<'_>) -> bool {
 /// For each second in which values of the item expire, the change of its counters.
 fn rows_of(item: &Item<'_>) -> BTreeMap<Expiry, CountersDelta> {
     // The values and bytes that end. Of equal values only the last to expire counts.
-    let times = item.siblings().filter_map(|(_, value)| value.expiry());
+    let times = item.siblings().filter_map(|(_, value)| value.expiry()).map(Expiry::scheduled);
     let mut ending: BTreeMap<Expiry, (u64, u64)> = times.map(|at| (at, (0, 0))).collect();
     for (at, value) in item.values().into_iter().filter_map(|value| value.expiry().zip(value.bytes())) {
-        let (values, bytes) = ending.entry(at).or_default();
+        let (values, bytes) = ending.entry(at.scheduled()).or_default();
         (*values, *bytes) = (*values + 1, *bytes + value.len() as u64);
     }
     let mut counters = PartitionCounters::of(item);

@@ -117,11 +117,17 @@ pub(crate) fn breaks(mutation: Mutation) -> &'static [&'static str] {
         | Mutation::NodeWithoutRoleObeyed
         | Mutation::SecretsSentToNodeWithoutRole
         | Mutation::EveryStampTaken
+        | Mutation::NewcomersJudgedByOneVoter
+        | Mutation::NewcomerSkippedWhileItServes
         | Mutation::HiddenByOwnClock
         | Mutation::TtlFromOwnClock
         | Mutation::DeletedByOwnClock
         | Mutation::ClockJumpTrusted
         | Mutation::ClockTrustedAtStart
+        | Mutation::ClockJumpForgottenAtRestart
+        | Mutation::LeaseOutlivesAJump
+        | Mutation::ExpiredSiblingKept
+        | Mutation::HiddenValueSuperseded
         | Mutation::ExpiredValueListed
         | Mutation::DueValuesCounted
         | Mutation::ScheduleRowKept

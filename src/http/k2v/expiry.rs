@@ -4,7 +4,7 @@ use crate::http::error::ApiError;
 use crate::http::query::Query;
 use actix_web::http::header::{HeaderName, HeaderValue};
 use troupe_actors::causality::{Expiry, Item, Value};
-use troupe_actors::clock::WallMs;
+use troupe_actors::cluster_time::TtlStart;
 
 /// The expiries of an item's values.
 pub(crate) const EXPIRES_HEADER: HeaderName = HeaderName::from_static("x-troupe-expires");
@@ -17,7 +17,7 @@ const EXPIRES_RULE: &str =
 pub(super) fn requested_expiry(
     ttl: Option<u64>,
     expires: Option<u64>,
-    ttl_start: impl FnOnce() -> WallMs,
+    ttl_start: impl FnOnce() -> TtlStart,
 ) -> Result<Option<Expiry>, ApiError> {
     let (expiry, name, rule) = match (ttl, expires) {
         (None, None) => return Ok(None),
@@ -31,7 +31,7 @@ pub(super) fn requested_expiry(
 /// [`requested_expiry`] for the parameters of a query string.
 pub(super) fn expiry_of_query(
     query: &Query<'_>,
-    ttl_start: impl FnOnce() -> WallMs,
+    ttl_start: impl FnOnce() -> TtlStart,
 ) -> Result<Option<Expiry>, ApiError> {
     let seconds = |text: Option<&str>, name, rule| {
         let Some(text) = text else { return Ok(None) };
@@ -67,10 +67,14 @@ fn listed(item: &Item<'_>, never: &str) -> Option<String> {
 mod tests {
     use super::*;
     use troupe_actors::causality::{Context, Dot};
+    use troupe_actors::clock::WallMs;
     use troupe_actors::ids::ActorId;
 
     fn asked(query: &str) -> Result<Option<u64>, String> {
-        let expiry = expiry_of_query(&Query::parse(query).unwrap(), || WallMs(100_500));
+        let expiry = expiry_of_query(&Query::parse(query).unwrap(), || TtlStart {
+            at: WallMs(100_500),
+            distrusted_ms: 0,
+        });
         expiry.map(|expiry| expiry.map(Expiry::unix_seconds)).map_err(|error| error.to_string())
     }
 

@@ -13,14 +13,14 @@ use crate::http::route::{Target, route};
 use crate::http::words::check_head;
 use actix_web::http::header::HeaderMap;
 use troupe_actors::causality::TokenKey;
-use troupe_actors::clock::WallMs;
+use troupe_actors::cluster_time::TtlStart;
 use troupe_actors::ids::BucketId;
 use troupe_actors::limits::VALUE_BYTES_MAX_DEFAULT;
 
 /// Reads one body as each call would. Refusals are made into the text that a client would see.
 pub(crate) fn parse_bodies(body: &[u8], bucket: BucketId, tokens: &TokenKey) {
     let grant = &Grant::unrestricted(bucket);
-    let _ = parse_insert_batch(body, grant, tokens, VALUE_BYTES_MAX_DEFAULT, WallMs(0))
+    let _ = parse_insert_batch(body, grant, tokens, VALUE_BYTES_MAX_DEFAULT, TtlStart::default())
         .map_err(|e| e.to_string());
     let _ = parse_read_batch(body, grant).map_err(|e| e.to_string());
     let _ = parse_delete_batch(body, grant).map_err(|e| e.to_string());

@@ -20,7 +20,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use troupe_actors::causality::{Context, Expiry, TokenKey, Value};
-use troupe_actors::clock::WallMs;
+use troupe_actors::cluster_time::TtlStart;
 use troupe_actors::ids::{Partition, ShardIndex, SortKey};
 use troupe_actors::limits::{
     CONDITIONAL_ITEMS_MAX, PAGE_ITEMS_MAX, PARTITION_KEY_BYTES_MAX, SORT_KEY_BYTES_MAX,
@@ -119,7 +119,7 @@ pub(super) fn parse_insert_batch(
     grant: &Grant,
     tokens: &TokenKey,
     value_bytes_max: usize,
-    ttl_start: WallMs,
+    ttl_start: TtlStart,
 ) -> Result<InsertBatch, ApiError> {
     let items: Vec<InsertItem<'_>> = parse_list(body, BATCH_ITEMS_MAX)?;
     let mut batch = InsertBatch {
@@ -262,7 +262,7 @@ mod tests {
             &Grant::unrestricted(BucketId([0; 32])),
             &TokenKey::new(&[1; 32]),
             4,
-            WallMs(0),
+            TtlStart::default(),
         )
     }
 

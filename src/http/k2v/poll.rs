@@ -156,8 +156,7 @@ pub(super) async fn wait_for_changes(
 /// Waits until the cluster's time has reached `expiry`; for ever without one.
 async fn until(expiry: Option<Expiry>, replicas: &Replicas) {
     let Some(expiry) = expiry else { return std::future::pending().await };
-    let left_ms = expiry.moment().0.saturating_sub(replicas.time().now().0);
-    tokio::time::sleep(Duration::from_millis(left_ms)).await;
+    tokio::time::sleep(Duration::from_millis(expiry.left_ms(replicas.time().now()))).await;
 }
 
 #[cfg(test)]

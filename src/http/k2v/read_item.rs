@@ -58,7 +58,9 @@ impl RequestedItem {
     /// Reads the item, and makes its response if it `is_wanted`.
     pub(super) async fn read_if(&self, is_wanted: impl Fn(&Item<'_>) -> bool) -> Result<PollRead, ApiError> {
         let render = |item: &Item<'_>| {
-            (is_wanted(item).then(|| answer(&self.key, item, self.accept, &self.tokens)), item.next_expiry())
+            let expiries = item.siblings().filter_map(|(_, value)| value.expiry());
+            let next = expiries.min_by_key(|expiry| expiry.left_ms(self.replicas.time().now()));
+            (is_wanted(item).then(|| answer(&self.key, item, self.accept, &self.tokens)), next)
         };
         let (((response, expiry), readers), share) = self.read(render).await?;
         Ok(match response {

@@ -100,7 +100,7 @@ impl Expirer {
         let totals = store.digests().buckets();
         loop {
             // Counting is much faster than deleting. So it runs ahead, and quotas do not wait for the deletion.
-            counting.extend_to(shards.time().now().max(upto));
+            counting.extend_to(shards.time().now().hides_upto.max(upto));
             while let Some(due) = next_page(counting, &**store)? {
                 totals.hide(&due.totals);
                 tokio::task::yield_now().await;

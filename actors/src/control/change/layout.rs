@@ -97,6 +97,17 @@ pub(super) fn withdraw(
     Ok(delta)
 }
 
+/// Withdraws a version without an operator, and records that for one.
+pub(super) fn withdraw_stalled(
+    state: &ControlState,
+    stamp: Stamp,
+    version: u64,
+    back_to: u64,
+) -> Result<ControlState, ControlError> {
+    let withdrawn = Some(Latest::after(state.withdrawn.as_ref(), stamp, Some(version)));
+    Ok(ControlState { withdrawn, ..withdraw(state, version, back_to, &[])? })
+}
+
 pub(super) fn move_electorate(state: &ControlState, version: u64) -> ControlState {
     let can_vote = state.layouts.get(&version).is_some_and(|version| !version.storage_nodes().is_empty());
     let electorate = if can_vote && version > state.electorate { version } else { 0 };
@@ -126,6 +137,9 @@ pub(super) fn revert(state: &ControlState, stamp: Stamp) -> ControlState {
         stage_role(state, &mut delta, stamp, *node, StagedRole::Unchanged);
     }
     stage_parameters(state, &mut delta, stamp, ParameterChanges::default());
+    if state.withdrawn_version().is_some() {
+        delta.withdrawn = Some(Latest::after(state.withdrawn.as_ref(), stamp, None));
+    }
     delta
 }
 
@@ -154,6 +168,11 @@ impl ControlState {
     /// The newest layout version.
     pub(in crate::control) fn current_layout(&self) -> Arc<LayoutVersion> {
         self.layouts.values().next_back().cloned().unwrap_or_else(|| Arc::new(LayoutVersion::empty()))
+    }
+
+    /// The version that the nodes withdrew by themselves, until an operator applies or reverts a change.
+    pub(in crate::control) fn withdrawn_version(&self) -> Option<u64> {
+        *self.withdrawn.as_ref()?.get()
     }
 
     /// What the next version will change about its parameters.

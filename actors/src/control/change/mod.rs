@@ -70,6 +70,9 @@ pub(super) fn delta_of(
         Command::WithdrawLayout { version, back_to, dead } => {
             layout::withdraw(state, version, back_to, &dead)
         }
+        Command::WithdrawStalledLayout { version, back_to } => {
+            layout::withdraw_stalled(state, stamp, version, back_to)
+        }
         Command::RevertLayout => Ok(layout::revert(state, stamp)),
         Command::MoveElectorate { version } => Ok(layout::move_electorate(state, version)),
     }

@@ -162,6 +162,7 @@ fn how_far_nodes_are_with_a_layout() {
     );
     let skipped = Skipped { acked: 4, synced: 3 };
     check(with(|d| _ = d.skipped.insert(NODE, skipped)), &format!("0d {node}"), "01 04 03");
+    check(with(|d| d.withdrawn = Some(Latest::new(AT, Some(2)))), "14", "01 S 01 02");
 }
 
 #[test]

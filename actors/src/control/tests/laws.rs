@@ -157,8 +157,10 @@ fn progress() -> impl Strategy<Value = ControlState> {
         btree_map(node(), skipped, 0..3),
         btree_map(bucket_id(), latest(any::<bool>()), 0..3),
         btree_map(bucket_id(), latest(quotas), 0..3),
+        option::of(latest(option::of(0..3_u64))),
     );
-    parts.prop_map(|(incarnations, trackers, skipped, closing, quotas)| ControlState {
+    parts.prop_map(|(incarnations, trackers, skipped, closing, quotas, withdrawn)| ControlState {
+        withdrawn,
         closing,
         quotas,
         incarnations,
@@ -207,6 +209,7 @@ fn state() -> impl Strategy<Value = ControlState> {
             incarnations: progress.incarnations,
             trackers: progress.trackers,
             skipped: progress.skipped,
+            withdrawn: progress.withdrawn,
             provisioned,
             electorate,
         }

@@ -31,6 +31,10 @@ fn the_bytes_of_messages_never_change() {
     check(ControlMessage::Buckets { digests: vec![1, 300] }, "05 02 01 ac02");
     check(ControlMessage::Wanted { buckets: vec![1, 255] }, "06 02 01 ff");
     check(ControlMessage::LayoutWanted { after: 300 }, "08 ac02");
+    check(
+        ControlMessage::Absent { version: 2, nodes: [NODE].into() },
+        &format!("09 02 01 {}", "aa".repeat(32)),
+    );
 }
 
 #[test]

@@ -7,6 +7,7 @@ mod histories;
 mod laws;
 mod lost_disks;
 mod messages;
+mod newcomers;
 mod ordering;
 mod prefixes;
 mod trust;

@@ -2,6 +2,7 @@
 
 use crate::causality::{Context, Dot, Item};
 use crate::clock::WallMs;
+use crate::cluster_time::ExpiryTime;
 use crate::ids::{ActorId, ItemKey};
 use crate::limits::{CONDITIONAL_GROUP_BYTES_MAX, CONDITIONAL_ITEMS_MAX};
 use crate::shard::{
@@ -85,7 +86,7 @@ pub struct LeaderTime {
     /// The leader's wall clock. Dots follow it, so that they are not used again after all replicas were restored.
     pub wall: WallMs,
     /// The cluster's time. Values that have expired by it count as deleted.
-    pub cluster: WallMs,
+    pub cluster: ExpiryTime,
 }
 
 impl MergedItems {
@@ -227,7 +228,7 @@ impl Group {
         for write in request.writes.iter() {
             let new = news.entry(place(write)).or_insert_with(|| olds[&place(write)].clone());
             let old = request.quota.map(|_| new.clone());
-            let dot = write.apply(new, limits, |context, item| {
+            let dot = write.apply(new, limits, now.cluster, |context, item| {
                 // After a restore of all replicas, a token or a surviving row may be ahead of the register.
                 let used = context.time_of(ActorId::REGISTER).max(item.newest_time_of(ActorId::REGISTER));
                 *time = used.max(*time).saturating_add(1).max(now.wall.0);

@@ -2,7 +2,7 @@
 //! ([`super::merge`]).
 
 use crate::causality::Item;
-use crate::clock::WallMs;
+use crate::cluster_time::ExpiryTime;
 use crate::mutation::{Mutation, is_on};
 use crate::replication::range_read::cursor::{PageBudget, ResultLimit, Selection, weight};
 use crate::shard::Unseen;
@@ -94,7 +94,7 @@ pub struct ItemsReader {
     items_wanted: usize,
     emitted: u64,
     /// Values that are due at this time are read as tombstones.
-    now: WallMs,
+    now: ExpiryTime,
 }
 
 impl ItemsReader {
@@ -109,12 +109,12 @@ impl ItemsReader {
             limit: ResultLimit(limit),
             items_wanted,
             emitted: 0,
-            now: WallMs(0),
+            now: ExpiryTime::default(),
         }
     }
 
     /// From the next page on, values that are due at `now` are read as tombstones.
-    pub fn set_time(&mut self, now: WallMs) {
+    pub fn set_time(&mut self, now: ExpiryTime) {
         self.now = now;
     }
 

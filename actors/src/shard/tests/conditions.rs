@@ -124,7 +124,7 @@ proptest! {
             let write = ItemWrite { context, value, ..write };
             let mut new = item.clone();
             let mint = |_: &Context, _: &Item<'_>| Dot { actor: ActorId(actor), time };
-            let dot = write.apply(&mut new, &ShardLimits::default(), mint).unwrap();
+            let dot = write.apply(&mut new, &ShardLimits::default(), NOW.into(), mint).unwrap();
             let receipt = write.receipt(dot, &new);
             let others: Vec<Dot> =
                 new.siblings().filter(|(other, value)| *other != dot && value.bytes().is_some()).map(|(dot, _)| dot).collect();
@@ -138,4 +138,20 @@ proptest! {
             (tokens[writer], item) = (receipt.context, new.into_owned());
         }
     }
+}
+
+#[test]
+fn a_heartbeat_that_repeats_its_value_is_never_refused() {
+    let limits = ShardLimits { concurrent_values_max: 2, ..ShardLimits::default() };
+    let beat = |item: &Item<'static>, time, bytes: &'static [u8], until| {
+        let value = Value::until(bytes.into(), crate::causality::Expiry::at(until));
+        let write = ItemWrite { value, ..item_write("k", &Context::empty(), b"") };
+        let mut new = item.borrowed();
+        write.apply(&mut new, &limits, NOW.into(), |_, _| Dot { actor: ActorId(1), time })?;
+        Ok::<_, WriteError>(new.into_owned())
+    };
+    let item = (1..=6).fold(Item::empty(), |item, time| beat(&item, time, b"up", 100 + time).unwrap());
+    assert_eq!(item.sibling_count(), 2);
+    assert!(beat(&item, 7, b"other", 200).is_err(), "the live values differ from it");
+    assert!(beat(&item, 7, b"up", 50).is_err(), "the live values last longer");
 }

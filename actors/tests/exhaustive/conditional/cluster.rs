@@ -342,7 +342,7 @@ impl Cluster {
             return;
         };
         node.inputs = hash_of(&(node.inputs, format!("{event:?}")));
-        let effects = decision.step(LeaderTime { wall: NOW, cluster: NOW }, event);
+        let effects = decision.step(LeaderTime { wall: NOW, cluster: NOW.into() }, event);
         self.run(at, racer, effects);
     }
 

@@ -200,7 +200,7 @@ impl Cluster {
         event: Event,
     ) -> Result<(), Violation> {
         let wall = WallMs(self.wall(node).0 + place.shard as u64 * SHARDS_APART_MS);
-        let now = LeaderTime { wall, cluster: self.wall(node) };
+        let now = LeaderTime { wall, cluster: self.wall(node).into() };
         self.trace.explain(|| format!("node {node}, decision {}: {event:?}", place.number));
         let Some(deciding) = self.deciding(node, place) else { return Ok(()) };
         let effects = deciding.core.step(now, event);

@@ -8,7 +8,9 @@ use crate::random::Random;
 use crate::shape::Part;
 use troupe_actors::control::Command;
 use troupe_actors::coverage::{self, Situation};
-use troupe_actors::layout::StagedRole;
+use troupe_actors::ids::ShardIndex;
+use troupe_actors::layout::{ReplicaSet, StagedRole};
+use troupe_actors::limits::NEWCOMER_ABSENT_MS;
 
 const SERVED: &str = "new nodes that die before they are read take no data offline";
 
@@ -92,7 +94,7 @@ impl Cluster {
     }
 
     /// All spare nodes leave, join again, and die at a random moment of the hand-over. The others must serve reads and
-    /// end the change alone.
+    /// end the change alone: at the command of an operator or, if writes are blocked, without one.
     pub(super) fn newcomers_die(&mut self) -> Result<(), Violation> {
         let spare: Vec<usize> = (self.copies.max()..self.machines.len()).collect();
         self.change_roles(&spare, &StagedRole::Remove)?;
@@ -116,8 +118,13 @@ impl Cluster {
             self.read_everything()?;
             self.newcomers.is_read_required = false;
             let version = self.layout.newest;
+            let is_unattended = self.are_writes_blocked() && self.newcomers.random.percent(50);
             for _ in 0..COMPARISONS_MAX {
-                if self.layout.newest == version {
+                if is_unattended && !self.is_settled() {
+                    self.note("no operator acts, and a minute passes", &[]);
+                    self.busy_us += NEWCOMER_ABSENT_MS * 1_000 / self.workload.haste();
+                    self.run_anti_entropy()?;
+                } else if self.layout.newest == version {
                     self.control_ticks(0)?;
                     self.withdraw(0)?;
                     self.run_anti_entropy()?;
@@ -129,6 +136,14 @@ impl Cluster {
             self.read_everything()?;
         }
         Ok(())
+    }
+
+    /// Whether the dead nodes leave some shard without a majority in a live version.
+    fn are_writes_blocked(&self) -> bool {
+        let dead = self.newcomers.dead.iter().map(|dead| self.node_id(*dead)).collect();
+        let is_blocked = |set: &ReplicaSet| set.nodes.len() - set.count(&dead) < set.majority();
+        let layout = self.layout_of(0);
+        ShardIndex::all().any(|shard| layout.write_sets(shard).iter().any(is_blocked))
     }
 
     fn change_roles(&mut self, nodes: &[usize], role: &StagedRole) -> Result<(), Violation> {

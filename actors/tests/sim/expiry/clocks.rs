@@ -25,6 +25,10 @@ fn either_way(random: &mut Random, size: u64) -> i64 {
     if random.percent(50) { size.cast_signed() } else { -size.cast_signed() }
 }
 
+pub(super) fn jump_size(random: &mut Random) -> u64 {
+    *random.pick(&[2000, 60_000, 10_000_000_000]) * random.between(1, 9)
+}
+
 impl Clocks {
     pub(super) fn right(random: &mut Random) -> Clocks {
         let mut clocks =
@@ -40,8 +44,12 @@ impl Clocks {
 
     /// Sets the wall clock to a time that is wrong by seconds, minutes or years.
     pub(super) fn jump(&mut self, random: &mut Random) {
-        let wrong_ms = *random.pick(&[2000, 60_000, 10_000_000_000]) * random.between(1, 9);
-        (self.ahead_ms, self.drift_percent) = (either_way(random, wrong_ms), 0);
+        let wrong_ms = jump_size(random);
+        self.set(either_way(random, wrong_ms));
+    }
+
+    pub(super) fn set(&mut self, ahead_ms: i64) {
+        (self.ahead_ms, self.drift_percent) = (ahead_ms, 0);
     }
 
     /// Lets the wall clock run up to half too fast or too slow. A node that ticks each second sees no jump in that.

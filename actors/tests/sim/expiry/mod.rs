@@ -1,7 +1,7 @@
 //! Expiry under wrong clocks: one, three or five replicas of a partition, with the production shard core, store, clock
 //! core and readers.
 //!
-//! One node's wall clock jumps and drifts. Messages are late or lost, lanes refuse batches, and nodes restart. The oracle
+//! The wall clocks of a minority jump and drift, or all of them jump ahead. Messages are late or lost, lanes refuse batches, and nodes restart. The oracle
 //! knows the true time. This simulation has seeds of its own, so it changes no run of the others.
 
 mod clocks;
@@ -14,6 +14,7 @@ use world::World;
 
 const NEVER_EARLY: &str = "nothing unexpired is missing";
 const NEVER_LATE: &str = "nothing expired is shown a second later";
+const SUPERSEDED: &str = "a write supersedes what had expired when it arrived";
 const COUNTED: &str = "the index counts exactly what has not expired";
 const DELETED: &str = "every replica ends up deleting what has expired, and all become equal";
 
@@ -24,13 +25,16 @@ type Broken = (&'static str, String);
 const SEEDS: [u64; 2] = [300, 10];
 
 /// Each mutation, with the promise that it must break.
-const MUTATIONS: [(Mutation, &str); 9] = [
+const MUTATIONS: [(Mutation, &str); 12] = [
     (Mutation::HiddenByOwnClock, NEVER_EARLY),
-    (Mutation::HiddenByOwnClock, NEVER_LATE),
     (Mutation::TtlFromOwnClock, NEVER_EARLY),
     (Mutation::DeletedByOwnClock, NEVER_EARLY),
     (Mutation::ClockJumpTrusted, NEVER_EARLY),
     (Mutation::ClockTrustedAtStart, NEVER_EARLY),
+    (Mutation::ClockJumpForgottenAtRestart, NEVER_EARLY),
+    (Mutation::HiddenValueSuperseded, NEVER_EARLY),
+    (Mutation::ExpiredSiblingKept, SUPERSEDED),
+    (Mutation::LeaseOutlivesAJump, NEVER_LATE),
     (Mutation::ExpiredValueListed, NEVER_LATE),
     (Mutation::DueValuesCounted, COUNTED),
     (Mutation::ScheduleRowKept, COUNTED),

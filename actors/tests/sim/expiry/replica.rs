@@ -51,7 +51,7 @@ pub(super) struct Process {
     pub(super) time: ClockCore,
     /// The peers whose gossip has arrived.
     pub(super) heard: BTreeSet<usize>,
-    /// Whether the wall clock was wrong at the start.
+    /// Whether the wall clock was wrong or distrusted at the start.
     pub(super) started_wrong: bool,
     /// The lane refuses every batch with this fence.
     pub(super) refused: Option<Fence>,
@@ -78,7 +78,7 @@ impl Replica {
     pub(super) fn new(at: usize, nodes: usize, random: &mut Random) -> Replica {
         let (store, clocks) = (MemoryStore::new(Epoch(1)), Clocks::right(random));
         let process = Process::start(at, nodes, &store, ClockCore::new(clocks.read(0)), random);
-        let saved = SavedTime { deletes_upto: clocks.read(0).wall, doubted_ms: 0 };
+        let saved = process.time.to_save(clocks.read(0));
         Replica { store, saved, clocks, process }
     }
 
@@ -86,7 +86,16 @@ impl Replica {
         let mut time = ClockCore::new(self.clocks.read(elapsed_ms));
         time.resume(self.clocks.read(elapsed_ms), self.saved);
         self.process = Process::start(at, nodes, &self.store, time, random);
-        self.process.started_wrong = !self.clocks.is_right(elapsed_ms);
+        self.process.started_wrong =
+            !self.clocks.is_right(elapsed_ms) || self.time(elapsed_ms).jump_ms.is_some();
+    }
+
+    /// Saves the time if that `is_due`, or the clock has jumped.
+    pub(super) fn save(&mut self, elapsed_ms: u64, is_due: bool) {
+        let time = self.process.time.to_save(self.clocks.read(elapsed_ms));
+        if is_due || time.has_jumped_since(&self.saved) {
+            self.saved = time;
+        }
     }
 
     pub(super) fn time(&self, elapsed_ms: u64) -> ClusterTime {

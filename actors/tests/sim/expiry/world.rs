@@ -1,15 +1,15 @@
 //! The events of a run, and the oracle.
 
-use super::clocks::{ERROR_MS_MAX, START_MS};
+use super::clocks::{ERROR_MS_MAX, START_MS, jump_size};
 use super::replica::{ITEMS, PARTITION, Replica, item_key, node_id};
-use super::{Broken, DELETED, NEVER_EARLY, NEVER_LATE};
+use super::{Broken, DELETED, NEVER_EARLY, NEVER_LATE, SUPERSEDED};
 use crate::random::Random;
 use crate::scheduler::Scheduler;
 use std::sync::LazyLock;
 use troupe_actors::antientropy::expiries::ExpiryPass;
-use troupe_actors::causality::{Context, Expiry, Item, Value};
+use troupe_actors::causality::{Context, Dot, Expiry, Item, Value};
 use troupe_actors::clock::WallMs;
-use troupe_actors::cluster_time::ClockReport;
+use troupe_actors::cluster_time::{ClockReport, ExpiryTime, TtlStart};
 use troupe_actors::limits::CLOCK_START_GAP_MS_MAX;
 use troupe_actors::replication::item_read::state::ReplicaItem;
 use troupe_actors::replication::range_read::core::{ItemFilter, ItemsReader, SourcePage};
@@ -32,8 +32,14 @@ const DELAY_MS_MAX: u64 = 200;
 /// How early a value may end by the true time: right clocks are a little off, and monotonic ones drift.
 const EARLY_MS_MAX: u64 = 2 * ERROR_MS_MAX;
 
-/// The node whose clock goes wrong.
-const CULPRIT: usize = 0;
+/// Which clocks go wrong in a run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Wrong {
+    /// Those of the first nodes, in any way: a minority, or the only node.
+    First(usize),
+    /// All of them jump ahead, and no operator confirms that. Values may be hidden early, but none is lost.
+    All,
+}
 
 /// The plans for one, three and five nodes.
 static PLANS: LazyLock<[WritePlan; 3]> = LazyLock::new(|| {
@@ -82,12 +88,38 @@ enum Waiting {
 struct Written {
     item: usize,
     expiry: Option<Expiry>,
+    /// [`TtlStart::distrusted_ms`] of the write.
+    distrusted_ms: u64,
+    /// The true time at which its time to live is over, rounded up.
+    over_ms: u64,
+    /// The number of faults before it.
+    faults: u64,
+    /// The values that had expired at its coordinator.
+    supersedes: Vec<Dot>,
     is_acknowledged: bool,
     /// Whether a later write carried a token of it.
     is_overwritten: bool,
 }
 
+impl Written {
+    /// Whether no clock may have ended it at this true time.
+    fn is_promised(&self, now_ms: u64) -> bool {
+        let latest = WallMs(now_ms + EARLY_MS_MAX + self.distrusted_ms);
+        self.is_acknowledged
+            && !self.is_overwritten
+            && !self.expiry.is_some_and(|expiry| expiry.is_due(latest))
+    }
+}
+
+/// The numbers of the writes whose values an item holds.
+fn numbers(item: &Item<'_>) -> Vec<usize> {
+    let number = |value: &Value<'_>| Some(usize::from_be_bytes(value.bytes()?.try_into().ok()?));
+    item.siblings().filter_map(|(_, value)| number(value)).collect()
+}
+
 pub(super) struct World {
+    wrong: Wrong,
+    faults: u64,
     random: Random,
     /// Each node's lane is a channel.
     scheduler: Scheduler<Message, usize>,
@@ -101,7 +133,9 @@ impl World {
         let mut random = Random::new(seed);
         let nodes = *random.pick(&[1, 3, 3, 5]);
         let replicas = (0..nodes).map(|at| Replica::new(at, nodes, &mut random)).collect();
-        World { random, scheduler: Scheduler::new(), replicas, requests: Vec::new(), written: Vec::new() }
+        let wrong = if random.percent(30) { Wrong::All } else { Wrong::First((nodes / 2).max(1)) };
+        let (requests, written) = (Vec::new(), Vec::new());
+        World { wrong, faults: 0, random, scheduler: Scheduler::new(), replicas, requests, written }
     }
 
     pub(super) fn run(mut self) -> Result<(), Broken> {
@@ -149,27 +183,61 @@ impl World {
         self.elapsed_ms() < FAULTS_MS && self.random.percent(percent)
     }
 
+    fn fault(&mut self) {
+        self.faults += 1;
+        let elapsed_ms = self.elapsed_ms();
+        if elapsed_ms >= FAULTS_MS {
+            for replica in &mut self.replicas {
+                replica.clocks.correct(&mut self.random);
+                replica.process.time.trust(replica.clocks.read(elapsed_ms));
+            }
+            return;
+        }
+        match self.wrong {
+            Wrong::First(culprits) => self.fault_of_one(culprits),
+            Wrong::All => self.fault_of_all(),
+        }
+        self.send(4000, Message::Fault);
+    }
+
     /// A node by itself can notice only a jump, and at a start only a large one. So its clock does not drift, no
     /// operator confirms a wrong time, and it restarts only with a clock that is right or far ahead.
-    fn fault(&mut self) {
+    fn fault_of_one(&mut self, culprits: usize) {
         let (elapsed_ms, nodes, random) = (self.elapsed_ms(), self.replicas.len(), &mut self.random);
-        let culprit = &mut self.replicas[CULPRIT];
-        if elapsed_ms >= FAULTS_MS {
-            culprit.clocks.correct(random);
-            return culprit.process.time.trust(culprit.clocks.read(elapsed_ms));
-        }
+        let at = random.below(culprits);
+        let culprit = &mut self.replicas[at];
         let is_far_ahead = culprit.clocks.ahead_ms(elapsed_ms) > CLOCK_START_GAP_MS_MAX.cast_signed();
         match random.below(6) {
             0 | 1 => culprit.clocks.jump(random),
             2 if nodes > 1 => culprit.clocks.drift(elapsed_ms, random),
+            2 => {
+                culprit.clocks.set(2 * CLOCK_START_GAP_MS_MAX.cast_signed());
+                culprit.restart(at, nodes, elapsed_ms, random);
+            }
             3 if nodes > 1 => culprit.process.time.trust(culprit.clocks.read(elapsed_ms)),
             3 | 4 if nodes > 1 || is_far_ahead || culprit.clocks.is_right(elapsed_ms) => {
-                let at = if random.percent(50) { CULPRIT } else { random.below(nodes) };
+                let at = if random.percent(50) { at } else { random.below(nodes) };
                 self.replicas[at].restart(at, nodes, elapsed_ms, random);
             }
             _ => culprit.clocks.correct(random),
         }
-        self.send(4000, Message::Fault);
+    }
+
+    /// A node that restarts has run for long enough to save a jump, or stops cleanly.
+    fn fault_of_all(&mut self) {
+        let (elapsed_ms, nodes, random) = (self.elapsed_ms(), self.replicas.len(), &mut self.random);
+        let (kind, ahead_ms) = (random.below(6), jump_size(random).cast_signed());
+        for (at, replica) in self.replicas.iter_mut().enumerate() {
+            match kind {
+                0 | 1 => replica.clocks.set(ahead_ms),
+                2 => replica.clocks.correct(random),
+                _ if random.percent(50) => {
+                    replica.save(elapsed_ms, random.percent(50));
+                    replica.restart(at, nodes, elapsed_ms, random);
+                }
+                _ => {}
+            }
+        }
     }
 
     fn tick(&mut self, at: usize) {
@@ -183,10 +251,7 @@ impl World {
         }
         let replica = &mut self.replicas[at];
         replica.process.time.tick(replica.clocks.read(elapsed_ms));
-        if self.random.percent(20) {
-            replica.saved =
-                replica.process.time.to_save(replica.clocks.read(elapsed_ms)).unwrap_or(replica.saved);
-        }
+        replica.save(elapsed_ms, self.random.percent(20));
         // A pass may lag.
         if !self.fails(40) {
             self.delete_expired(at);
@@ -235,40 +300,58 @@ impl World {
         if self.replicas[gateway].process.heard.len() < self.replicas.len() / 2 {
             return Ok(());
         }
-        // A node by itself that has started with a wrong clock hides by it. Its commits show that it deletes nothing.
-        if let [only] = &self.replicas[..]
-            && only.process.started_wrong
-            && !only.clocks.is_right(self.elapsed_ms())
-        {
-            return Ok(());
-        }
         let time = self.replicas[gateway].time(self.elapsed_ms());
         self.replicas[gateway].check_index(time.now)?;
-        let read = self.read(item, time.now);
-        let number = |value: &Value<'_>| Some(usize::from_be_bytes(value.bytes()?.try_into().ok()?));
-        let shown: Vec<usize> = read.siblings().filter_map(|(_, value)| number(value)).collect();
-        self.check_read(gateway, item, &shown)?;
-        if self.elapsed_ms() >= FAULTS_MS || self.random.percent(60) {
+        self.check_stored(item)?;
+        let read = self.read(item, time.for_values());
+        self.check_leases(gateway, &numbers(&read))?;
+        let hides_early = self.may_hide_early(gateway);
+        if !hides_early {
+            self.check_read(gateway, item, &numbers(&read))?;
+        }
+        // Two wrong clocks are a majority of the first three that a node hears.
+        let is_misled = hides_early && self.wrong == Wrong::First(2);
+        if self.elapsed_ms() >= FAULTS_MS || is_misled || self.random.percent(60) {
             return Ok(());
         }
         let mut context = Context::empty();
-        if self.random.percent(60) {
-            shown.iter().for_each(|number| self.written[*number].is_overwritten = true);
+        // A token would also cover the values that are hidden early.
+        if !hides_early && self.random.percent(60) {
+            for number in numbers(&read) {
+                self.written[number].is_overwritten = true;
+            }
             context = read.token_context();
         }
-        let ttl_s = self.random.between(1, 6);
-        let expiry = Expiry::after(time.ttl_start, ttl_s).filter(|_| self.random.percent(85));
-        // A peer's clock is known only as well as its messages are fast.
-        let promised_ms = self.true_ms() + ttl_s * 1000 - EARLY_MS_MAX - DELAY_MS_MAX;
-        if expiry.is_some_and(|expiry| expiry.moment().0 < promised_ms) {
-            return Err((NEVER_EARLY, format!("node {gateway} ends {ttl_s} s at {expiry:?}")));
+        let ttl_s = Some(self.random.between(1, 6)).filter(|_| self.random.percent(85));
+        self.write(item, context, time.ttl_start, ttl_s)
+    }
+
+    /// Whether most of the clocks that a node goes by may be wrong. A node by itself goes by the clock that it started with.
+    fn may_hide_early(&self, at: usize) -> bool {
+        let (replica, elapsed_ms) = (&self.replicas[at], self.elapsed_ms());
+        match (self.replicas.len(), self.wrong) {
+            (1, _) => {
+                let has_jumped = replica.time(elapsed_ms).jump_ms.is_some_and(|jump_ms| jump_ms > 0);
+                replica.process.started_wrong && (has_jumped || !replica.clocks.is_right(elapsed_ms))
+            }
+            (_, Wrong::All) => true,
+            (nodes, Wrong::First(culprits)) => culprits > 1 && replica.process.heard.len() < nodes - 1,
         }
-        self.write(item, context, expiry);
-        Ok(())
+    }
+
+    /// A node knows the cluster's time once it has heard all its peers. A node by itself goes by a clock that was set
+    /// back.
+    fn knows_the_time(&self, at: usize) -> bool {
+        let replica = &self.replicas[at];
+        match self.replicas.len() {
+            _ if self.may_hide_early(at) => false,
+            1 => replica.clocks.ahead_ms(self.elapsed_ms()) >= -ERROR_MS_MAX.cast_signed(),
+            nodes => replica.process.heard.len() == nodes - 1,
+        }
     }
 
     /// Lists one item from a majority of the replicas.
-    fn read(&mut self, item: usize, now: WallMs) -> Item<'static> {
+    fn read(&mut self, item: usize, now: ExpiryTime) -> Item<'static> {
         let (nodes, first) = (self.replicas.len(), self.random.below(self.replicas.len()));
         let states: Vec<_> =
             (0..=nodes / 2).map(|at| self.replicas[(first + at) % nodes].state(item)).collect();
@@ -282,18 +365,49 @@ impl World {
         read
     }
 
-    fn write(&mut self, item: usize, context: Context, expiry: Option<Expiry>) {
+    fn write(
+        &mut self,
+        item: usize,
+        context: Context,
+        start: TtlStart,
+        ttl_s: Option<u64>,
+    ) -> Result<(), Broken> {
         let (number, at) = (self.written.len(), self.random.below(self.replicas.len()));
-        self.written.push(Written { item, expiry, is_acknowledged: false, is_overwritten: false });
+        let expiry = ttl_s.and_then(|ttl_s| Expiry::after(start, ttl_s));
+        let ends_ms = self.true_ms() + ttl_s.unwrap_or(0) * 1000;
+        // A peer's clock is known only as well as its messages are fast.
+        if expiry.is_some_and(|expiry| expiry.moment().0 < ends_ms - EARLY_MS_MAX - DELAY_MS_MAX) {
+            return Err((NEVER_EARLY, format!("{ttl_s:?} s from {start:?} end at {expiry:?}")));
+        }
+        let (time, stored) = (self.replicas[at].time(self.elapsed_ms()), self.replicas[at].item(item));
+        let is_sure = self.knows_the_time(at) && time.start_gap_ms.is_none();
+        let has_expired = |value: &Value<'_>| {
+            let is_due = value.expiry().is_some_and(|expiry| expiry.is_due(WallMs(self.true_ms() - 1000)));
+            (is_sure && is_due) || matches!(value, Value::Expired(_))
+        };
+        let supersedes =
+            stored.siblings().filter(|(_, value)| has_expired(value)).map(|(dot, _)| dot).collect();
+        self.written.push(Written {
+            item,
+            expiry,
+            distrusted_ms: start.distrusted_ms,
+            over_ms: ends_ms + 1000,
+            faults: self.faults,
+            supersedes,
+            is_acknowledged: false,
+            is_overwritten: false,
+        });
         let (partition, sort_key) = (PARTITION.clone(), item_key(item).sort_key);
         let value = Value::until(number.to_be_bytes().to_vec().into(), expiry);
         let writes = [ItemWrite { partition, sort_key, context, value, condition: None }];
-        let (wall, plan) = (self.wall(at), PLANS[self.replicas.len() / 2].clone());
+        let plan = WritePlan { expiry_time: time.for_values(), ..PLANS[self.replicas.len() / 2].clone() };
+        let wall = self.wall(at);
         let Replica { store, process, .. } = &mut self.replicas[at];
         let snapshot = store.snapshot().expect("the store is intact");
         let staged = process.shard.stage(wall, &writes, plan, &mut |key| snapshot.item(key));
         drop(snapshot);
         self.submit(at, staged, Waiting::Client(number));
+        Ok(())
     }
 
     fn submit(&mut self, at: usize, staged: Result<Staged, WriteError>, waiting: Waiting) {
@@ -353,21 +467,42 @@ impl World {
         Ok(())
     }
 
-    /// A node knows the cluster's time once it has heard all its peers. A node by itself goes by a clock that was set
-    /// back.
-    fn check_read(&self, gateway: usize, item: usize, shown: &[usize]) -> Result<(), Broken> {
-        let (now_ms, replica) = (self.true_ms(), &self.replicas[gateway]);
-        let knows_the_time = match self.replicas.len() {
-            1 => replica.clocks.ahead_ms(self.elapsed_ms()) >= -ERROR_MS_MAX.cast_signed(),
-            nodes => replica.process.heard.len() == nodes - 1,
+    /// Checks what a majority holds, hidden or not.
+    fn check_stored(&mut self, item: usize) -> Result<(), Broken> {
+        let stored = self.read(item, ExpiryTime::default());
+        for (number, written) in self.written.iter().enumerate().filter(|(_, written)| written.item == item) {
+            if written.is_promised(self.true_ms()) && !numbers(&stored).contains(&number) {
+                return Err((NEVER_EARLY, format!("write {number} is lost: {stored:?}")));
+            }
+            if written.is_acknowledged && stored.siblings().any(|(dot, _)| written.supersedes.contains(&dot))
+            {
+                return Err((SUPERSEDED, format!("write {number} has left {stored:?}")));
+            }
+        }
+        Ok(())
+    }
+
+    /// On a node by itself, a time to live that began after a jump ahead ends in time, unless another fault follows.
+    fn check_leases(&self, gateway: usize, shown: &[usize]) -> Result<(), Broken> {
+        let has_jumped =
+            self.replicas[gateway].time(self.elapsed_ms()).jump_ms.is_some_and(|jump_ms| jump_ms > 0);
+        let is_late = |number: &&usize| {
+            let Written { expiry, over_ms, faults, .. } = &self.written[**number];
+            expiry.is_some() && *faults == self.faults && over_ms + EARLY_MS_MAX < self.true_ms()
         };
+        match shown.iter().find(is_late).filter(|_| has_jumped && self.replicas.len() == 1) {
+            Some(number) => Err((NEVER_LATE, format!("write {number} outlives its time to live"))),
+            None => Ok(()),
+        }
+    }
+
+    fn check_read(&self, gateway: usize, item: usize, shown: &[usize]) -> Result<(), Broken> {
+        let (now_ms, knows_the_time) = (self.true_ms(), self.knows_the_time(gateway));
         for (number, written) in self.written.iter().enumerate().filter(|(_, written)| written.item == item) {
             let is_due = |at_ms| written.expiry.is_some_and(|expiry| expiry.is_due(WallMs(at_ms)));
             let what =
                 || format!("write {number} until {:?}, through node {gateway} at {now_ms}", written.expiry);
-            let is_promised =
-                written.is_acknowledged && !written.is_overwritten && !is_due(now_ms + EARLY_MS_MAX);
-            if is_promised && !shown.contains(&number) {
+            if written.is_promised(now_ms) && !shown.contains(&number) {
                 return Err((NEVER_EARLY, what()));
             }
             if knows_the_time && is_due(now_ms - 1000) && shown.contains(&number) {
