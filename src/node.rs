@@ -78,6 +78,7 @@ use troupe_actors::antientropy;
 use troupe_actors::control::Control;
 use troupe_actors::ids::NodeId;
 use troupe_actors::membership::{self, Membership};
+use troupe_actors::replication::Replicas;
 use troupe_actors::shard::{Holds, MergeServer, ShardLimits, Shards};
 use troupe_actors::store::CommitError;
 use troupe_actors::store::lane::actor::OnBroken;
@@ -109,6 +110,7 @@ pub struct Node {
     pub control: Control,
     stop_signals: StopSignals,
     shards: Shards,
+    replicas: Replicas,
     lanes: Lanes,
     shard_arbiters: Vec<Arbiter>,
     rpc: Rpc,
@@ -264,7 +266,7 @@ impl Node {
 
         let capacity = connection_limits.k2v();
         let parts = K2vParts {
-            replicas,
+            replicas: replicas.clone(),
             control: control.clone(),
             capacity,
             beats: beats.clone(),
@@ -290,6 +292,7 @@ impl Node {
             control,
             stop_signals,
             shards,
+            replicas,
             lanes,
             shard_arbiters,
             rpc,
@@ -383,6 +386,7 @@ impl Node {
             time_saver,
             mut failed,
             shards,
+            replicas,
             is_leaving,
             ..
         } = self;
@@ -395,6 +399,8 @@ impl Node {
             k2v.stop().await;
         }
         admin.stop().await;
+        replicas.drain().await;
+        drop(replicas);
         membership.leave().await;
         data_loss.stop();
         rpc.stop().await;

@@ -197,14 +197,39 @@ pub const CONDITIONAL_BALLOTS_MAX: u32 = 4;
 /// one: 503, nothing applied.
 pub const CONDITIONAL_PAUSES_MS: [u64; 5] = [8, 32, 128, 256, 512];
 
+/// Pauses of a leader whose proposal may have been chosen. The longest pause is repeated. After them: 503, outcome
+/// unknown.
+pub const CONDITIONAL_PAUSES_IN_DOUBT_MAX: usize = 12;
+
+/// Leaders whose newest proposals a register names. A leader cannot find out what became of its proposal once this many
+/// others have decided writes after it. Then: 503, outcome unknown.
+pub const LINEAGE_LEADERS_MAX: usize = 4;
+
+/// Milliseconds that a lane may take for a commit before its node steps down as a leader. Stepping down without need
+/// costs a ballot and no request.
+pub const STALLED_AFTER_MS: u64 = 1000;
+
+/// Milliseconds between two checks of whether the lane has stalled, while a conditional write waits for it.
+pub const STALL_CHECK_MS: u64 = 100;
+
+/// How long a conditional write waits for a stalled disk if no other replica can lead, in seconds. Beyond it: 503,
+/// nothing applied.
+pub const STALL_WAIT_S: u64 = 15;
+
+/// How long a leader waits for another one to settle its proposal, in seconds. It then tries again itself.
+pub const SETTLE_TIMEOUT_S: u64 = 3;
+
+/// How long a stopping node waits for the writes that it coordinates for other nodes, in seconds.
+pub const DRAIN_TIMEOUT_S: u64 = 10;
+
 /// How long a leader waits for one replica's promise or acceptance, in seconds. It asks the other replicas much sooner.
 pub const REGISTER_TIMEOUT_S: u64 = 10;
 
 /// Milliseconds between two searches for proposals that stay open. The usual leader finishes one that it finds twice.
 pub const PROPOSAL_IDLE_MS: u64 = 1000;
 
-/// Searches that each further replica waits longer than the one before it, until it finishes an open proposal itself.
-pub const PROPOSAL_TAKE_OVER_TICKS: u32 = 3;
+/// Searches that the other replicas wait longer, until they ask the leader to settle a proposal that is open at them.
+pub const PROPOSAL_REMINDER_TICKS: u32 = 3;
 
 /// How long a write waits for its coordinator, in seconds: longer than the coordinator's own timeout, so that the
 /// coordinator can still report the outcome. Beyond it: 503, and the write may or may not be kept.
@@ -662,6 +687,10 @@ pub const PING_INTERVAL_MS: u64 = 1000;
 /// How long a link may be silent before it counts as lost, in milliseconds: several pings, and well below the time in
 /// which a cluster must continue without a hung node.
 pub const LINK_SILENCE_MS_MAX: u64 = 5000;
+
+/// How long a ping may stay unanswered before other replicas are preferred as leaders, in milliseconds. The link stays
+/// up, so a wrong suspicion fails no request.
+pub const LINK_SUSPECT_MS: u64 = 1500;
 
 /// Milliseconds between two checks of a link's deadlines. A timeout may be reported this much late.
 pub const LINK_TICK_MS: u64 = 100;

@@ -232,12 +232,22 @@ mutations! {
     SoleReplicaIgnoresTheProposal,
     /// A sole replica decides a write, and still accepts what a leader had evaluated before it.
     SoleReplicaKeepsItsPromise,
-    /// A leader sends a proposal to other replicas before its own has accepted it, although replica sets differ.
-    PeersAskedEarlyDuringHandOver,
     /// A leader drops a proposal that its own replica refuses, although it has sent it to another one.
     SentProposalWithdrawn,
     /// A leader that finds its previous proposal open again takes it for the present one.
     ProposalKnownByItsBallot,
+    /// A leader that learns of a finished proposal evaluates on rows which were reported before it was finished.
+    EvaluatedOnRowsBeforeTheFinish,
+    /// A leader takes its proposal for void although another leader has finished it.
+    LineageIgnored,
+    /// A leader takes its proposal for void although a replica outside its majority may have accepted it.
+    UnseenProposalTakenForVoid,
+    /// A leader evaluates a request whose client has gone.
+    AbandonedRequestEvaluated,
+    /// A leader whose disk has stalled keeps its requests.
+    StalledLeaderStays,
+    /// A take deletes its items whether or not they still have the values that it read.
+    TakeDeletesWithoutComparing,
     /// A commit leaves a deleted run as it is although it writes a value into it.
     ValueLeftInDeletedRun,
     /// A range read takes a tombstone that a replica omitted from its page for an item without a row.

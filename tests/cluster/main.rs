@@ -28,6 +28,7 @@ mod handshakes;
 mod health;
 mod hidden;
 mod hostile;
+mod leaders;
 mod membership;
 mod metrics;
 mod new_cluster;

@@ -1,6 +1,7 @@
 //! Answers the requests of other nodes: reads through [`local_replica`], writes and subscriptions through the shards.
 
 use super::bucket_watch::shell::subscribe_to_log;
+use super::conditional;
 use super::error::ReadError;
 use super::index::core::PartitionsPage;
 use super::local_replica::{self, PageReply, PageRequest, Vote};
@@ -16,7 +17,7 @@ use super::write::shell::{WriteMode, Writer};
 use crate::causality::SeenMarker;
 use crate::ids::{BucketId, ItemKey, NodeId, PartitionHash, SortKey};
 use crate::limits::SIGNAL_RETRY_MS;
-use crate::shard::{BatchPart, Changes, PollError, Since, Watched, WriteError};
+use crate::shard::{BatchPart, Changes, PollError, Since, UnknownCause, Watched, WriteError};
 use crate::store::StoreError;
 use crate::store::range::KeyRange;
 use crate::transport::{NotSent, PeerService, Refusal, Subsystem};
@@ -27,6 +28,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::task::AbortHandle;
+
+/// The outcome of a withdrawn request, which may have been proposed already.
+const WITHDRAWN: WriteError = WriteError::Unknown(UnknownCause::Remote);
 
 /// The service that other nodes send their replication requests to.
 pub struct ReplicaService {
@@ -57,6 +61,7 @@ impl PeerService for ReplicaService {
             Ok(Message::Unsubscribe { poll }) => {
                 self.inner.subscribers().remove(&(from, poll)).as_ref().map(AbortHandle::abort);
             }
+            Ok(Message::Withdraw { call }) => self.inner.router.calls().withdraw(from, call),
             Ok(message) => log::debug!("{from} sent a request as a one-way message: {message:?}"),
             Err(error) => log::debug!("cannot decode a one-way message from {from}: {error}"),
         }
@@ -65,6 +70,7 @@ impl PeerService for ReplicaService {
     fn link(&self, peer: NodeId, is_up: bool) {
         if !is_up {
             self.inner.router.subscriptions().link_lost(peer);
+            self.inner.router.calls().link_lost(peer);
             let mut subscribers = self.inner.subscribers();
             let of_peer = subscribers.extract_if((peer, 0)..=(peer, u64::MAX), |_, _| true);
             of_peer.for_each(|(_, task)| task.abort());
@@ -84,8 +90,18 @@ impl Inner {
             return Err(Refusal::Busy);
         }
         match message {
-            Message::Coordinate { version, writes, wants_receipts } => {
-                self.write(from, version, writes, WriteMode::Commit { wants_receipts }).await
+            Message::Coordinate { version, writes, wants_receipts, waits_for_disk, call } => {
+                let written =
+                    self.write(from, version, writes, WriteMode::Commit { wants_receipts, waits_for_disk });
+                let withdrawn = || Ok(WriteAnswer(Err(WITHDRAWN)).encode());
+                self.router.calls().serve(call.map(|call| (from, call)), written, withdrawn).await?
+            }
+            Message::Settle { version, shard, register } => {
+                if self.router.layout().version().number < version {
+                    return Err(Refusal::Busy);
+                }
+                let settled = conditional::shell::settle(&self.router, shard, *register);
+                Ok(encode(&self.router.calls().serve(None, settled, || None).await?))
             }
             Message::Check { version, writes } => self.write(from, version, writes, WriteMode::DryRun).await,
             Message::Register { version, shard, request } => {
@@ -162,10 +178,16 @@ impl Inner {
                     Err(_) => Err(Refusal::Stopping),
                 }
             }
-            Message::Take(take) => {
-                Ok(TakeAnswer::encode(take_here(&self.router, &take.open().map_err(malformed)?).await))
+            Message::Take(call, take) => {
+                let query = take.open().map_err(malformed)?;
+                let taken = take_here(&self.router, &query);
+                Ok(TakeAnswer::encode(
+                    self.router.calls().serve(Some((from, call)), taken, || Err(WITHDRAWN)).await?,
+                ))
             }
-            Message::Unsubscribe { .. } | Message::Signal { .. } => Err(Refusal::NotServed),
+            Message::Withdraw { .. } | Message::Unsubscribe { .. } | Message::Signal { .. } => {
+                Err(Refusal::NotServed)
+            }
         }
     }
 

@@ -32,7 +32,7 @@ use crate::limits::{
     CHANGE_PAGE_BYTES_MAX, CONDITIONAL_ITEMS_MAX, MARKER_PAIRS_MAX, PAGE_BYTES_MAX, PAGE_ITEMS_MAX,
     REPLICATION_BATCH_ITEMS_MAX, SHARD_COUNT,
 };
-use crate::shard::{LogPosition, RegisterRequest, Watched};
+use crate::shard::{LogPosition, Register, RegisterRequest, Watched};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
@@ -48,6 +48,10 @@ pub enum Message<'a> {
         writes: Vec<WireWrite<'a>>,
         /// Whether the answer is to carry receipts.
         wants_receipts: bool,
+        /// Whether a leader whose disk has stalled is to wait for it, because no other replica can lead.
+        waits_for_disk: bool,
+        /// Names the request in [`Message::Withdraw`]. Only conditional writes have a number.
+        call: Option<u64>,
     },
     /// Checks whether these writes would be refused now. Answered by a [`WriteAnswer`].
     Check {
@@ -149,8 +153,8 @@ pub enum Message<'a> {
         /// The request.
         request: RegisterRequest,
     },
-    /// Run a take. Answered by a [`TakeAnswer`].
-    Take(#[serde(borrow)] WireTake<'a>),
+    /// Run a take. The number names it in [`Message::Withdraw`]. Answered by a [`TakeAnswer`].
+    Take(u64, #[serde(borrow)] WireTake<'a>),
     /// Requests a page of a bucket's change log. Answered by a [`crate::shard::LogPage`].
     ChangeLog {
         /// The bucket, whose log the sender has subscribed to.
@@ -161,6 +165,20 @@ pub enum Message<'a> {
         prefix: &'a str,
         /// Bytes of changes at most. The change that exceeds it is the last one.
         bytes_max: u32,
+    },
+    /// Find out, as the shard's leader, what becomes of a proposal. Answered by an optional [`crate::shard::Verdict`].
+    Settle {
+        /// The newest layout version that the sender knows.
+        version: u64,
+        /// The shard.
+        shard: ShardIndex,
+        /// A register in which the proposal is open.
+        register: Box<Register>,
+    },
+    /// One-way: the client of a request has gone, so nothing more is to be begun for it.
+    Withdraw {
+        /// The number of the request, unique for the sender as long as it runs.
+        call: u64,
     },
 }
 
@@ -266,10 +284,11 @@ impl<'a> Message<'a> {
             | Message::ItemState { partition, .. }
             | Message::ItemsPage { partition, .. }
             | Message::ChangedKeys { partition, .. } => Some(PartitionHash(*partition).shard()),
-            Message::Register { shard, .. } => Some(*shard),
+            Message::Register { shard, .. } | Message::Settle { shard, .. } => Some(*shard),
             Message::Coordinate { .. }
             | Message::Check { .. }
-            | Message::Take(_)
+            | Message::Take(..)
+            | Message::Withdraw { .. }
             | Message::PartitionsPage { .. }
             | Message::Subscribe { .. }
             | Message::Unsubscribe { .. }
@@ -295,6 +314,11 @@ impl<'a> Message<'a> {
             Message::Register { shard, request, .. } => {
                 within(shard.index() < SHARD_COUNT && request.is_of(*shard), "one shard's items")
             }
+            Message::Settle { shard, register, .. } => {
+                let items = register.open.as_ref().map_or(0, |open| open.items.len());
+                let is_of_shard = shard.index() < SHARD_COUNT && register.is_of(*shard);
+                within(is_of_shard && items <= CONDITIONAL_ITEMS_MAX, "one shard's items")
+            }
             Message::ItemsPage { selection, items_max, bytes_max, .. } => {
                 within((1..=PAGE_ITEMS_MAX as u32).contains(items_max), "items")?;
                 within(*bytes_max <= PAGE_BYTES_MAX as u32, "bytes")?;
@@ -313,7 +337,8 @@ impl<'a> Message<'a> {
             }
             Message::ItemDigest { .. }
             | Message::ItemState { .. }
-            | Message::Take(_)
+            | Message::Take(..)
+            | Message::Withdraw { .. }
             | Message::Subscribe { .. }
             | Message::Unsubscribe { .. }
             | Message::Signal { .. } => Ok(()),

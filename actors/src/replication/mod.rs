@@ -22,6 +22,7 @@
 
 mod actor;
 pub mod bucket_watch;
+mod calls;
 pub mod conditional;
 mod error;
 pub mod index;

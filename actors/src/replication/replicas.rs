@@ -227,6 +227,12 @@ impl Replicas {
         damaged_row::replace(&self.router, partition, sort_key).await
     }
 
+    /// Sends other nodes' writes and takes to other replicas from now on, and waits for those that have begun here. A
+    /// node calls this before it closes its links, so that its stop leaves no outcome unknown.
+    pub async fn drain(&self) {
+        self.router.calls().drain().await;
+    }
+
     /// Counters since the node started.
     pub fn counts(&self) -> ReplicaCounts {
         self.router.counts().now()

@@ -1,6 +1,7 @@
 //! How this node reaches the replicas of a shard: which ones, in which order, and with which deadline.
 
 use super::bucket_watch::shell::WatchedBuckets;
+use super::calls::Calls;
 use super::conditional::core::leaders;
 use super::conditional::shell::LeaderQueues;
 use super::message::Message;
@@ -35,6 +36,7 @@ pub(crate) struct Router {
     runtime: Handle,
     counts: Counts,
     claims: Claims,
+    calls: Calls,
 }
 
 impl Router {
@@ -53,6 +55,7 @@ impl Router {
             runtime,
             counts: Counts::default(),
             claims: Claims::default(),
+            calls: Calls::default(),
         }
     }
 
@@ -92,6 +95,10 @@ impl Router {
         &self.claims
     }
 
+    pub(super) fn calls(&self) -> &Calls {
+        &self.calls
+    }
+
     /// Runs a task that continues when the request that started it is dropped.
     pub(super) fn spawn<T: Send + 'static>(
         &self,
@@ -113,10 +120,13 @@ impl Router {
     }
 
     /// The reachable replicas that may lead the shard's conditional writes, in the order in which all nodes try them.
+    /// Those that have stopped answering pings come last.
     pub(super) fn leaders(&self, layout: &Layout, shard: ShardIndex) -> Vec<NodeId> {
         let links = self.peers.links();
         let is_up = |node: &NodeId| *node == self.node || links.get(node).is_some_and(|link| link.is_up);
-        leaders(layout, shard).filter(is_up).collect()
+        let mut leaders: Vec<NodeId> = leaders(layout, shard).filter(is_up).collect();
+        leaders.sort_by_key(|node| links.get(node).is_some_and(|link| link.is_suspected));
+        leaders
     }
 
     pub(super) fn nearest(&self, nodes: &[NodeId]) -> Vec<NodeId> {

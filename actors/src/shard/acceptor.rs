@@ -1,7 +1,7 @@
 //! A shard's part in Paxos: the requests of a leader, and the rules by which its [`Register`] follows them.
 
 use super::BatchId;
-use super::register::{Proposal, ProposalId, Register, RegisterBallot};
+use super::register::{Lineage, Proposal, ProposalId, Register, RegisterBallot};
 use crate::causality::{Context, Item};
 use crate::coverage::{self, Situation};
 use crate::ids::{ItemKey, ShardIndex};
@@ -20,6 +20,8 @@ pub enum RegisterRequest {
         ballot: RegisterBallot,
         /// The newest proposal that the leader knows to be finished. A request without items stores this fact.
         finished: ProposalId,
+        /// The lineage of that proposal.
+        lineage: Lineage,
         /// The items to read, each with the state hash that the leader expects, if it expects one.
         items: Vec<(ItemKey, Option<u64>)>,
     },
@@ -29,6 +31,8 @@ pub enum RegisterRequest {
         id: ProposalId,
         /// The proposal.
         proposal: Proposal,
+        /// Its lineage.
+        lineage: Lineage,
     },
 }
 
@@ -177,16 +181,22 @@ impl ShardAcceptor {
             RegisterRequest::Prepare { ballot, .. } if *ballot < promised => return Err(promised),
             // The next proposal will record the end of this one, so a leader that goes on causes no commit here.
             RegisterRequest::Prepare { ballot, items, .. } if *ballot == promised && !items.is_empty() => {}
-            RegisterRequest::Prepare { ballot, finished, .. } => {
-                register.join(&Register { promised: *ballot, accepted: *finished, open: None });
+            RegisterRequest::Prepare { ballot, finished, lineage, .. } => {
+                register.join(&Register {
+                    promised: *ballot,
+                    accepted: *finished,
+                    open: None,
+                    lineage: *lineage,
+                });
             }
             RegisterRequest::Accept { id, .. }
                 if id.ballot < promised && !is_on(Mutation::AcceptedBelowThePromise) =>
             {
                 return Err(promised);
             }
-            RegisterRequest::Accept { id, proposal } => {
-                register.join(&Register { promised: id.ballot, accepted: *id, open: Some(proposal.clone()) });
+            RegisterRequest::Accept { id, proposal, lineage } => {
+                let open = Some(proposal.clone());
+                register.join(&Register { promised: id.ballot, accepted: *id, open, lineage: *lineage });
             }
         }
         Ok(register)
@@ -207,13 +217,14 @@ impl ShardAcceptor {
     /// register then outranks that leader's proposals, one of which a former replica may bring back. Returns `false` if
     /// a proposal is open here: that one has to be finished first.
     pub(super) fn depose_leader(&mut self) -> bool {
-        let Register { promised, accepted, open } = self.current();
+        let Register { promised, accepted, open, lineage } = self.current();
         if open.is_none() && promised.leader != 0 && !is_on(Mutation::SoleReplicaKeepsItsPromise) {
             let promised = RegisterBallot { round: promised.round.saturating_add(1), leader: 0 };
             self.copy(&Register {
                 promised,
                 accepted: ProposalId { ballot: promised, ..accepted },
                 open: None,
+                lineage,
             });
         }
         open.is_none() || is_on(Mutation::SoleReplicaIgnoresTheProposal)
@@ -272,10 +283,16 @@ mod tests {
     fn a_proposal_that_only_a_former_replica_accepted_is_void_once_a_sole_replica_has_decided() {
         let ballot = RegisterBallot { round: 3, leader: 9 };
         let finished = ProposalId { ballot, time: 10 };
-        let mut sole = ShardAcceptor::new(Register { promised: ballot, accepted: finished, open: None });
+        let mut sole =
+            ShardAcceptor::new(Register { promised: ballot, accepted: finished, ..Register::default() });
         assert!(sole.depose_leader());
         let open = Some(Proposal { origin: ballot, previous: finished.time, items: [].into() });
-        sole.copy(&Register { promised: ballot, accepted: ProposalId { ballot, time: 11 }, open });
+        sole.copy(&Register {
+            promised: ballot,
+            accepted: ProposalId { ballot, time: 11 },
+            open,
+            ..Register::default()
+        });
         assert_eq!(sole.kept().open, None);
         assert_eq!(sole.kept().finished_time(), finished.time);
     }

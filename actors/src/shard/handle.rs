@@ -18,7 +18,9 @@ use crate::clock::{WallMs, wall_now};
 use crate::cluster_time::ClusterClock;
 use crate::ids::{ActorId, NodeId, Partition, PartitionHash, ShardIndex, SortKey};
 use crate::layout::Layout;
-use crate::limits::{ROW_CHECK_WAIT_MS, SHARD_REQUESTS_MAX, WATERMARK_STEP_MS, WRITE_TIMEOUT_S};
+use crate::limits::{
+    ROW_CHECK_WAIT_MS, SHARD_REQUESTS_MAX, STALLED_AFTER_MS, WATERMARK_STEP_MS, WRITE_TIMEOUT_S,
+};
 use crate::request_timing::TimedWrite;
 use crate::store::lane::LaneHandle;
 use crate::store::range::KeyRange;
@@ -54,6 +56,7 @@ struct ShardsInner {
     arbiters: Vec<ArbiterHandle>,
     status_changed: watch::Sender<()>,
     stores: Vec<Arc<dyn Store>>,
+    lanes: Vec<LaneHandle>,
     pollers: Arc<AtomicUsize>,
     next_poll: AtomicU64,
     change_logs: Arc<ChangeLogs>,
@@ -96,6 +99,7 @@ impl Shards {
             published: Vec::new(),
             arbiters: arbiters.to_vec(),
             stores: lanes.iter().map(|(store, _)| Arc::clone(store)).collect(),
+            lanes: lanes.iter().map(|(_, lane)| lane.clone()).collect(),
             pollers: Arc::default(),
             status_changed: watch::Sender::default(),
             next_poll: AtomicU64::new(0),
@@ -399,7 +403,7 @@ impl Shards {
         shard: ShardIndex,
         request: &RegisterRequest,
     ) -> Result<Option<RegisterPromise>, StoreError> {
-        let RegisterRequest::Prepare { ballot, finished, items } = request else { return Ok(None) };
+        let RegisterRequest::Prepare { ballot, finished, items, .. } = request else { return Ok(None) };
         let register = self.published(shard).register_if_promised(*ballot);
         let Some(register) = register.filter(|_| !items.is_empty() && self.may_vote(shard)) else {
             return Ok(None);
@@ -426,6 +430,12 @@ impl Shards {
         layout: Layout,
     ) -> Result<(), WriteError> {
         self.commit(shard, |answer| ShardRequest::Decided { states, layout, answer }).await.map(drop)
+    }
+
+    /// Whether the shard's lane has not answered for [`STALLED_AFTER_MS`].
+    pub(crate) fn is_stalled(&self, shard: ShardIndex) -> bool {
+        let lanes = &self.inner.lanes;
+        lanes[lane_of(shard, lanes.len())].unanswered_for() >= Duration::from_millis(STALLED_AFTER_MS)
     }
 
     /// The register of a shard, with everything that it has answered.

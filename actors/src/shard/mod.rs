@@ -61,7 +61,7 @@ pub use event::{Event, RoundEnd};
 pub use handle::{Shards, Subscription, Votes};
 pub use published::View;
 pub use quota::{BucketQuota, QuotaExceeded, QuotaLookup};
-pub use register::{Proposal, ProposalId, Register, RegisterBallot};
+pub use register::{Lineage, Proposal, ProposalId, Register, RegisterBallot, Verdict};
 pub use row_check::{HasPeers, verify_rows};
 pub use serve::{Holds, MergeServer};
 pub use states::{ItemState, States};

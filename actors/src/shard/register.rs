@@ -4,13 +4,14 @@
 //! rows of a majority, so older proposals need not be kept.
 //!
 //! ```text
-//! register = postcard: promised ballot ‖ accepted id ‖ (0 | 1 ‖ proposal)
+//! register = postcard: promised ballot ‖ accepted id ‖ (0 | 1 ‖ proposal) ‖ id*          the ids are its lineage
 //! ballot   = round varint ‖ leader varint          id = ballot ‖ time varint
 //! proposal = origin ballot ‖ previous varint ‖ count varint ‖ item state*
 //! ```
 
 use super::ItemState;
 use crate::ids::ShardIndex;
+use crate::limits::LINEAGE_LEADERS_MAX;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::sync::Arc;
 
@@ -44,6 +45,41 @@ pub struct Proposal {
     pub items: Arc<[ItemState]>,
 }
 
+/// The newest proposal of each of the last leaders, newest first, each under the ballot of its origin. A proposal's
+/// lineage is that of the chosen proposal before it, and the proposal itself. So a leader that was interrupted can find
+/// out whether its own proposal was chosen.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Lineage([ProposalId; LINEAGE_LEADERS_MAX]);
+
+/// What became of a proposal.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Verdict {
+    /// It was chosen, and is stored at a majority.
+    Finished,
+    /// It was not chosen, and never will be.
+    Void,
+}
+
+impl Lineage {
+    /// The lineage of the next proposal.
+    #[must_use]
+    pub fn followed_by(self, next: ProposalId) -> Lineage {
+        let others = self.0.into_iter().filter(|id| id.ballot.leader != next.ballot.leader);
+        let mut ids = std::iter::once(next).chain(others);
+        Lineage(std::array::from_fn(|_| ids.next().unwrap_or_default()))
+    }
+
+    /// What became of the proposal `id`, which followed the one of the time `previous`. This must be the lineage of a
+    /// finished proposal that outranks it. `None` if later proposals have displaced its record.
+    pub fn verdict(&self, id: ProposalId, previous: u64) -> Option<Verdict> {
+        match self.0.iter().find(|newest| newest.ballot.leader == id.ballot.leader) {
+            Some(newest) if *newest == id => Some(Verdict::Finished),
+            Some(newest) => (*newest < id).then_some(Verdict::Void),
+            None => self.0.iter().any(|other| other.time <= previous).then_some(Verdict::Void),
+        }
+    }
+}
+
 /// What one replica has promised and accepted.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Register {
@@ -53,6 +89,8 @@ pub struct Register {
     pub accepted: ProposalId,
     /// That proposal; `None` once it is known to be *finished*: chosen, and stored at a majority of the replicas.
     pub open: Option<Proposal>,
+    /// The lineage of that proposal.
+    pub lineage: Lineage,
 }
 
 impl Proposal {
@@ -77,8 +115,13 @@ impl Register {
     pub fn join(&mut self, other: &Register) {
         self.promised = self.promised.max(other.promised);
         if (other.accepted, other.open.is_none()) > (self.accepted, self.open.is_none()) {
-            (self.accepted, self.open) = (other.accepted, other.open.clone());
+            (self.accepted, self.open, self.lineage) = (other.accepted, other.open.clone(), other.lineage);
         }
+    }
+
+    /// The id under which the open proposal was first proposed.
+    pub fn origin(&self) -> Option<ProposalId> {
+        Some(ProposalId { ballot: self.open.as_ref()?.origin, time: self.accepted.time })
     }
 
     /// A time up to which all chosen proposals are finished.
@@ -98,17 +141,25 @@ impl Register {
 
     /// The bytes that are stored.
     pub fn encode(&self) -> Vec<u8> {
+        let head = (self.promised, self.accepted, &self.open);
         // Serialising into a slice copies an item at once. Serialising into a vector would copy it byte by byte.
-        let size = postcard::serialize_with_flavor(self, postcard::ser_flavors::Size::default());
+        let size = postcard::serialize_with_flavor(&head, postcard::ser_flavors::Size::default());
         let mut bytes = vec![0; size.expect("a register is made of what postcard knows")];
-        postcard::to_slice(self, &mut bytes).expect("the buffer is as long as the register");
-        bytes
+        postcard::to_slice(&head, &mut bytes).expect("the buffer is as long as the register");
+        let ids = self.lineage.0.iter().take_while(|id| **id != ProposalId::default());
+        ids.fold(bytes, |bytes, id| postcard::to_extend(id, bytes).expect("a vector grows"))
     }
 
     /// Reads what [`Register::encode`] wrote; `None` for any other bytes.
     pub fn decode(bytes: &[u8]) -> Option<Register> {
-        let (register, rest) = postcard::take_from_bytes(bytes).ok()?;
-        rest.is_empty().then_some(register)
+        let ((promised, accepted, open), mut rest) = postcard::take_from_bytes(bytes).ok()?;
+        let mut lineage = Lineage::default();
+        for id in &mut lineage.0 {
+            if !rest.is_empty() {
+                (*id, rest) = postcard::take_from_bytes(rest).ok()?;
+            }
+        }
+        rest.is_empty().then_some(Register { promised, accepted, open, lineage })
     }
 }
 
@@ -135,6 +186,7 @@ mod tests {
             promised: RegisterBallot { round: promised, leader: 9 },
             accepted: ProposalId { ballot, time },
             open: is_open.then_some(Proposal { origin: ballot, previous: time / 2, items }),
+            lineage: Lineage::default().followed_by(ProposalId { ballot, time }),
         }
     }
 
@@ -147,8 +199,23 @@ mod tests {
     #[test]
     fn the_bytes_of_a_register_never_change() {
         assert_eq!(hex::encode(Register::default().encode()), "000000000000");
-        let expected = format!("03090209ac02010209960101{}0170016b0100", "01".repeat(32));
+        let expected = format!("03090209ac02010209960101{}0170016b01000209ac02", "01".repeat(32));
         assert_eq!(hex::encode(register((3, 2, 300, true)).encode()), expected);
+    }
+
+    #[test]
+    fn a_lineage_tells_what_became_of_a_proposal_until_its_record_is_displaced() {
+        let id = |leader, time| ProposalId { ballot: RegisterBallot { round: time, leader }, time };
+        let before = Lineage::default().followed_by(id(1, 10));
+        assert_eq!(before.followed_by(id(2, 12)).verdict(id(1, 11), 10), Some(Verdict::Void));
+        assert_eq!(before.followed_by(id(2, 12)).verdict(id(3, 11), 10), Some(Verdict::Void));
+        let mut lineage = before.followed_by(id(1, 11));
+        for other in 0..LINEAGE_LEADERS_MAX as u64 {
+            assert_eq!(lineage.verdict(id(1, 11), 10), Some(Verdict::Finished));
+            lineage =
+                lineage.followed_by(id(2 + other, 20 + 2 * other)).followed_by(id(2 + other, 21 + 2 * other));
+        }
+        assert_eq!(lineage.verdict(id(1, 11), 10), None);
     }
 
     proptest! {

@@ -12,8 +12,8 @@ use super::round_trip::RoundTrip;
 use super::{Environment, NodeCondition, NotSent, Refusal, RequestError, Subsystem, UnknownOutcome};
 use crate::ids::ClusterId;
 use crate::limits::{
-    LINK_ANSWER_BYTES_MAX, LINK_SERVED_BYTES_MAX, LINK_SERVED_MAX, LINK_SILENCE_MS_MAX, MESSAGE_BYTES_MAX,
-    PEER_ENVIRONMENTS_MAX, PIECE_BYTES_MAX, PING_INTERVAL_MS,
+    LINK_ANSWER_BYTES_MAX, LINK_SERVED_BYTES_MAX, LINK_SERVED_MAX, LINK_SILENCE_MS_MAX, LINK_SUSPECT_MS,
+    MESSAGE_BYTES_MAX, PEER_ENVIRONMENTS_MAX, PIECE_BYTES_MAX, PING_INTERVAL_MS,
 };
 use bytes::Bytes;
 use std::time::{Duration, Instant};
@@ -92,6 +92,8 @@ pub(crate) struct LinkProtocol<A> {
     served: usize,
     /// Bytes of the short and of the long requests that are being served.
     served_bytes: [usize; 2],
+    /// The error of the requests that are pending when the link ends.
+    unanswered_error: RequestError,
 }
 
 impl<A> LinkProtocol<A> {
@@ -108,6 +110,7 @@ impl<A> LinkProtocol<A> {
             assembly: Vec::new(),
             served: 0,
             served_bytes: [0; 2],
+            unanswered_error: UnknownOutcome::LinkLost.into(),
         }
     }
 
@@ -189,7 +192,15 @@ impl<A> LinkProtocol<A> {
                 Ok(Some(Effect::Measured { sent_us }))
             }
             Head::NotUnderstood { kind } => Ok(Some(Effect::NotUnderstood { kind })),
-            Head::Goodbye(goodbye) => Err(LinkError::Goodbye(goodbye)),
+            Head::Goodbye(goodbye) => {
+                // A stopping peer has answered every request that it began, unless the deadline passed. It counts
+                // deadlines in whole milliseconds.
+                if goodbye == Goodbye::Stopping && !self.pending.is_any_due_by(now + Duration::from_millis(1))
+                {
+                    self.unanswered_error = Refusal::Stopping.into();
+                }
+                Err(LinkError::Goodbye(goodbye))
+            }
             Head::Hello(_) | Head::Piece { .. } => Err(LinkError::OutOfPlace),
         }
     }
@@ -251,6 +262,12 @@ impl<A> LinkProtocol<A> {
         Ok(Due { ping, expired: self.pending.expired(now).collect() })
     }
 
+    /// Whether a ping has been unanswered for [`LINK_SUSPECT_MS`].
+    pub(crate) fn is_suspected(&self, now: Instant) -> bool {
+        self.unanswered
+            .is_some_and(|sent| now.saturating_duration_since(sent) >= Duration::from_millis(LINK_SUSPECT_MS))
+    }
+
     /// Records a ping and returns its number. The numbers ascend.
     pub(crate) fn ping(&mut self, now: Instant) -> u64 {
         self.pinged = Some(now);
@@ -260,7 +277,7 @@ impl<A> LinkProtocol<A> {
 
     /// Closes the link. Returns the recipients of all pending requests, and the error for them.
     pub(crate) fn close(self) -> (impl Iterator<Item = A>, RequestError) {
-        (self.pending.into_recipients(), UnknownOutcome::LinkLost.into())
+        (self.pending.into_recipients(), self.unanswered_error)
     }
 
     fn micros(&self, now: Instant) -> u64 {

@@ -30,6 +30,8 @@ pub struct Environment {
 pub struct LinkState {
     /// Whether the request link is up.
     pub is_up: bool,
+    /// Whether a ping has been unanswered for [`crate::limits::LINK_SUSPECT_MS`].
+    pub is_suspected: bool,
     /// The peer's address as `host:port`. `None` if the peer connects to this node and advertises no address.
     pub addr: Option<String>,
     /// The smoothed ping round-trip time in microseconds. `None` before the first pong.

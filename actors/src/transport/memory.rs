@@ -325,6 +325,7 @@ impl Transport for MemoryNode {
         let states = others.map(|(id, node)| {
             let state = LinkState {
                 is_up: inner.is_up(self.id, *id),
+                is_suspected: false,
                 addr: Some("memory:0".to_owned()),
                 round_trip_us: Some(1),
                 answer_p95_us: Some(1),

@@ -32,6 +32,11 @@ impl<A> Pending<A> {
         !self.waiting.is_empty()
     }
 
+    /// Whether the deadline of any request is at or before `moment`.
+    pub(crate) fn is_any_due_by(&self, moment: Instant) -> bool {
+        self.waiting.values().any(|waiting| waiting.until <= moment)
+    }
+
     /// Registers a request that is sent now, and returns its id.
     pub(crate) fn ask(&mut self, now: Instant, until: Instant, recipient: A) -> u64 {
         self.last_id += 1;

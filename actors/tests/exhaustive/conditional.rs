@@ -26,11 +26,11 @@ struct Scenario {
 
 /// A racer whose leader knows every version, and asks these peers first.
 const fn at(node: usize, peers: &'static [usize]) -> Racer {
-    Racer { node, versions: usize::MAX, peers, is_plain: false }
+    Racer { node, versions: usize::MAX, peers, is_plain: false, is_empty: false }
 }
 
 const THREE: &[&[usize]] = &[&[0, 1, 2]];
-const NONE: Bounds = Bounds { timeouts: 0, crashes: 0, wipes: 0, steps: 40 };
+const NONE: Bounds = Bounds { timeouts: 0, crashes: 0, wipes: 0, stalls: 0, steps: 40 };
 
 const SCENARIOS: &[Scenario] = &[
     Scenario {
@@ -43,6 +43,38 @@ const SCENARIOS: &[Scenario] = &[
             Mutation::OpenProposalIgnored,
             Mutation::AnsweredBeforeTheStore,
         ],
+        is_long: false,
+    },
+    Scenario {
+        name: "two leaders, and a group without writes that finishes an idle proposal",
+        versions: THREE,
+        racers: &[at(0, &[2, 1]), at(2, &[1, 0]), Racer { is_empty: true, ..at(0, &[2, 1]) }],
+        bounds: Bounds { steps: 17, ..NONE },
+        mutations: &[Mutation::EvaluatedOnRowsBeforeTheFinish],
+        is_long: true,
+    },
+    Scenario {
+        name: "another replica finishes the proposal of a leader that is still at work",
+        versions: THREE,
+        racers: &[at(0, &[2, 1]), Racer { is_empty: true, ..at(2, &[1]) }],
+        bounds: Bounds { steps: 26, ..NONE },
+        mutations: &[Mutation::LineageIgnored],
+        is_long: true,
+    },
+    Scenario {
+        name: "a leader whose disk stalls hands its proposal over, beside another leader",
+        versions: THREE,
+        racers: &[at(0, &[2, 1]), at(1, &[2, 0])],
+        bounds: Bounds { stalls: 1, steps: 16, ..NONE },
+        mutations: &[],
+        is_long: true,
+    },
+    Scenario {
+        name: "a leader whose disk stalls, and a request after that",
+        versions: THREE,
+        racers: &[at(0, &[2, 1]), at(0, &[2, 1])],
+        bounds: Bounds { stalls: 1, steps: 18, ..NONE },
+        mutations: &[Mutation::UnseenProposalTakenForVoid],
         is_long: false,
     },
     Scenario {
@@ -98,11 +130,7 @@ const SCENARIOS: &[Scenario] = &[
         versions: &[&[0], &[0, 1]],
         racers: &[at(0, &[1]), Racer { versions: 1, ..at(0, &[]) }],
         bounds: Bounds { timeouts: 1, ..NONE },
-        mutations: &[
-            Mutation::SoleReplicaIgnoresTheProposal,
-            Mutation::SoleReplicaKeepsItsPromise,
-            Mutation::PeersAskedEarlyDuringHandOver,
-        ],
+        mutations: &[Mutation::SoleReplicaIgnoresTheProposal, Mutation::SoleReplicaKeepsItsPromise],
         is_long: false,
     },
 ];

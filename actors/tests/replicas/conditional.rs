@@ -9,7 +9,7 @@ use troupe_actors::ids::{ActorId, ShardIndex, SortKey};
 use troupe_actors::limits::{PROPOSAL_BYTES_MAX, PROPOSAL_KEPT_BYTES_MAX, REGISTER_TIMEOUT_S};
 use troupe_actors::replication::conditional::core::leaders;
 use troupe_actors::shard::{
-    Condition, ItemState, ItemWrite, Proposal, ProposalId, Receipt, RegisterBallot, RegisterReply,
+    Condition, ItemState, ItemWrite, Lineage, Proposal, ProposalId, Receipt, RegisterBallot, RegisterReply,
     RegisterRequest, WriteError,
 };
 use troupe_actors::store::CommitError;
@@ -22,19 +22,19 @@ fn sort_key(key: &str) -> SortKey {
     SortKey::new(key).expect("it is short")
 }
 
-fn write_if(key: &str, condition: Condition, value: &str) -> ItemWrite {
+pub(crate) fn write_if(key: &str, condition: Condition, value: &str) -> ItemWrite {
     let value = Value::Bytes(value.as_bytes().to_vec().into());
     let (partition, sort_key) = (partition("pk"), sort_key(key));
     ItemWrite { partition, sort_key, context: Context::empty(), value, condition: Some(condition) }
 }
 
 impl Cluster {
-    async fn decide(&self, at: usize, writes: Vec<ItemWrite>) -> Result<Vec<Receipt>, WriteError> {
+    pub(crate) async fn decide(&self, at: usize, writes: Vec<ItemWrite>) -> Result<Vec<Receipt>, WriteError> {
         self.nodes[at].replicas.write(&self.layout, shard(), Arc::new(writes)).await
     }
 
     /// The replicas in the order in which they lead.
-    fn leaders(&self) -> Vec<usize> {
+    pub(crate) fn leaders(&self) -> Vec<usize> {
         let at = |id| self.nodes.iter().position(|node| node.id == id).expect("a node of this cluster");
         leaders(&self.layout, shard()).map(at).collect()
     }
@@ -49,7 +49,11 @@ impl Cluster {
         );
         let state = ItemState::new(partition("pk"), sort_key(key), item.encode().into());
         let proposal = Proposal { origin: ballot, previous: 0, items: state.into_iter().collect() };
-        let accept = RegisterRequest::Accept { id: ProposalId { ballot, time: 5 }, proposal };
+        let accept = RegisterRequest::Accept {
+            id: ProposalId { ballot, time: 5 },
+            proposal,
+            lineage: Lineage::default().followed_by(ProposalId { ballot, time: 5 }),
+        };
         let reply = self.nodes[at].shards.ask_register(shard(), accept).await;
         assert_eq!(reply, Ok(RegisterReply::Accepted { is_complete: true }));
     }
@@ -123,14 +127,12 @@ fn a_leader_without_a_majority_refuses_and_nothing_appears_later() {
 }
 
 #[test]
-fn a_leader_with_a_full_disk_leaves_one_outcome_unknown_and_then_gives_way() {
+fn a_leader_with_a_full_disk_hands_its_proposal_over_and_then_gives_way() {
     with_cluster(async |cluster| {
         let create = |key| cluster.decide(3, vec![write_if(key, Condition::Absent, key)]);
         create("before").await.expect("it is absent");
         cluster.nodes[cluster.leaders()[0]].store.tree().fail(Some(CommitError::DiskFull));
-        let first = create("first").await;
-        assert!(matches!(first, Err(WriteError::Unknown(_))), "{first:?}");
-        for key in ["second", "third"] {
+        for key in ["first", "second", "third"] {
             create(key).await.expect("the next replica leads");
             assert_eq!(cluster.values(3, key).await.expect("a quorum is up"), [key]);
         }

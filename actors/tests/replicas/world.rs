@@ -1,5 +1,6 @@
 //! Nodes with memory stores and a memory network, all on one thread.
 
+use crate::slow_disk::SlowDisk;
 use actix::prelude::{Arbiter, System};
 use rand::SeedableRng;
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,6 +34,7 @@ pub(crate) struct Node {
     pub(crate) shards: Shards,
     pub(crate) replicas: Replicas,
     pub(crate) store: Arc<MemoryStore>,
+    pub(crate) disk: SlowDisk,
 }
 
 pub(crate) struct Cluster {
@@ -75,7 +77,7 @@ fn node_id(number: u8) -> NodeId {
 }
 
 impl Cluster {
-    fn start(storage: u8, nodes: u8) -> Cluster {
+    pub(crate) fn start(storage: u8, nodes: u8) -> Cluster {
         Cluster::with_layout(layout(storage, nodes), nodes)
     }
 
@@ -260,7 +262,8 @@ impl Node {
         let store = Arc::new(MemoryStore::new(Epoch(u64::from(id.0[0]))));
         let on_broken = Box::new(|failure: &_| panic!("{failure}"));
         let lane = LaneActor::start_on(&Arbiter::current(), Arc::clone(&store) as _, on_broken);
-        let lanes = [(Arc::clone(&store) as Arc<dyn Store>, LaneHandle::new(lane.recipient()))];
+        let (disk, lane) = SlowDisk::before(lane.recipient());
+        let lanes = [(Arc::clone(&store) as Arc<dyn Store>, LaneHandle::new(lane))];
         let mut rng = rand::rngs::StdRng::seed_from_u64(u64::from(id.0[0]));
         let shards =
             Shards::start(id, &peers, ShardLimits::default(), &mut rng, &lanes, &[Arbiter::current()])
@@ -273,7 +276,7 @@ impl Node {
             .with(Subsystem::Merge, Arc::new(MergeServer::new(shards.clone(), holds)))
             .with(Subsystem::Replication, Arc::new(service));
         network.start(id, 1, services);
-        Node { id, shards, replicas, store }
+        Node { id, shards, replicas, store, disk }
     }
 }
 

@@ -110,9 +110,14 @@ pub(crate) fn breaks(mutation: Mutation) -> &'static [&'static str] {
         | Mutation::RegisterCoveredByOneRound
         | Mutation::SoleReplicaIgnoresTheProposal
         | Mutation::SoleReplicaKeepsItsPromise
-        | Mutation::PeersAskedEarlyDuringHandOver
         | Mutation::SentProposalWithdrawn
         | Mutation::ProposalKnownByItsBallot
+        | Mutation::EvaluatedOnRowsBeforeTheFinish
+        | Mutation::LineageIgnored
+        | Mutation::UnseenProposalTakenForVoid
+        | Mutation::AbandonedRequestEvaluated
+        | Mutation::StalledLeaderStays
+        | Mutation::TakeDeletesWithoutComparing
         | Mutation::RecoveryWithoutANewBallot
         | Mutation::NodeWithoutRoleObeyed
         | Mutation::SecretsSentToNodeWithoutRole

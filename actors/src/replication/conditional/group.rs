@@ -5,11 +5,12 @@ use crate::clock::WallMs;
 use crate::cluster_time::ExpiryTime;
 use crate::ids::{ActorId, ItemKey};
 use crate::limits::{CONDITIONAL_GROUP_BYTES_MAX, CONDITIONAL_ITEMS_MAX};
+use crate::mutation::{Mutation, is_on};
 use crate::shard::{
     BucketQuota, ItemState, ItemWrite, Receipt, RegisterPromise, ShardLimits, WriteError, quota_charge,
 };
 use crate::store::totals::Growth;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The writes of one client's request. They take effect together, and only if all their conditions hold.
@@ -48,6 +49,8 @@ pub(super) struct Group {
     firsts: Vec<(usize, usize)>,
     /// The place of each item in `firsts`.
     places: BTreeMap<ItemKey, usize>,
+    /// The requests whose clients have gone.
+    abandoned: BTreeSet<usize>,
 }
 
 /// The first items of a group, merged over the replicas that have reported them.
@@ -134,7 +137,12 @@ impl Group {
                 });
             }
         }
-        Group { requests, firsts, places }
+        Group { requests, firsts, places, abandoned: BTreeSet::new() }
+    }
+
+    /// Leaves a request out of later evaluations.
+    pub(super) fn abandon(&mut self, request: usize) {
+        self.abandoned.insert(request);
     }
 
     pub(super) fn len(&self) -> usize {
@@ -171,7 +179,11 @@ impl Group {
     ) -> Evaluation {
         let (mut outcomes, mut written) = (Vec::new(), BTreeMap::<usize, Item<'_>>::new());
         let mut bytes = 0;
-        for request in &self.requests {
+        for (at, request) in self.requests.iter().enumerate() {
+            if self.abandoned.contains(&at) && !is_on(Mutation::AbandonedRequestEvaluated) {
+                outcomes.push(Err(WriteError::Contended));
+                continue;
+            }
             let state = |place| {
                 written.get(&place).cloned().or_else(|| Some(merged.items.get(place)?.state.borrowed()))
             };

@@ -1,27 +1,32 @@
 //! The leader's shell: a queue for each shard, and a task that decides it group by group.
 
-use super::core::{Decision, DecisionPlan, Effect, Event, LeaderTerm, PhaseId, leaders};
+use super::core::{Decision, DecisionPlan, Effect, Event, LeaderTerm, PhaseId};
 use super::group::{ConditionalRequest, LeaderTime, RequestOutcome, group_size};
 use crate::clock::wall_now;
 use crate::ids::{NodeId, ShardIndex};
 use crate::layout::Layout;
 use crate::limits::{
-    CONDITIONAL_ITEMS_MAX, CONDITIONAL_PAUSES_MS, CONDITIONAL_QUEUE_MAX, PROPOSAL_IDLE_MS,
-    PROPOSAL_KEPT_BYTES_MAX, PROPOSAL_TAKE_OVER_TICKS, REGISTER_TIMEOUT_S, WRITE_TIMEOUT_S,
+    CONDITIONAL_ITEMS_MAX, CONDITIONAL_QUEUE_MAX, PROPOSAL_IDLE_MS, PROPOSAL_KEPT_BYTES_MAX,
+    PROPOSAL_REMINDER_TICKS, REGISTER_TIMEOUT_S, SETTLE_TIMEOUT_S, STALL_CHECK_MS, STALL_WAIT_S,
+    WRITE_TIMEOUT_S,
 };
-use crate::replication::message::{Message, RegisterAnswer};
+use crate::mutation::{Mutation, is_on};
+use crate::replication::message::{Message, RegisterAnswer, decode};
 use crate::replication::router::Router;
 use crate::replication::write::core::write_plan;
-use crate::shard::{ItemWrite, ProposalId, RegisterRequest, UnknownCause, WriteError, WritePlan};
+use crate::shard::{
+    ItemWrite, ProposalId, Register, RegisterRequest, UnknownCause, Verdict, WriteError, WritePlan,
+};
 use crate::transport::{Link, Subsystem};
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use std::collections::{BTreeMap, VecDeque};
+use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout};
 
 /// The queues of the shards that this node leads.
 pub(crate) struct LeaderQueues(Vec<Mutex<LeaderQueue>>);
@@ -29,6 +34,8 @@ pub(crate) struct LeaderQueues(Vec<Mutex<LeaderQueue>>);
 #[derive(Default)]
 struct LeaderQueue {
     waiting: VecDeque<Waiting>,
+    /// Proposals that other nodes want settled. They go first.
+    settlements: VecDeque<(Register, oneshot::Sender<Verdict>)>,
     /// `None` while a task decides the queue.
     term: Option<LeaderTerm>,
 }
@@ -36,13 +43,15 @@ struct LeaderQueue {
 struct Waiting {
     /// Without writes, it only asks for the open proposal to be finished.
     request: ConditionalRequest,
+    /// Whether it stays here if the disk stalls, because no other replica can lead.
+    waits_for_disk: bool,
     answer: oneshot::Sender<RequestOutcome>,
 }
 
 impl Default for LeaderQueues {
     fn default() -> LeaderQueues {
         let queue =
-            |_| Mutex::new(LeaderQueue { waiting: VecDeque::new(), term: Some(LeaderTerm::default()) });
+            |_| Mutex::new(LeaderQueue { term: Some(LeaderTerm::default()), ..LeaderQueue::default() });
         LeaderQueues(ShardIndex::all().map(queue).collect())
     }
 }
@@ -53,28 +62,52 @@ impl LeaderQueues {
     }
 }
 
-/// Decides writes of which at least one has a condition, with this node as their leader.
+/// Decides writes of which at least one has a condition, with this node as their leader. If its disk has stalled, it
+/// refuses with [`WriteError::Overloaded`], unless it `waits_for_disk`. Dropping the future withdraws writes that are not
+/// proposed yet.
 pub(crate) async fn write(
     router: &Arc<Router>,
     shard: ShardIndex,
     writes: Arc<Vec<ItemWrite>>,
     plan: WritePlan,
+    waits_for_disk: bool,
 ) -> RequestOutcome {
+    // A write that is handed to a stalled lane could take effect long after its client has gone.
+    let mut checks = if waits_for_disk { STALL_WAIT_S * 1000 / STALL_CHECK_MS } else { 0 };
+    while router.shards().is_stalled(shard) && !is_on(Mutation::StalledLeaderStays) {
+        checks = checks.checked_sub(1).ok_or(WriteError::Overloaded)?;
+        sleep(Duration::from_millis(STALL_CHECK_MS)).await;
+    }
     if !router.is_sole(&plan.layout, shard) {
-        return enqueue(router, shard, writes).await;
+        return enqueue(router, shard, writes, waits_for_disk).await;
     }
     match router.shards().write(shard, Arc::clone(&writes), plan.clone()).await {
         // A proposal is left from the time when the shard had other replicas.
         Err(WriteError::Contended) => {
-            enqueue(router, shard, Arc::default()).await?;
+            enqueue(router, shard, Arc::default(), true).await?;
             router.shards().write(shard, writes, plan).await
         }
         outcome => outcome,
     }
 }
 
-async fn enqueue(router: &Arc<Router>, shard: ShardIndex, writes: Arc<Vec<ItemWrite>>) -> RequestOutcome {
-    let answered = submit(router, shard, writes)?;
+/// Settles the open proposal of another node's register, with this node as the leader. `None` if it cannot.
+pub(crate) async fn settle(router: &Arc<Router>, shard: ShardIndex, register: Register) -> Option<Verdict> {
+    let (answer, answered) = oneshot::channel();
+    submit(router, shard, |queue| queue.settlements.push_back((register, answer))).ok()?;
+    answered.await.ok()
+}
+
+async fn enqueue(
+    router: &Arc<Router>,
+    shard: ShardIndex,
+    writes: Arc<Vec<ItemWrite>>,
+    waits_for_disk: bool,
+) -> RequestOutcome {
+    debug_assert!(writes.len() <= CONDITIONAL_ITEMS_MAX, "the gateway and the wire enforce this");
+    let request = ConditionalRequest { quota: router.shards().quota_of(&writes), writes };
+    let (answer, answered) = oneshot::channel();
+    submit(router, shard, |queue| queue.waiting.push_back(Waiting { request, waits_for_disk, answer }))?;
     match timeout(Duration::from_secs(WRITE_TIMEOUT_S), answered).await {
         Ok(Ok(outcome)) => outcome,
         Ok(Err(_)) => Err(WriteError::Unknown(UnknownCause::Stopping)),
@@ -82,20 +115,17 @@ async fn enqueue(router: &Arc<Router>, shard: ShardIndex, writes: Arc<Vec<ItemWr
     }
 }
 
-/// Queues a request, and starts the shard's task unless it runs. The request is dropped if the receiver is.
+/// Adds work to a shard's queue, and starts the shard's task unless it runs. The work is dropped if its receiver is.
 fn submit(
     router: &Arc<Router>,
     shard: ShardIndex,
-    writes: Arc<Vec<ItemWrite>>,
-) -> Result<oneshot::Receiver<RequestOutcome>, WriteError> {
-    debug_assert!(writes.len() <= CONDITIONAL_ITEMS_MAX, "the gateway and the wire enforce this");
-    let request = ConditionalRequest { quota: router.shards().quota_of(&writes), writes };
-    let (answer, answered) = oneshot::channel();
+    add: impl FnOnce(&mut LeaderQueue),
+) -> Result<(), WriteError> {
     let mut queue = router.leader_queues().of(shard);
-    if queue.waiting.len() >= CONDITIONAL_QUEUE_MAX {
+    if queue.waiting.len() + queue.settlements.len() >= CONDITIONAL_QUEUE_MAX {
         return Err(WriteError::Contended);
     }
-    queue.waiting.push_back(Waiting { request, answer });
+    add(&mut queue);
     let idle = queue.term.take();
     drop(queue);
     if let Some(term) = idle {
@@ -104,7 +134,7 @@ fn submit(
             .shards()
             .spawn_beside(shard, Leader { router: Arc::clone(router), shard, term: Some(term) }.run());
     }
-    Ok(answered)
+    Ok(())
 }
 
 /// The task that decides the queue of one shard.
@@ -115,94 +145,196 @@ struct Leader {
     term: Option<LeaderTerm>,
 }
 
+/// What one decision is about.
+enum LeaderWork {
+    Group(Vec<Waiting>),
+    Settlement(Box<Register>, oneshot::Sender<Verdict>),
+}
+
 impl Leader {
     async fn run(mut self) {
-        let mut pauses = CONDITIONAL_PAUSES_MS.iter();
-        while let Some(mut group) = self.next_group() {
-            let requests = group.iter().map(|waiting| waiting.request.clone()).collect();
-            let outcomes = self.decide(requests).await;
-            let is_outbid = outcomes.iter().all(|outcome| *outcome == Err(WriteError::Contended));
-            let pause_ms = if is_outbid { pauses.next() } else { None };
-            let answered = if pause_ms.is_some() { 0 } else { outcomes.len() };
-            let deferred = group.split_off(answered);
-            // A client may have hung up.
-            group.into_iter().zip(outcomes).for_each(|(waiting, outcome)| _ = waiting.answer.send(outcome));
-            for waiting in deferred.into_iter().rev() {
-                self.router.leader_queues().of(self.shard).waiting.push_front(waiting);
-            }
-            match pause_ms {
-                // Another node takes itself for the leader. Pauses of different lengths let one of the two finish.
-                Some(pause_ms) => {
-                    sleep(Duration::from_millis(self.router.shards().random() % pause_ms)).await;
+        while let Some(work) = self.next_work() {
+            match work {
+                LeaderWork::Group(mut group) => {
+                    let outcomes = match self.decide(&group, None).await {
+                        Ok((outcomes, _)) => outcomes,
+                        Err(error) => vec![Err(error); group.len()],
+                    };
+                    let deferred = group.split_off(outcomes.len());
+                    // A client may have hung up.
+                    group
+                        .into_iter()
+                        .zip(outcomes)
+                        .for_each(|(waiting, outcome)| _ = waiting.answer.send(outcome));
+                    for waiting in deferred.into_iter().rev() {
+                        self.router.leader_queues().of(self.shard).waiting.push_front(waiting);
+                    }
                 }
-                None => pauses = CONDITIONAL_PAUSES_MS.iter(),
+                LeaderWork::Settlement(register, answer) => {
+                    if let Ok((_, Some(verdict))) = self.decide(&[], Some(*register)).await {
+                        let _ = answer.send(verdict);
+                    }
+                }
             }
-            if self.router.shards().register(self.shard).bytes() > PROPOSAL_KEPT_BYTES_MAX {
-                self.decide(Vec::new()).await;
+            let shards = self.router.shards();
+            if shards.register(self.shard).bytes() > PROPOSAL_KEPT_BYTES_MAX && !shards.is_stalled(self.shard)
+            {
+                // A failure leaves the proposal to `finish_idle_proposals`.
+                let _ = self.decide(&[], None).await;
             }
         }
     }
 
-    /// The next requests that still have a client. If there are none, the task has to end.
-    fn next_group(&mut self) -> Option<Vec<Waiting>> {
+    /// The next work that still has a client. If there is none, the task has to end.
+    fn next_work(&mut self) -> Option<LeaderWork> {
+        self.step_down_if_stalled();
         let mut queue = self.router.leader_queues().of(self.shard);
+        queue.settlements.retain(|(_, answer)| !answer.is_closed());
+        if let Some((register, answer)) = queue.settlements.pop_front() {
+            return Some(LeaderWork::Settlement(Box::new(register), answer));
+        }
         queue.waiting.retain(|waiting| !waiting.answer.is_closed());
         if queue.waiting.is_empty() {
-            *queue = LeaderQueue { waiting: VecDeque::new(), term: self.term.take() };
+            *queue = LeaderQueue { term: self.term.take(), ..LeaderQueue::default() };
             return None;
         }
         let size = group_size(queue.waiting.iter().map(|waiting| &waiting.request));
-        Some(queue.waiting.drain(..size).collect())
+        Some(LeaderWork::Group(queue.waiting.drain(..size).collect()))
     }
 
-    async fn decide(&mut self, requests: Vec<ConditionalRequest>) -> Vec<RequestOutcome> {
-        let (router, shard) = (&*self.router, self.shard);
-        let (layout, shards) = (router.layout(), router.shards());
-        if let Err(error) = write_plan(&layout, router.node(), shard) {
-            return vec![Err(error); requests.len()];
-        }
-        let others: Vec<NodeId> =
-            layout.holders(shard).into_iter().filter(|node| *node != router.node()).collect();
-        let peers = router.nearest(&others);
-        // Most replies that are timed need no commit, so a leader waits longer than a read does.
-        let hedge_delay = 3 * router.hedge_delay(&peers);
-        let (node, leader, limits) = (router.node(), shards.random().max(1), shards.limits());
-        let plan = DecisionPlan { node, shard, layout: layout.clone(), peers, leader, limits };
-        let mut losses = shards.peer_losses(shard);
-        let (mut decision, mut effects) = Decision::start(self.term.unwrap_or_default(), plan, requests);
-        let mut pending = FuturesUnordered::<BoxFuture<'_, Event>>::new();
-        let mut hedge_at = None;
-        loop {
-            for effect in effects {
-                match effect {
-                    Effect::Ask { phase, node, request } => {
-                        hedge_at = (node != router.node()).then(|| Instant::now() + hedge_delay);
-                        pending.push(ask(router, &layout, shard, phase, node, request));
-                    }
-                    Effect::Store(states) => {
-                        hedge_at = None;
-                        let stored = shards.store_decided(shard, states, layout.clone());
-                        pending.push(Box::pin(async move { Event::Stored(stored.await) }));
-                    }
-                    Effect::Finish(outcomes) => {
-                        self.term = Some(decision.term());
-                        return outcomes;
-                    }
+    /// If the disk has stalled, refuses the queued work that another replica can do, and returns `true`.
+    fn step_down_if_stalled(&self) -> bool {
+        let is_stalled = self.router.shards().is_stalled(self.shard) && !is_on(Mutation::StalledLeaderStays);
+        if is_stalled {
+            let mut queue = self.router.leader_queues().of(self.shard);
+            queue.settlements.clear();
+            for waiting in std::mem::take(&mut queue.waiting) {
+                match waiting.waits_for_disk {
+                    true => queue.waiting.push_back(waiting),
+                    false => _ = waiting.answer.send(Err(WriteError::Overloaded)),
                 }
             }
-            let next = match hedge_at {
-                Some(at) => timeout_at(at, pending.next()).await.unwrap_or_else(|_| {
-                    hedge_at = None;
-                    Some(Event::Late)
-                }),
-                None => pending.next().await,
+        }
+        is_stalled
+    }
+
+    fn plan(&self, layout: &Layout) -> Result<DecisionPlan, WriteError> {
+        let (node, shard, shards) = (self.router.node(), self.shard, self.router.shards());
+        write_plan(layout, node, shard)?;
+        let (peers, leader) = (peers(&self.router, layout, shard), shards.random().max(1));
+        Ok(DecisionPlan { node, shard, layout: layout.clone(), peers, leader, limits: shards.limits() })
+    }
+
+    async fn decide(
+        &mut self,
+        group: &[Waiting],
+        settled: Option<Register>,
+    ) -> Result<(Vec<RequestOutcome>, Option<Verdict>), WriteError> {
+        let (router, shard, term) = (&*self.router, self.shard, self.term.unwrap_or_default());
+        let (layout, shards) = (router.layout(), router.shards());
+        let plan = self.plan(&layout)?;
+        // Most replies that are timed need no commit, so a leader waits longer than a read does.
+        let hedge_delay = 3 * router.hedge_delay(&plan.peers);
+        let mut losses = shards.peer_losses(shard);
+        let (mut decision, mut effects) = match settled {
+            Some(register) => Decision::settle(term, plan, register),
+            None => {
+                Decision::start(term, plan, group.iter().map(|waiting| waiting.request.clone()).collect())
+            }
+        };
+        let mut pending = FuturesUnordered::<BoxFuture<'_, Event>>::new();
+        let (mut hedge, mut hedges) = (pin!(sleep(hedge_delay)), false);
+        let mut stall_check = pin!(sleep(Duration::from_millis(STALL_CHECK_MS)));
+        // A decision steps down once. If no other leader settles its proposal, the proposal waits for the disk.
+        let mut may_step_down = !group.iter().any(|waiting| waiting.waits_for_disk);
+        loop {
+            for effect in std::mem::take(&mut effects) {
+                hedges = matches!(&effect, Effect::Ask { node, .. } if *node != router.node());
+                if hedges {
+                    hedge.as_mut().reset(Instant::now() + hedge_delay);
+                }
+                if let Effect::Finish(outcomes) = effect {
+                    self.term = Some(decision.term());
+                    return Ok((outcomes, decision.verdict()));
+                }
+                pending.extend(carry_out(router, &layout, shard, effect));
+            }
+            let event = tokio::select! {
+                biased;
+                Some(event) = pending.next() => event,
+                () = &mut hedge, if hedges => {
+                    hedges = false;
+                    Event::Late
+                }
+                () = &mut stall_check => {
+                    stall_check.as_mut().reset(Instant::now() + Duration::from_millis(STALL_CHECK_MS));
+                    if !(self.step_down_if_stalled() && std::mem::take(&mut may_step_down)) {
+                        continue;
+                    }
+                    Event::Stalled
+                }
             };
             let now = LeaderTime { wall: wall_now(), cluster: shards.time().now() };
             let has_lost = std::mem::replace(&mut losses, shards.peer_losses(shard)) != losses;
-            effects = if has_lost { decision.step(now, Event::PeerLostData) } else { Vec::new() };
-            effects.extend(decision.step(now, next.expect("an unfinished decision waits for a reply")));
+            let abandoned = (0..group.len()).filter(|at| group[*at].answer.is_closed()).map(Event::Abandoned);
+            for event in abandoned.chain(has_lost.then_some(Event::PeerLostData)).chain([event]) {
+                effects.extend(decision.step(now, event));
+            }
         }
     }
+}
+
+/// The other replicas of all live layout versions that can be reached, the nearest first.
+fn peers(router: &Router, layout: &Layout, shard: ShardIndex) -> Vec<NodeId> {
+    let others: Vec<NodeId> =
+        layout.holders(shard).into_iter().filter(|node| *node != router.node()).collect();
+    router.nearest(&others)
+}
+
+/// Starts an effect, and returns the event that it will lead to.
+fn carry_out<'r>(
+    router: &'r Router,
+    layout: &'r Layout,
+    shard: ShardIndex,
+    effect: Effect,
+) -> Option<BoxFuture<'r, Event>> {
+    Some(match effect {
+        Effect::Ask { phase, node, request } => ask(router, layout, shard, phase, node, request),
+        Effect::Store(phase, states) => {
+            let stored = router.shards().store_decided(shard, states, layout.clone());
+            Box::pin(async move { Event::Stored(phase, stored.await) })
+        }
+        Effect::HandOver(register) => Box::pin(async move {
+            let others = router.leaders(layout, shard).into_iter().filter(|node| *node != router.node());
+            for node in others {
+                if let Some(verdict) =
+                    settle_at(router, node, layout.version().number, shard, &register).await
+                {
+                    return Event::Settled(Some(verdict));
+                }
+            }
+            Event::Settled(None)
+        }),
+        Effect::Pause(pause_ms) => Box::pin(async move {
+            sleep(Duration::from_millis(router.shards().random() % pause_ms)).await;
+            Event::Resumed(peers(router, layout, shard))
+        }),
+        Effect::Finish(_) => return None,
+    })
+}
+
+/// Asks another node to [`settle`] a proposal. The request is on its way when this returns.
+fn settle_at(
+    router: &Router,
+    node: NodeId,
+    version: u64,
+    shard: ShardIndex,
+    register: &Register,
+) -> impl Future<Output = Option<Verdict>> + use<> {
+    let body = Message::Settle { version, shard, register: Box::new(register.clone()) }.encode();
+    let deadline = Duration::from_secs(SETTLE_TIMEOUT_S);
+    let answer = router.peers().request(node, Link::Request, Subsystem::Replication, body.into(), deadline);
+    async move { decode(&answer.await.ok()?).ok()? }
 }
 
 /// A task that is dropped with its thread leaves the queue to the next one, which begins with a new ballot.
@@ -211,6 +343,7 @@ impl Drop for Leader {
         if self.term.is_some() {
             let mut queue = self.router.leader_queues().of(self.shard);
             queue.waiting.drain(..).for_each(|waiting| _ = waiting.answer.send(Err(WriteError::Stopping)));
+            queue.settlements.clear();
             queue.term = Some(LeaderTerm::default());
         }
     }
@@ -254,18 +387,34 @@ pub(crate) async fn finish_idle_proposals(router: Weak<Router>, accepted: Arc<No
             }
             let unchanged = before.get(&shard).filter(|(id, _)| *id == register.accepted);
             let ticks = unchanged.map_or(0, |(_, ticks)| ticks + 1);
-            // The usual leader goes first, so that the others need not take its place.
-            let rank = leaders(&layout, shard).position(|node| node == router.node());
-            let is_due = rank.is_some_and(|rank| ticks > PROPOSAL_TAKE_OVER_TICKS * rank as u32);
+            // Only the leader runs a ballot. Another replica that did would interrupt it.
+            let leader = router.leaders(&layout, shard).first().copied();
+            let is_leader = leader == Some(router.node());
+            let is_due = ticks > if is_leader { 0 } else { PROPOSAL_REMINDER_TICKS };
             open.insert(shard, (register.accepted, if is_due { 0 } else { ticks }));
-            if is_due && router.leader_queues().of(shard).term.is_some() {
-                // A failure leaves the proposal open, and it is tried again.
-                submit(&router, shard, Arc::default()).map(tokio::spawn).ok();
+            // A failure leaves the proposal open, and it is tried again.
+            match leader.filter(|_| is_due && router.leader_queues().of(shard).term.is_some()) {
+                Some(_) if is_leader => {
+                    let router = Arc::clone(&router);
+                    tokio::spawn(async move { enqueue(&router, shard, Arc::default(), false).await });
+                }
+                Some(leader) => {
+                    tokio::spawn(remind(Arc::clone(&router), leader, shard, register));
+                }
+                None => {}
             }
         }
         drop((router, layout));
         if open.is_empty() {
             accepted.notified().await;
         }
+    }
+}
+
+/// Has the leader settle a proposal that stays open here, or settles it here if the leader cannot.
+async fn remind(router: Arc<Router>, leader: NodeId, shard: ShardIndex, register: Register) {
+    let version = router.layout().version().number;
+    if settle_at(&router, leader, version, shard, &register).await.is_none() {
+        settle(&router, shard, register).await;
     }
 }

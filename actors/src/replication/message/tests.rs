@@ -37,8 +37,19 @@ fn the_bytes_of_entropy_requests_never_change() {
             version: 3,
             writes: vec![WireWrite::of(&one), WireWrite::of(&other)],
             wants_receipts: true,
+            waits_for_disk: false,
+            call: Some(9),
         },
-        &format!("000302{bucket}02706b02736b01ac020501017600{bucket}02706b02736b0000{matches}01"),
+        &format!("000302{bucket}02706b02736b01ac020501017600{bucket}02706b02736b0000{matches}01000109"),
+    );
+    check(&Message::Withdraw { call: 9 }, "0f09");
+    check(
+        &Message::Settle {
+            version: 3,
+            shard: crate::ids::ShardIndex::new(5).unwrap(),
+            register: Box::default(),
+        },
+        &format!("0e0305{}", "00".repeat(18)),
     );
     check(
         &Message::Check { version: 3, writes: vec![WireWrite::of(&other)] },
@@ -154,7 +165,14 @@ fn a_message_beyond_its_bounds_is_refused() {
     assert!(Message::decode(&page(1, 0)).is_ok());
     assert_eq!(Message::decode(&page(0, 0)), Err(MessageError::Bound("items")));
     assert_eq!(Message::decode(&page(1, u32::MAX)), Err(MessageError::Bound("bytes")));
-    let nothing = Message::Coordinate { version: 1, writes: vec![], wants_receipts: false }.encode();
+    let nothing = Message::Coordinate {
+        version: 1,
+        writes: vec![],
+        wants_receipts: false,
+        waits_for_disk: false,
+        call: None,
+    }
+    .encode();
     assert_eq!(Message::decode(&nothing), Err(MessageError::Bound("writes")));
     assert_eq!(Message::decode(b"\xff"), Err(MessageError::Malformed));
     assert_eq!(Message::decode(&[&page(1, 0)[..], b"x"].concat()), Err(MessageError::Malformed));
@@ -198,7 +216,7 @@ proptest! {
     fn a_write_arrives_as_it_was_sent(actors in proptest::collection::btree_map(any::<u64>(), any::<u64>(), 0..9), value: Option<Vec<u8>>) {
         let context = actors.into_iter().map(|(actor, time)| (ActorId(actor), time)).collect();
         let write = write(context, value.map_or(Value::Tombstone, |bytes| Value::Bytes(bytes.into())));
-        let bytes = Message::Coordinate { version: 1, writes: vec![WireWrite::of(&write)], wants_receipts: false }.encode();
+        let bytes = Message::Coordinate { version: 1, writes: vec![WireWrite::of(&write)], wants_receipts: false, waits_for_disk: false, call: None }.encode();
         let Ok(Message::Coordinate { writes, .. }) = Message::decode(&bytes) else { panic!() };
         prop_assert_eq!(WireWrite::open_all(writes), Ok((write.partition.shard(), vec![write])));
     }

@@ -5,6 +5,7 @@ use super::{TakeQuery, Taken};
 use crate::causality::{Context, Item, Value};
 use crate::ids::{NodeId, SortKey};
 use crate::limits::{COORDINATE_TIMEOUT_S, PAGE_BYTES_MAX, TAKE_ATTEMPTS_MAX, TAKE_SEARCH_TIMEOUT_S};
+use crate::mutation::{Mutation, is_on};
 use crate::replication::error::ReadError;
 use crate::replication::message::{Message, TakeAnswer, WireTake};
 use crate::replication::range_read;
@@ -69,7 +70,10 @@ pub(crate) async fn take_here(router: &Arc<Router>, query: &TakeQuery) -> Result
             sort_key: sort_key.clone(),
             context: Context::empty(),
             value: Value::Tombstone,
-            condition: Some(Condition::Matches(item.etag())),
+            condition: Some(match is_on(Mutation::TakeDeletesWithoutComparing) {
+                true => Condition::Exists,
+                false => Condition::Matches(item.etag()),
+            }),
         });
         let (layout, deletions) = (router.layout(), Arc::new(deletions.collect()));
         match Writer::new(router).write(&layout, query.partition.shard(), deletions).await {
@@ -89,9 +93,11 @@ async fn take_at(
     node: NodeId,
     query: &TakeQuery,
 ) -> Result<Result<Taken, WriteError>, RequestError> {
-    let body = Bytes::from(Message::Take(WireTake::of(query)).encode());
+    let call = router.calls().begin(router.peers(), node);
+    let body = Bytes::from(Message::Take(call.number, WireTake::of(query)).encode());
     let deadline = Duration::from_secs(TAKE_SEARCH_TIMEOUT_S + COORDINATE_TIMEOUT_S + 1);
     let answer = router.peers().request(node, Link::Request, Subsystem::Replication, body, deadline).await?;
+    call.answered();
     Ok(TakeAnswer::decode(&answer).unwrap_or(Err(WriteError::Unknown(UnknownCause::Remote))))
 }
 

@@ -4,6 +4,7 @@ use super::core::{Coordination, Effect, WriteAttempt, candidates, reaches_write_
 use crate::ids::{NodeId, ShardIndex};
 use crate::layout::Layout;
 use crate::limits::COORDINATE_TIMEOUT_S;
+use crate::replication::calls::OutgoingCall;
 use crate::replication::conditional;
 use crate::replication::message::{Message, WireWrite, WriteAnswer, Written};
 use crate::replication::router::Router;
@@ -20,6 +21,8 @@ use std::time::Duration;
 pub(crate) enum WriteMode {
     Commit {
         wants_receipts: bool,
+        /// Whether a leader whose disk has stalled waits for it.
+        waits_for_disk: bool,
     },
     /// Store nothing, and report whether the write would be refused and how much of the quota it needs.
     DryRun,
@@ -45,8 +48,17 @@ impl<'r> Writer<'r> {
         shard: ShardIndex,
         writes: Arc<Vec<ItemWrite>>,
     ) -> Result<Vec<Receipt>, WriteError> {
-        let mode = WriteMode::Commit { wants_receipts: true };
-        Ok(self.coordinate(layout, BatchPart { shard, writes }, mode, None).await?.receipts)
+        let (part, mut waits_for_disk) = (BatchPart { shard, writes }, false);
+        loop {
+            let mode = WriteMode::Commit { wants_receipts: true, waits_for_disk };
+            match self.coordinate(layout, part.clone(), mode, None).await {
+                // The disks of all leaders may be slow, and then the write has to wait for one.
+                Err(WriteError::Overloaded) if !waits_for_disk && part.is_conditional() => {
+                    waits_for_disk = true
+                }
+                written => return Ok(written?.receipts),
+            }
+        }
     }
 
     /// Writes each part of one client's batch as [`Writer::write`] does. Returns the outcomes in the same order.
@@ -60,7 +72,8 @@ impl<'r> Writer<'r> {
         wants_receipts: bool,
     ) -> Vec<Result<Vec<Receipt>, WriteError>> {
         let commit = async |at: usize, part, refusal| {
-            let written = self.coordinate(layout, part, WriteMode::Commit { wants_receipts }, refusal).await;
+            let mode = WriteMode::Commit { wants_receipts, waits_for_disk: true };
+            let written = self.coordinate(layout, part, mode, refusal).await;
             (at, written.map(|written| written.receipts))
         };
         let (here, elsewhere): (Vec<_>, Vec<_>) = parts
@@ -144,20 +157,17 @@ impl<'r> Writer<'r> {
         if let Some(error) = local_refusal {
             effect = coordination.step(WriteAttempt::Local(Err(error)));
         }
-        let (mut body, mut written) = (None, Written::default());
+        let mut written = Written::default();
         loop {
             let attempt = match effect {
                 Effect::Ask(node) if node == self.router.node() => {
                     let outcome = self.write_here(layout, part.clone(), mode).await;
                     WriteAttempt::Local(outcome.map(|reported| written = reported))
                 }
-                Effect::Ask(node) => {
-                    let body = body.get_or_insert_with(|| encode_request(layout, &part.writes, mode));
-                    match self.write_at(node, body.clone()).await {
-                        Ok(outcome) => WriteAttempt::Remote(outcome.map(|reported| written = reported)),
-                        Err(error) => WriteAttempt::NoAnswer(error),
-                    }
-                }
+                Effect::Ask(node) => match self.write_at(node, layout, &part, mode).await {
+                    Ok(outcome) => WriteAttempt::Remote(outcome.map(|reported| written = reported)),
+                    Err(error) => WriteAttempt::NoAnswer(error),
+                },
                 Effect::Answer(outcome) => {
                     self.router.counts().written(&outcome);
                     return outcome.map(|()| written);
@@ -167,10 +177,19 @@ impl<'r> Writer<'r> {
         }
     }
 
-    async fn write_at(&self, node: NodeId, body: Bytes) -> Result<Result<Written, WriteError>, RequestError> {
+    async fn write_at(
+        &self,
+        node: NodeId,
+        layout: &Layout,
+        part: &BatchPart,
+        mode: WriteMode,
+    ) -> Result<Result<Written, WriteError>, RequestError> {
+        let call = part.is_conditional().then(|| self.router.calls().begin(self.router.peers(), node));
+        let body = encode_request(layout, &part.writes, mode, call.as_ref().map(|call| call.number));
         let deadline = Duration::from_secs(COORDINATE_TIMEOUT_S);
         let answer = self.router.peers().request(node, Link::Request, Subsystem::Replication, body, deadline);
         let answer = WriteAnswer::decode(&answer.await?);
+        call.into_iter().for_each(OutgoingCall::answered);
         Ok(answer.map_or(Err(WriteError::Unknown(UnknownCause::Remote)), |answer| answer.0))
     }
 
@@ -187,10 +206,12 @@ impl<'r> Writer<'r> {
             write_plan(layout, self.router.node(), shard).ok().filter(|_| self.has_quorum(layout, shard));
         let plan = plan.ok_or(WriteError::NoCoordinator)?;
         match mode {
-            WriteMode::Commit { wants_receipts } => {
+            WriteMode::Commit { wants_receipts, waits_for_disk } => {
                 let plan = WritePlan { wants_receipts, ..plan };
                 let receipts = match is_conditional {
-                    true => conditional::shell::write(self.router, shard, writes, plan).await?,
+                    true => {
+                        conditional::shell::write(self.router, shard, writes, plan, waits_for_disk).await?
+                    }
                     false => self.router.shards().write(shard, writes, plan).await?,
                 };
                 Ok(Written {
@@ -213,11 +234,13 @@ impl<'r> Writer<'r> {
     }
 }
 
-fn encode_request(layout: &Layout, writes: &[ItemWrite], mode: WriteMode) -> Bytes {
+fn encode_request(layout: &Layout, writes: &[ItemWrite], mode: WriteMode, call: Option<u64>) -> Bytes {
     let version = layout.version().number;
     let writes = writes.iter().map(WireWrite::of).collect();
     let message = match mode {
-        WriteMode::Commit { wants_receipts } => Message::Coordinate { version, writes, wants_receipts },
+        WriteMode::Commit { wants_receipts, waits_for_disk } => {
+            Message::Coordinate { version, writes, wants_receipts, waits_for_disk, call }
+        }
         WriteMode::DryRun => Message::Check { version, writes },
     };
     message.encode().into()

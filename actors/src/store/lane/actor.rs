@@ -71,6 +71,7 @@ impl LaneActor {
             }
             Effect::Commit(group) => {
                 let mut writes = group.iter().flat_map(|batch| &batch.payload.writes);
+                group.iter().take(1).for_each(|batch| batch.payload.permit.commit_begins());
                 let began = monotonic_now();
                 let outcome = self.store.commit(&mut writes);
                 let ended = monotonic_now();
@@ -83,6 +84,7 @@ impl LaneActor {
             }
             Effect::Answer(batch, outcome) => {
                 let Persist { batch, permit, done, writes, .. } = batch.payload;
+                permit.answered();
                 if outcome.is_ok() {
                     done.committed(&writes);
                 }

@@ -1,13 +1,14 @@
 //! The writers' handle of a lane: its address and its capacity in bytes.
 
 use super::{Fence, Persist, PersistAll, PersistError, Persisted};
+use crate::clock::monotonic_now;
 use crate::limits::{LANE_BATCHES_MAX, LANE_BYTES_MAX};
 use crate::request_timing::TimedWrite;
 use actix::Recipient;
 use actix::prelude::SendError;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The handle that writers send batches through. Cheap to clone.
@@ -16,6 +17,28 @@ pub struct LaneHandle {
     lane: Recipient<PersistAll>,
     capacity: Arc<Semaphore>,
     openings: Arc<AtomicU64>,
+    wait: Arc<LaneWait>,
+}
+
+/// Since when a lane has had work and has answered nothing. It is read without a lock, so a hung disk delays no reader.
+#[derive(Debug)]
+struct LaneWait {
+    origin: Instant,
+    /// Milliseconds after `origin`, plus one. 0 while nothing waits.
+    since_ms: AtomicU64,
+}
+
+impl LaneWait {
+    fn now_ms(&self) -> u64 {
+        u64::try_from(monotonic_now().saturating_duration_since(self.origin).as_millis() + 1)
+            .unwrap_or(u64::MAX)
+    }
+
+    fn begin(&self) {
+        if self.since_ms.load(Ordering::Relaxed) == 0 {
+            self.since_ms.store(self.now_ms(), Ordering::Relaxed);
+        }
+    }
 }
 
 /// Lane capacity for one batch, held from before the batch is built until its writer receives the outcome. Dropping it
@@ -24,6 +47,7 @@ pub struct LaneHandle {
 pub struct LanePermit {
     _bytes: OwnedSemaphorePermit,
     followed: Option<TimedWrite>,
+    wait: Arc<LaneWait>,
 }
 
 impl LanePermit {
@@ -31,6 +55,16 @@ impl LanePermit {
     #[must_use]
     pub fn for_write(self, followed: Option<TimedWrite>) -> LanePermit {
         LanePermit { followed, ..self }
+    }
+
+    /// Notes that the lane begins to commit the batch.
+    pub(super) fn commit_begins(&self) {
+        self.wait.begin();
+    }
+
+    /// Notes that the lane has answered the batch.
+    pub(super) fn answered(&self) {
+        self.wait.since_ms.store(0, Ordering::Relaxed);
     }
 
     /// Notes when the batch's transaction began and ended.
@@ -60,6 +94,7 @@ impl LaneHandle {
             lane,
             capacity: Arc::new(Semaphore::new(LANE_BYTES_MAX)),
             openings: Arc::new(AtomicU64::new(0)),
+            wait: Arc::new(LaneWait { origin: monotonic_now(), since_ms: AtomicU64::new(0) }),
         }
     }
 
@@ -72,7 +107,7 @@ impl LaneHandle {
     /// larger than [`LANE_BYTES_MAX`] is admitted when the lane is empty.
     pub fn reserve(&self, bytes: usize) -> Option<LanePermit> {
         let permit = Arc::clone(&self.capacity).try_acquire_many_owned(permits(bytes)).ok()?;
-        Some(LanePermit { _bytes: permit, followed: None })
+        Some(LanePermit { _bytes: permit, followed: None, wait: Arc::clone(&self.wait) })
     }
 
     /// Waits for capacity for a batch of `bytes`. Waiters are served in order.
@@ -81,8 +116,12 @@ impl LaneHandle {
     /// [`LaneGone`].
     pub fn reserve_next(&self, bytes: usize) -> impl Future<Output = Result<LanePermit, LaneGone>> + use<> {
         let permit = Arc::clone(&self.capacity).acquire_many_owned(permits(bytes));
+        let wait = Arc::clone(&self.wait);
         async {
-            permit.await.map(|permit| LanePermit { _bytes: permit, followed: None }).map_err(|_| LaneGone)
+            permit
+                .await
+                .map(|permit| LanePermit { _bytes: permit, followed: None, wait })
+                .map_err(|_| LaneGone)
         }
     }
 
@@ -91,17 +130,27 @@ impl LaneHandle {
         LANE_BYTES_MAX - self.capacity.available_permits()
     }
 
+    /// How long the lane has had work without answering any of it.
+    pub fn unanswered_for(&self) -> Duration {
+        match self.wait.since_ms.load(Ordering::Relaxed) {
+            0 => Duration::ZERO,
+            since_ms => Duration::from_millis(self.wait.now_ms().saturating_sub(since_ms)),
+        }
+    }
+
     /// Sends a batch. Batches of one writer are stored in the order in which they are sent.
     ///
     /// # Errors
     /// [`LaneGone`]; then the batch is not stored, and no answer comes.
     pub fn send(&self, persist: Persist) -> Result<(), LaneGone> {
+        self.wait.begin();
         self.lane.try_send(PersistAll(vec![persist])).map_err(|_| LaneGone)
     }
 
     /// Sends batches of several writers, each writer's in order. If the lane has stopped, each batch is answered with
     /// [`PersistError::Stopping`].
     pub fn send_all(&self, batches: Vec<Persist>) {
+        self.wait.begin();
         if let Err(SendError::Full(batches) | SendError::Closed(batches)) =
             self.lane.try_send(PersistAll(batches))
         {

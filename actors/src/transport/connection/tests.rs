@@ -193,3 +193,25 @@ fn a_lost_link_ends_its_requests_as_unknown() {
     assert_eq!(recipients.collect::<Vec<_>>(), ["asker"]);
     assert_eq!(error, RequestError::Unknown(UnknownOutcome::LinkLost));
 }
+
+#[test]
+fn what_a_stopping_peer_has_not_answered_was_not_executed_unless_its_deadline_passed() {
+    for (deadline, expected) in [(1, Refusal::Stopping.into()), (0, UnknownOutcome::LinkLost.into())] {
+        let mut linked = Linked::new();
+        linked.connection.pending().ask(linked.now, linked.now + Duration::from_secs(deadline), "asker");
+        linked.receive(Head::Goodbye(Goodbye::Stopping), b"").unwrap_err();
+        let expected: RequestError = expected;
+        assert_eq!(linked.connection.close().1, expected);
+    }
+}
+
+#[test]
+fn a_peer_is_suspected_while_a_ping_stays_unanswered() {
+    let mut linked = Linked::new();
+    let sent_us = linked.connection.ping(linked.now);
+    assert!(!linked.connection.is_suspected(linked.now + Duration::from_millis(LINK_SUSPECT_MS - 1)));
+    linked.now += Duration::from_millis(LINK_SUSPECT_MS);
+    assert!(linked.connection.is_suspected(linked.now));
+    linked.receive(Head::Pong { sent_us }, b"").unwrap();
+    assert!(!linked.connection.is_suspected(linked.now));
+}

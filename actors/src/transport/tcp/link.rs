@@ -10,6 +10,7 @@ use crate::ids::NodeId;
 use crate::limits::{LINK_READ_YIELD_BYTES, LINK_TICK_MS, PING_INTERVAL_MS, RETIRED_LINK_MS};
 use crate::transport::connection::{Effect, LATE, LinkError, LinkProtocol};
 use crate::transport::frame::{self, Head, Read};
+use crate::transport::hello::Goodbye;
 use crate::transport::outbox::OutgoingMessage;
 use crate::transport::{Link, NotSent, OnOutcome, Refusal, Services, UnknownOutcome};
 use futures_util::StreamExt;
@@ -65,6 +66,7 @@ pub(super) struct LinkTask {
     probe: (u64, u64),
     /// When the link ends, if it is retired in favour of another.
     retires: Option<Instant>,
+    has_said_goodbye: bool,
 }
 
 impl Future for LinkTask {
@@ -75,6 +77,7 @@ impl Future for LinkTask {
         this.handle.wake_later(cx);
         match this.run_once(cx) {
             Ok(()) => Poll::Pending,
+            Err(_) if this.has_said_goodbye => Poll::Ready(LinkEnd::Stopping),
             Err(ended) => Poll::Ready(ended),
         }
     }
@@ -105,6 +108,7 @@ impl LinkTask {
             tick: Box::pin(tokio::time::sleep_until(Instant::now())),
             probe: (0, 0),
             retires: None,
+            has_said_goodbye: false,
         }
     }
 
@@ -125,7 +129,14 @@ impl LinkTask {
         }
         self.write(cx)?;
         let is_done = self.serving.is_empty() && self.unsent.is_empty();
-        if self.hub.is_stopping() && is_done { Err(LinkEnd::Stopping) } else { Ok(()) }
+        if self.hub.is_stopping() && is_done && !std::mem::replace(&mut self.has_said_goodbye, true) {
+            // This tells the peer that its requests on the wire are not executed. The peer closes the link: closing a
+            // socket with unread bytes here would reset it, and could discard the last answers.
+            self.send(OutgoingMessage::Link(Head::Goodbye(Goodbye::Stopping)));
+            self.retires = Some(Instant::now() + Duration::from_millis(PING_INTERVAL_MS));
+            self.write(cx)?;
+        }
+        Ok(())
     }
 
     fn is_current(&self) -> Result<(), LinkEnd> {
@@ -168,6 +179,10 @@ impl LinkTask {
             late.into_iter().for_each(|recipient| recipient(Err(LATE)));
             if let Some(sent_us) = due.ping {
                 self.ping(sent_us);
+            }
+            if self.link == Link::Request && self.connection()?.is_suspected(now) {
+                self.hub.roster().note(self.peer, |state| state.is_suspected = true);
+                self.hub.publish_soon();
             }
             if self.retires.is_some_and(|end| end <= Instant::now()) {
                 return Err(LinkEnd::Replaced);
@@ -286,6 +301,7 @@ impl LinkTask {
                 let (round_trip_us, answer_p95_us) = (times.smoothed_us(), times.answer_p95_us());
                 self.hub.roster().note(self.peer, |state| {
                     (state.round_trip_us, state.answer_p95_us) = (round_trip_us, answer_p95_us);
+                    state.is_suspected = false;
                 });
                 self.hub.publish_soon();
             }

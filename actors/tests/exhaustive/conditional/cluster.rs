@@ -13,11 +13,17 @@ use troupe_actors::replication::conditional::core::{
 };
 use troupe_actors::replication::conditional::{ConditionalRequest, LeaderTime};
 use troupe_actors::shard::{
-    Condition, Effect, Event, ItemState, ItemWrite, PeerSide, RegisterRequest, RequestId, RoundEnd,
+    Condition, Effect, Event, ItemState, ItemWrite, PeerSide, Register, RegisterRequest, RequestId, RoundEnd,
     ShardCore, ShardLimits, Staged, States, Transition, UnknownCause, WriteError, WritePlan,
 };
 use troupe_actors::store::lane::{BatchId, Fence};
 use troupe_actors::store::{Epoch, Position, StoreError, StoredItem, Write};
+
+/// Added to a racer's number, it names the decision that settles the racer's proposal.
+const SETTLING: usize = 100;
+
+/// The number of the first request to a shard that is a leader's, and not a racer's.
+const FIRST_STORE: usize = 1_000;
 
 const NOW: WallMs = WallMs(1_000);
 
@@ -35,6 +41,8 @@ pub(crate) struct Racer {
     pub(crate) peers: &'static [usize],
     /// Whether it writes without a condition.
     pub(crate) is_plain: bool,
+    /// Whether it writes nothing, as the group that finishes an idle proposal.
+    pub(crate) is_empty: bool,
 }
 
 /// How often each fault may occur, and the length of a path.
@@ -43,6 +51,7 @@ pub(crate) struct Bounds {
     pub(crate) timeouts: usize,
     pub(crate) crashes: usize,
     pub(crate) wipes: usize,
+    pub(crate) stalls: usize,
     pub(crate) steps: usize,
 }
 
@@ -59,6 +68,10 @@ pub(crate) enum Step {
     },
     /// A leader forgets its decision and its ballot.
     Crash {
+        node: usize,
+    },
+    /// A leader finds that its disk has stalled.
+    Stall {
         node: usize,
     },
     /// The last node of the oldest version loses its disk.
@@ -86,6 +99,9 @@ pub(crate) struct Cluster {
     ever_stored: BTreeSet<u8>,
     timeouts: usize,
     crashes: usize,
+    stalls: usize,
+    /// The racers whose proposals were handed over. A second attempt finds no leader.
+    handed_over: BTreeSet<usize>,
     /// After a wipe: the replicas that the node has yet to be compared with.
     uncompared: Option<BTreeSet<usize>>,
 }
@@ -97,6 +113,8 @@ struct Node {
     term: LeaderTerm,
     /// The racer whose request this node decides.
     deciding: Option<(usize, Decision)>,
+    /// The decisions and phases that its shard has stored states for.
+    stores: Vec<(usize, PhaseId)>,
     /// A hash of all inputs of its leader, and of the replies to its merges.
     inputs: u64,
 }
@@ -114,7 +132,8 @@ struct Message {
 #[derive(Clone, Debug)]
 enum Body {
     Register { racer: usize, phase: PhaseId, request: RegisterRequest },
-    Store { racer: usize, states: States },
+    Store { racer: usize, phase: PhaseId, states: States },
+    Settle { racer: usize, register: Register },
     Merge { batch: BatchId, states: States },
 }
 
@@ -146,7 +165,14 @@ impl Node {
         let (shard, epoch) = (PARTITION.shard(), Epoch(100 * epoch + node as u64));
         let shard =
             ShardCore::open(shard, id(node), None, epoch, ShardLimits::default(), Fence::first(0), [7; 32]);
-        Node { shard, row: Item::empty(), term: LeaderTerm::default(), deciding: None, inputs: 0 }
+        Node {
+            shard,
+            row: Item::empty(),
+            term: LeaderTerm::default(),
+            deciding: None,
+            stores: Vec::new(),
+            inputs: 0,
+        }
     }
 
     fn stored(&self) -> Result<Option<StoredItem<'static>>, StoreError> {
@@ -172,6 +198,8 @@ impl Cluster {
             ever_stored: BTreeSet::new(),
             timeouts: 0,
             crashes: 0,
+            stalls: 0,
+            handed_over: BTreeSet::new(),
             uncompared: None,
         }
     }
@@ -192,6 +220,10 @@ impl Cluster {
         if self.crashes < bounds.crashes {
             let leaders = self.nodes.iter().enumerate().filter(|(_, node)| node.deciding.is_some());
             steps.extend(leaders.map(|(node, _)| Step::Crash { node }));
+        }
+        if self.stalls < bounds.stalls {
+            let leaders = self.nodes.iter().enumerate().filter(|(_, node)| node.deciding.is_some());
+            steps.extend(leaders.map(|(node, _)| Step::Stall { node }));
         }
         match &self.uncompared {
             Some(others) => steps.extend(others.iter().map(|with| Step::Compare { with: *with })),
@@ -218,6 +250,12 @@ impl Cluster {
                 let node = self.node(node);
                 (node.deciding, node.term, node.inputs) = (None, LeaderTerm::default(), 0);
             }
+            Step::Stall { node } => {
+                self.stalls += 1;
+                if let Some((racer, _)) = self.nodes[node].deciding {
+                    self.leader_steps(node, racer, leader::Event::Stalled);
+                }
+            }
             Step::Wipe => self.wipe(),
             Step::Compare { with } => self.compare(with),
         }
@@ -236,7 +274,7 @@ impl Cluster {
             outcome.as_ref().map(|outcome| outcome.as_ref().map_err(|error| error.class() as u8).copied())
         };
         let outcomes: Vec<_> = self.outcomes.iter().map(outcome).collect();
-        let faults = (self.timeouts, self.crashes, &self.uncompared);
+        let faults = (self.timeouts, self.crashes, self.stalls, &self.handed_over, &self.uncompared);
         hash_of(&(nodes, messages, outcomes, &self.acknowledged_before, &self.ever_stored, faults))
     }
 
@@ -244,13 +282,13 @@ impl Cluster {
         self.outcomes
             .iter()
             .zip(self.racers)
-            .any(|(outcome, racer)| *outcome == Some(Ok(())) && !racer.is_plain)
+            .any(|(outcome, racer)| *outcome == Some(Ok(())) && !racer.is_plain && !racer.is_empty)
     }
 
     /// Checks the promises of conditional writes.
     pub(crate) fn check(&self) -> Result<(), &'static str> {
         let require = |holds: bool, promise| if holds { Ok(()) } else { Err(promise) };
-        let is_conditional = |racer: &usize| !self.racers[*racer].is_plain;
+        let is_conditional = |racer: &usize| !self.racers[*racer].is_plain && !self.racers[*racer].is_empty;
         let winners: Vec<usize> =
             self.ever_stored.iter().map(|racer| usize::from(*racer)).filter(is_conditional).collect();
         require(winners.len() <= 1, "at most one racer creates the item")?;
@@ -275,7 +313,7 @@ impl Cluster {
                     )?;
                 }
                 Some(Err(_)) => {
-                    require(self.is_disturbed(), "an outcome is unknown only after a fault or a contest")?;
+                    require(self.is_disturbed(), "an outcome is unknown only after a fault")?;
                 }
                 None => {}
             }
@@ -283,10 +321,9 @@ impl Cluster {
         Ok(())
     }
 
-    /// Whether there was a fault, or the racers have different leaders.
+    /// Whether there was a fault. Leaders that compete or stall are none.
     fn is_disturbed(&self) -> bool {
-        let is_contested = self.racers.iter().any(|racer| racer.node != self.racers[0].node);
-        is_contested || self.timeouts > 0 || self.crashes > 0 || self.uncompared.is_some()
+        self.timeouts > 0 || self.crashes > 0 || self.uncompared.is_some()
     }
 
     fn node(&mut self, node: usize) -> &mut Node {
@@ -304,8 +341,9 @@ impl Cluster {
 
     fn begin(&mut self) {
         let (number, racer) = (self.outcomes.len(), self.racers[self.outcomes.len()]);
-        self.acknowledged_before
-            .push(self.outcomes.iter().filter(|outcome| **outcome == Some(Ok(()))).count());
+        let is_written =
+            |(outcome, racer): &(&Option<_>, &Racer)| **outcome == Some(Ok(())) && !racer.is_empty;
+        self.acknowledged_before.push(self.outcomes.iter().zip(self.racers).filter(is_written).count());
         self.outcomes.push(None);
         let writes = vec![ItemWrite {
             partition: PARTITION.clone(),
@@ -325,6 +363,7 @@ impl Cluster {
         let leader = number as u64 + 1;
         let plan =
             DecisionPlan { node: id(racer.node), shard: PARTITION.shard(), layout, peers, leader, limits };
+        let writes = if racer.is_empty { Vec::new() } else { writes };
         let requests = vec![ConditionalRequest { writes: writes.into(), quota: None }];
         let (decision, effects) = Decision::start(self.nodes[racer.node].term, plan, requests);
         self.node(racer.node).deciding = Some((number, decision));
@@ -352,20 +391,64 @@ impl Cluster {
                 leader::Effect::Ask { phase, node, request } => {
                     self.send(at, usize::from(node.0[0]) - 1, Body::Register { racer, phase, request });
                 }
-                leader::Effect::Store(states) => self.send(at, at, Body::Store { racer, states }),
+                leader::Effect::Store(phase, states) => {
+                    self.send(at, at, Body::Store { racer, phase, states })
+                }
+                leader::Effect::HandOver(register) => match self.handed_over.insert(racer) {
+                    true => self.send(
+                        at,
+                        self.racers[racer].peers[0],
+                        Body::Settle { racer, register: *register },
+                    ),
+                    false => self.leader_steps(at, racer, leader::Event::Settled(None)),
+                },
+                leader::Effect::Pause(_) => {
+                    let peers = self.peers(at, racer).into_iter().map(id).collect();
+                    self.leader_steps(at, racer, leader::Event::Resumed(peers));
+                }
                 leader::Effect::Finish(mut outcomes) => {
-                    self.outcomes[racer] = outcomes.pop().map(|outcome| outcome.map(drop));
                     let node = self.node(at);
+                    let verdict = node.deciding.as_ref().and_then(|(_, decision)| decision.verdict());
                     node.term = node.deciding.take().map(|(_, decision)| decision.term()).unwrap_or_default();
                     node.inputs = hash_of(&format!("{:?}", node.term));
+                    match racer.checked_sub(SETTLING) {
+                        Some(racer) => {
+                            self.leader_steps(self.racers[racer].node, racer, leader::Event::Settled(verdict))
+                        }
+                        None => self.outcomes[racer] = outcomes.pop().map(|outcome| outcome.map(drop)),
+                    }
                 }
             }
         }
     }
 
+    /// The replicas that the leader `at` asks. One that settles a proposal leaves out the node that handed it over.
+    fn peers(&self, at: usize, racer: usize) -> Vec<usize> {
+        self.racers[racer % SETTLING].peers.iter().copied().filter(|peer| *peer != at).collect()
+    }
+
+    fn settle(&mut self, message: &Message, racer: usize, register: Register) {
+        let (at, number) = (message.to, racer + SETTLING);
+        if self.nodes[at].deciding.is_some() || !self.versions[0].contains(&at) {
+            return self.reply(message, Err(WriteError::Overloaded), None);
+        }
+        let plan = DecisionPlan {
+            node: id(at),
+            shard: PARTITION.shard(),
+            layout: self.layout(&self.racers[racer]),
+            peers: self.peers(at, racer).into_iter().map(id).collect(),
+            leader: number as u64,
+            limits: ShardLimits::default(),
+        };
+        let (decision, effects) = Decision::settle(self.nodes[at].term, plan, register);
+        self.node(at).deciding = Some((number, decision));
+        self.run(at, number, effects);
+    }
+
     fn arrive(&mut self, message: &Message) {
         let layout = match &message.body {
-            Body::Store { racer, .. } => Some(self.layout(&self.racers[*racer])),
+            Body::Store { racer, .. } => Some(self.layout(&self.racers[*racer % SETTLING])),
+            Body::Settle { racer, register } => return self.settle(message, *racer, register.clone()),
             Body::Register { .. } | Body::Merge { .. } => None,
         };
         let node = self.node(message.to);
@@ -377,8 +460,13 @@ impl Cluster {
                     node.shard.stage_register(request, &mut |key| Ok(read(key)?.map(|row| row.item)));
                 (u64::MAX, staged.map(|(staged, replied)| (reply = Some(replied), staged).1))
             }
-            (Body::Store { racer, states }, Some(layout)) => {
-                (*racer as u64, node.shard.stage_decided(NOW, states, layout, &mut read))
+            (Body::Settle { .. }, _) => return,
+            (Body::Store { racer, phase, states }, Some(layout)) => {
+                node.stores.push((*racer, *phase));
+                (
+                    (FIRST_STORE + node.stores.len() - 1) as u64,
+                    node.shard.stage_decided(NOW, states, layout, &mut read),
+                )
             }
             (Body::Merge { states, .. } | Body::Store { states, .. }, _) => {
                 (u64::MAX, node.shard.stage_merge(NOW, states, &mut read))
@@ -403,7 +491,10 @@ impl Cluster {
                 let reply = outcome.map(|()| reply.expect("a request that succeeds has a reply"));
                 self.leader_steps(from, racer, leader::Event::Replied { phase, node: peer, reply });
             }
-            Body::Store { racer, .. } => self.leader_steps(from, racer, leader::Event::Stored(outcome)),
+            Body::Store { racer, phase, .. } => {
+                self.leader_steps(from, racer, leader::Event::Stored(phase, outcome))
+            }
+            Body::Settle { racer, .. } => self.leader_steps(from, racer, leader::Event::Settled(None)),
             Body::Merge { batch, .. } => {
                 self.acknowledgement(from, Event::PeerAnswered { batch, peer, durable: outcome.is_ok() });
             }
@@ -417,8 +508,11 @@ impl Cluster {
             node.inputs = hash_of(&(node.inputs, format!("{event:?}")));
         }
         match self.shard_steps(at, event) {
-            Some((racer, outcome)) if self.racers[racer].is_plain => self.outcomes[racer] = Some(outcome),
-            Some((racer, outcome)) => self.leader_steps(at, racer, leader::Event::Stored(outcome)),
+            Some((racer, outcome)) if racer < FIRST_STORE => self.outcomes[racer] = Some(outcome),
+            Some((store, outcome)) => {
+                let (racer, phase) = self.nodes[at].stores[store - FIRST_STORE];
+                self.leader_steps(at, racer, leader::Event::Stored(phase, outcome));
+            }
             None => {}
         }
     }

@@ -43,6 +43,8 @@ pub(crate) struct Expectation {
 }
 
 struct Proposed {
+    /// The decision that has evaluated it.
+    decision: u64,
     proposal: Proposal,
     /// The requests that it lets take effect, in order.
     requests: Vec<Vec<WriteId>>,
@@ -84,8 +86,13 @@ impl Conditions {
     ) {
         let key = (proposal.origin, id.time);
         self.accepting.insert(decision, key);
-        let new =
-            || Proposed { proposal: proposal.clone(), requests, seen: Box::new(*seen), is_chosen: false };
+        let new = || Proposed {
+            decision,
+            proposal: proposal.clone(),
+            requests,
+            seen: Box::new(*seen),
+            is_chosen: false,
+        };
         self.proposals.entry(key).or_insert_with(new);
     }
 }
@@ -145,11 +152,18 @@ impl Cluster {
         // If the leader's own replica rejected the proposal, the states are repairs.
         let proposals = &self.conditions.proposals;
         let is_stored = |key: &_| states.items.starts_with(&proposals[key].proposal.items);
-        if let Some(key) = self.conditions.accepting.remove(&decision).filter(is_stored)
+        // A leader also stores its own proposal when it finds that another one has finished it.
+        let is_own = |key: &_| proposals[key].decision == decision && proposals[key].is_chosen;
+        let own = proposals.keys().copied().filter(is_own).find(is_stored);
+        if let Some(key) = self.conditions.accepting.remove(&decision).filter(is_stored).or(own)
             && let Some(mut proposed) = self.conditions.proposals.remove(&key)
         {
             if !std::mem::replace(&mut proposed.is_chosen, true) {
                 self.take_effect(&mut proposed)?;
+            }
+            if proposed.decision == decision {
+                // What it has learned since the evaluation is not in the states.
+                seen = *proposed.seen;
             }
             ItemIndex::all().for_each(|at| seen.join(at, proposed.seen.of(at)));
             self.conditions.proposals.insert(key, proposed);

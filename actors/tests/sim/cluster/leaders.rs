@@ -81,7 +81,7 @@ pub(crate) type Reply = (Result<RegisterReply, WriteError>, Box<Histories>);
 /// A message inside one node.
 pub(crate) enum LeaderStep {
     AskOwn(Place, PhaseId, RegisterRequest),
-    Store(Place, States, Vec<(ItemIndex, crate::oracle::History)>),
+    Store(Place, PhaseId, States, Vec<(ItemIndex, crate::oracle::History)>),
     Event(Place, Event),
 }
 
@@ -165,7 +165,9 @@ impl Cluster {
             LeaderStep::AskOwn(place, phase, request) => {
                 self.register_asked(node, place.shard, RegisterCaller::Own(place, phase), &request)
             }
-            LeaderStep::Store(place, states, known) => self.store_decided(node, place, &states, known),
+            LeaderStep::Store(place, phase, states, known) => {
+                self.store_decided(node, (place, phase), &states, known)
+            }
             LeaderStep::Event(place, event) => self.decision_steps(node, place, event),
         }
     }
@@ -225,7 +227,7 @@ impl Cluster {
             match effect {
                 Effect::Ask { phase, node: replica, request } => {
                     let version = deciding.layout.version().number;
-                    if let RegisterRequest::Accept { id, proposal } = &request {
+                    if let RegisterRequest::Accept { id, proposal, .. } = &request {
                         let outcomes = deciding.core.proposed().unwrap_or_default();
                         let succeeded =
                             deciding.group.iter().zip(outcomes).filter(|(_, outcome)| outcome.is_ok());
@@ -248,20 +250,25 @@ impl Cluster {
                         Then::Register(place, phase),
                     );
                     let late_us = self.random.between(200, 100_000);
-                    self.inside(
-                        node,
-                        late_us,
-                        Inside::Leader(Box::new(LeaderStep::Event(place, Event::Late))),
-                    );
+                    self.later(node, late_us, place, Event::Late);
                 }
-                Effect::Store(states) => {
+                Effect::Store(phase, states) => {
                     let seen = deciding.seen.clone();
                     let known = self.chosen(place.number, &states, &seen)?;
                     self.inside(
                         node,
                         delay_us,
-                        Inside::Leader(Box::new(LeaderStep::Store(place, states, known))),
+                        Inside::Leader(Box::new(LeaderStep::Store(place, phase, states, known))),
                     );
+                }
+                // The exhaustive search and the real shells have leaders that settle a proposal.
+                Effect::HandOver(_) => self.later(node, delay_us, place, Event::Settled(None)),
+                Effect::Pause(pause_ms) => {
+                    let (holders, own) = (deciding.layout.holders(SHARDS[shard]), self.node_id(node));
+                    let others: Vec<NodeId> = holders.into_iter().filter(|other| *other != own).collect();
+                    let (peers, pause_us) =
+                        (self.reachable(node, &others), self.random.between(1, 1_000 * pause_ms));
+                    self.later(node, pause_us, place, Event::Resumed(peers));
                 }
                 Effect::Finish(outcomes) => {
                     let Some(Deciding { core, layout, group, .. }) = queue.deciding.take() else {
@@ -273,6 +280,10 @@ impl Cluster {
             }
         }
         Ok(())
+    }
+
+    fn later(&mut self, node: usize, delay_us: u64, place: Place, event: Event) {
+        self.inside(node, delay_us, Inside::Leader(Box::new(LeaderStep::Event(place, event))));
     }
 
     fn answer_group(
@@ -298,7 +309,7 @@ impl Cluster {
     fn store_decided(
         &mut self,
         node: usize,
-        place: Place,
+        (place, phase): (Place, PhaseId),
         states: &States,
         known: Vec<(ItemIndex, crate::oracle::History)>,
     ) -> Result<(), Violation> {
@@ -312,7 +323,7 @@ impl Cluster {
         let Some(process) = &mut machine.process else { return Ok(()) };
         let mut read = |key: &ItemKey| Ok(stored_row(&machine.disk, key));
         let staged = process.shards[shard].stage_decided(now, states, layout, &mut read);
-        let request = self.request_to_shard(node, shard, Origin::Decided(place));
+        let request = self.request_to_shard(node, shard, Origin::Decided(place, phase));
         match staged {
             Ok(staged) => self.shard_steps(node, shard, shard::Event::Submit { request, staged }, changes),
             Err(error) => self.shard_answers(node, shard, request, Err(error)),

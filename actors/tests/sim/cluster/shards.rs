@@ -42,7 +42,7 @@ pub(crate) enum Origin {
     /// The row check of a shard before its first use.
     RowCheck,
     /// A leader that stores what it has decided.
-    Decided(Place),
+    Decided(Place, conditional::core::PhaseId),
     /// A leader that asks the register.
     Register(RegisterCaller),
     /// Another node.
@@ -342,8 +342,8 @@ impl Cluster {
         }
         self.conditional_request_ends(ids.as_deref().unwrap_or_default(), &outcome)?;
         match origin {
-            Origin::Decided(place) => {
-                self.decision_steps(node, place, conditional::core::Event::Stored(outcome))
+            Origin::Decided(place, phase) => {
+                self.decision_steps(node, place, conditional::core::Event::Stored(phase, outcome))
             }
             Origin::Register(caller) => self.register_answered(node, (shard, request), caller, outcome),
             Origin::Client(request) => {

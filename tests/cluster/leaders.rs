@@ -1,0 +1,65 @@
+//! Conditional writes and takes have known outcomes while their leaders restart or stall.
+
+use crate::cluster::Cluster;
+use crate::harness::{Client, Home};
+use crate::health::wait_until_ready;
+use crate::stalled_disk::start_with_a_disk_that_stalls;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// Enough partitions that each node leads some.
+const PARTITIONS: usize = 12;
+
+/// Creates a job in each partition and takes it. A request is repeated only if it was certainly not applied.
+fn pass_jobs(client: &Client, queue: &str) {
+    let insist = |request: &dyn Fn() -> _| {
+        let mut responses = (0..100).map(|_| client.call(request()));
+        responses
+            .find(|response| response.header("x-troupe-applied") != Some("no"))
+            .expect("a node serves it")
+    };
+    for partition in (0..PARTITIONS).map(|number| format!("{queue} {number}")) {
+        insist(&|| client.put_request(&partition, "job", None, "work").with("if-none-match", "*"))
+            .expect(204);
+        let taken =
+            insist(&|| client.request("POST", Some(&partition), &[("take", "")]).with_body("{}")).expect(200);
+        assert_eq!(taken.json()["items"][0]["sk"], "job");
+    }
+}
+
+#[test]
+fn a_rolling_restart_leaves_no_outcome_unknown_and_loses_no_job() {
+    let mut cluster = Cluster::start(3);
+    for restarted in 0..3 {
+        (0..3).for_each(|at| wait_until_ready(&cluster, at));
+        cluster.wait_until_all_are_linked();
+        let is_over = &AtomicBool::new(false);
+        std::thread::scope(|scope| {
+            for worker in 0..4 {
+                let client = cluster.client((restarted + 1 + worker % 2) % 3);
+                scope.spawn(move || {
+                    // The bound ends the workers if the restart fails.
+                    for _ in (0..10_000).take_while(|_| !is_over.load(Ordering::Relaxed)) {
+                        pass_jobs(&client, &format!("queue {worker}"));
+                    }
+                });
+            }
+            cluster.stop(restarted);
+            cluster.start_node(restarted);
+            is_over.store(true, Ordering::Relaxed);
+        });
+    }
+}
+
+#[test]
+fn a_leader_whose_disk_stalls_steps_down_and_leaves_no_outcome_unknown() {
+    let tools = Home::new();
+    let (cluster, sign) = start_with_a_disk_that_stalls(&tools);
+    pass_jobs(&cluster.client(0), "queue");
+    std::fs::write(&sign, "").unwrap();
+    for at in [0, 1] {
+        pass_jobs(&cluster.client(at), "queue");
+    }
+    std::fs::remove_file(sign).unwrap();
+    wait_until_ready(&cluster, 2);
+    pass_jobs(&cluster.client(2), "queue");
+}
