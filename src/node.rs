@@ -33,6 +33,7 @@ mod quotas;
 mod removed;
 mod repair;
 mod replicas;
+mod restores;
 mod row_check;
 mod rpc;
 mod sample;
@@ -166,6 +167,7 @@ impl Node {
                 _ = failures.send(NodeError::StoreBroken(failure.clone()));
             }) as OnBroken
         };
+        let had_store = restores::has_store(dir);
         let lanes = Lanes::open(dir, &config.store, &beats, on_broken)?;
         // After the stores, whose locks keep a second process out of the directory.
         let identity = identity::read_or_create(dir)?;
@@ -179,7 +181,7 @@ impl Node {
         for warning in config_mismatches(control.snapshot().layout.version(), configured) {
             log::warn!("{warning}");
         }
-        let (shards, shard_arbiters) = start_shards(config, id, &rpc.peers(), &lanes, &beats)?;
+        let (shards, shard_arbiters) = start_shards(config, id, &rpc.peers(), &lanes, had_store, &beats)?;
         last_time::resume(dir, &shards);
         // Without this, a peer's first write would take this node's clock for a majority.
         let storage_nodes = control.snapshot().layout.version().storage_nodes();
@@ -442,6 +444,7 @@ fn start_shards(
     node: NodeId,
     peers: &Peers,
     lanes: &Lanes,
+    had_store: bool,
     beats: &Beats,
 ) -> Result<(Shards, Vec<Arbiter>), NodeError> {
     let workers = config.shard_workers.map_or(SHARD_WORKERS_DEFAULT, NonZeroUsize::get);
@@ -453,6 +456,7 @@ fn start_shards(
         concurrent_values_max: config.requests.concurrent_values_max,
         item_bytes_max: config.requests.item_bytes_max,
         tombstone_delay_ms: u64::try_from(config.requests.tombstone_delay.as_millis()).unwrap_or(u64::MAX),
+        restored_at_ms: restores::last_restore_ms(&config.metadata_dir, had_store),
         ..ShardLimits::default()
     };
     let shards = Shards::start(node, peers, limits, &mut rand::rng(), &lanes, &handles)?;

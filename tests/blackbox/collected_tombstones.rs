@@ -29,7 +29,8 @@ fn a_tombstone_is_collected_and_a_follower_that_missed_it_starts_over() {
 
     let said = check_error(&client.poll_range("pk", &json!({ "seenMarker": old })), 400, "SeenMarkerExpired");
     assert!(said.contains("poll once without it"), "{said}");
-    client.poll_range("pk", &json!({ "seenMarker": new, "timeout": 1 })).expect(304);
+    let renewed = client.poll_range("pk", &json!({ "seenMarker": new })).expect(200).json();
+    assert_eq!(renewed["items"], json!([]));
     let page = client.poll_range("pk", &json!({})).expect(200).json();
     assert_eq!(sort_keys_of(&page), ["a", "c"]);
 
@@ -41,4 +42,23 @@ fn a_tombstone_is_collected_and_a_follower_that_missed_it_starts_over() {
     let client = node.client();
     assert!(client.read("pk", "b").holds(&[Some("again")]));
     check_error(&client.poll_range("pk", &json!({ "seenMarker": old })), 400, "SeenMarkerExpired");
+}
+
+#[test]
+fn a_client_that_keeps_polling_a_quiet_range_keeps_a_valid_marker() {
+    // A marker is renewed after a second, long before a tombstone that is as old can be collected.
+    let node = Node::dev_in(Home::new(), &[("TROUPE_TOMBSTONE_DELAY_SECONDS", "4")]);
+    let client = node.client();
+    let poll = |marker: &serde_json::Value| {
+        client.poll_range("pk", &json!({ "prefix": "quiet", "seenMarker": marker })).expect(200).json()
+    };
+    let mut page = poll(&json!(null));
+    client.delete("pk", "other", Some(&client.write("pk", "other", None, "v").token)).expect(204);
+    wait_until("the deletion is forgotten", || {
+        page = poll(&page["seenMarker"]);
+        assert_eq!(page["items"], json!([]));
+        is_gone(&node, "pk", "other")
+    });
+    client.put("pk", "quiet", None, "v").expect(204);
+    assert_eq!(sort_keys_of(&poll(&page["seenMarker"])), ["quiet"]);
 }

@@ -2,7 +2,8 @@
 
 use crate::harness::cluster::wait_until;
 use crate::harness::node::{run, troupe};
-use crate::harness::{Home, Node};
+use crate::harness::{Home, Node, check_error};
+use serde_json::json;
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -57,12 +58,45 @@ fn a_snapshot_under_writes_is_what_the_node_had_at_one_moment() {
     let node = Node::dev_in(home, &[]);
     let client = node.client();
     assert!(client.read("pk", "kept").holds(&[Some("value")]));
-    let log = client.list(&serde_json::json!({ "partitionKey": "log" }));
+    let log = client.list(&json!({ "partitionKey": "log" }));
     assert!(log.len() >= before, "{} of {before}", log.len());
     assert!(log.iter().enumerate().all(|(at, (key, _))| *key == format!("{at:06}")), "there is a gap");
     // The restored node works as usual, and accepts tokens from before.
     client.put("pk", "kept", Some(&kept.token), "again").expect(204);
     assert!(client.read("pk", "kept").holds(&[Some("again")]));
+}
+
+#[test]
+fn followers_start_over_after_a_restore_and_carry_on_after_a_crash() {
+    let node = Node::dev();
+    let client = node.client();
+    let old = client.write("pk", "changed", None, "old");
+    let snapshot = take(&node);
+    let changed = client.write("pk", "changed", Some(&old.token), "new");
+    let added = client.write("pk", "added", None, "new");
+    let resumed = |node: &Node| {
+        let page = node.client().poll_range("pk", &json!({})).expect(200).json();
+        json!({ "seenMarker": page["seenMarker"], "timeout": 1 })
+    };
+    let before = resumed(&node);
+    let node = Node::dev_in(node.kill(), &[]);
+    node.client().poll_range("pk", &before).expect(304);
+
+    let home = node.kill();
+    restore(&home, &snapshot);
+    let node = Node::dev_in(home, &[]);
+    let client = node.client();
+    check_error(&client.poll_range("pk", &before), 400, "SeenMarkerExpired");
+    assert_eq!(client.poll("pk", "changed", &changed.token, "1").expect(200).token(), old.token);
+    let poll = client.poll_request("pk", "added", &added.token, "1");
+    let gone = client.call(poll.without("accept").with("accept", "application/json")).expect(200);
+    assert_eq!(gone.json(), json!([null]));
+    client.poll("pk", "added", &gone.token(), "1").expect(304);
+
+    let after = resumed(&node);
+    let node = Node::dev_in(node.kill(), &[]);
+    check_error(&node.client().poll_range("pk", &before), 400, "SeenMarkerExpired");
+    assert_ne!(node.client().poll_range("pk", &after).status, 400);
 }
 
 #[test]

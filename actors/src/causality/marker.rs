@@ -1,6 +1,7 @@
 //! Seen markers: a range poller's position in a shard's history.
 
 use super::seal::{Binding, SealError, SealPurpose, TokenKey};
+use crate::clock::WallMs;
 use crate::ids::{ActorId, PartitionHash};
 use crate::limits::MARKER_BYTES_MAX;
 
@@ -12,8 +13,29 @@ use crate::limits::MARKER_BYTES_MAX;
 /// as seen: the reader may get duplicates, but misses nothing.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SeenMarker {
-    /// The pairs, in any order.
+    /// The pairs, in any order. One of them may hold the time of issue instead of a position.
     pub seen: Vec<(ActorId, u64)>,
+}
+
+/// The pair of this actor holds the time of issue. Actor ids are random, so no shard has it.
+const ISSUED: ActorId = ActorId(u64::from_be_bytes(*b"issued!!"));
+
+impl SeenMarker {
+    /// The same positions, with the time at which the read that found them began.
+    #[must_use]
+    pub fn issued_at(&self, time: WallMs) -> SeenMarker {
+        SeenMarker { seen: self.positions().chain([(ISSUED, time.0)]).collect() }
+    }
+
+    /// The time of issue, if the marker has one. Positions cannot tell it, because those of a quiet shard stand still.
+    pub fn issued(&self) -> Option<WallMs> {
+        self.seen.iter().find(|(actor, _)| *actor == ISSUED).map(|(_, time)| WallMs(*time))
+    }
+
+    /// The pairs of replicas.
+    pub fn positions(&self) -> impl Iterator<Item = (ActorId, u64)> {
+        self.seen.iter().copied().filter(|(actor, _)| *actor != ISSUED)
+    }
 }
 
 /// A seen marker that this cluster did not issue for this partition.

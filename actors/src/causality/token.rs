@@ -19,9 +19,10 @@ pub struct SeenItem {
 }
 
 impl SeenItem {
-    /// Whether the item has a value or a deletion that the holder has not seen.
+    /// Whether the item has a value or a deletion that the holder has not seen, or lacks one that the holder has seen,
+    /// as after a restore.
     pub fn has_missed(&self, item: &Item<'_>) -> bool {
-        !item.is_covered_by(&self.context) || expired_in_token(item) > self.expired
+        item.token_context() != self.context || expired_in_token(item) > self.expired
     }
 }
 

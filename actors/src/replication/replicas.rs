@@ -66,6 +66,11 @@ impl Replicas {
         self.router.shards().time()
     }
 
+    /// The age at which a follower's seen marker is replaced: half of the time for which every replica accepts it.
+    pub fn marker_renewal(&self) -> std::time::Duration {
+        std::time::Duration::from_millis(self.router.shards().limits().tombstone_delay_ms / 4)
+    }
+
     /// Writes items of one shard in one transaction, at the nearest replica that can coordinate them. Returns a
     /// receipt for each write, in their order. If one write has a condition that does not hold, none takes effect.
     ///

@@ -113,16 +113,22 @@ impl ChangeLogs {
         Some(lock(self.table().logs.get(&bucket)?).read(from, prefix, bytes_max))
     }
 
-    /// Appends the items of a batch that snapshots already contain. Removed rows are no changes: readers have received
-    /// their tombstones.
+    /// Appends the items of a batch that snapshots already contain. A removed tombstone is no change: readers have
+    /// received it. A removed value is one: its tombstone was collected elsewhere before it came here.
     pub(super) fn record(&self, writes: &[Write]) {
         let table = self.table();
         if table.logs.is_empty() {
             return;
         }
-        let items = writes.iter().filter_map(|write| {
-            let Write::PutItem { partition, sort_key, .. } = write else { return None };
-            Some((partition, sort_key))
+        let items = writes.iter().filter_map(|write| match write {
+            Write::PutItem { partition, sort_key, .. } => Some((partition, sort_key)),
+            Write::RemoveItem { partition, sort_key, delta, .. } => {
+                (delta.counters.entries < 0).then_some((partition, sort_key))
+            }
+            Write::PutShardMeta { .. }
+            | Write::PutRegister { .. }
+            | Write::PutControl { .. }
+            | Write::Recount { .. } => None,
         });
         let mut items = items.peekable();
         while let Some(bucket) = items.peek().map(|(partition, _)| partition.bucket) {
@@ -248,6 +254,24 @@ mod tests {
         let second = logs.read(WATCHED, Some(first.reached), "u/", 1).unwrap();
         assert_eq!((keys(&first), first.is_end), (vec!["u/a"], false));
         assert_eq!((keys(&second), second.is_end), (vec!["u/b"], true));
+    }
+
+    #[test]
+    fn a_removed_value_is_a_change_and_a_removed_tombstone_is_none() {
+        let remove = |partition_key, value| {
+            let mut old = Item::empty();
+            old.write(Dot { actor: ActorId(1), time: 1 }, &Context::empty(), value);
+            let partition = Partition::new(WATCHED, PartitionKey::new(partition_key).unwrap());
+            Write::put_item(partition, SortKey::new("s").unwrap(), Position(2), &old, &Item::empty())
+        };
+        let logs = ChangeLogs::default();
+        logs.subscribe(WATCHED);
+        let start = Some(end(&logs));
+        logs.record(&[
+            remove("tombstone", Value::Tombstone),
+            remove("value", Value::Bytes(b"v".as_slice().into())),
+        ]);
+        assert_eq!(keys(&logs.read(WATCHED, start, "", usize::MAX).unwrap()), ["value"]);
     }
 
     #[test]

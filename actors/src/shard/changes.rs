@@ -1,6 +1,7 @@
 //! What changed in a range since a seen marker.
 
 use crate::causality::{Dot, SeenMarker};
+use crate::clock::WallMs;
 use crate::coverage::{self, Situation};
 use crate::ids::{ActorId, ItemKey, PartitionHash, SortKey};
 use crate::mutation::{Mutation, is_on};
@@ -130,6 +131,17 @@ impl RecentChanges {
         Changes { marker: reach, since, unseen: Some(Unseen { after: Position(after) }) }
     }
 
+    /// Whether the holder of `marker` may have received changes that a restore has undone. No row tells of those.
+    ///
+    /// The watermark proves a restore only to a marker beyond it, and only in the next epoch. So a marker from before
+    /// `restored_at` counts too, unless it names the present actor: then the clock that dated it was behind.
+    pub(super) fn is_undone(&self, marker: &SeenMarker, restored_at: WallMs) -> bool {
+        let Some(issued) = marker.issued() else { return false };
+        let time_of = |dot: Dot| marker.positions().find(|pair| pair.0 == dot.actor).map(|pair| pair.1);
+        let is_ahead = self.previous.is_some_and(|end| time_of(end).is_some_and(|time| time > end.time));
+        is_ahead || (issued < restored_at && self.committed.and_then(time_of).is_none())
+    }
+
     /// The position up to which the reader has seen everything; `None` if that is not known.
     ///
     /// The rows of the previous epoch are a prefix of its last actor's history. A restored image cuts that prefix off
@@ -161,6 +173,20 @@ impl RecentChanges {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_marker_beyond_the_watermark_or_from_before_a_restore_is_undone() {
+        let dot = |actor| Some(Dot { actor: ActorId(actor), time: 50 });
+        let is_undone = |actor, time, restored_at| {
+            let marker = SeenMarker { seen: vec![(ActorId(actor), time)] }.issued_at(WallMs(100));
+            RecentChanges::new(dot(2), dot(1), 8).is_undone(&marker, WallMs(restored_at))
+        };
+        assert!(!is_undone(1, 50, 0), "a crash");
+        assert!(is_undone(1, 51, 0));
+        assert!(is_undone(1, 50, 101) && is_undone(9, 50, 101));
+        assert!(!is_undone(1, 50, 100), "a crash after the restore");
+        assert!(!is_undone(2, 50, 101), "the restored replica issued it");
+    }
 
     #[test]
     fn a_position_continues_under_the_newest_actor_once_its_own_has_left_the_history() {

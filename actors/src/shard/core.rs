@@ -60,6 +60,8 @@ pub struct ShardLimits {
     pub actor_history_max: usize,
     /// How long a tombstone is kept for range polls.
     pub tombstone_delay_ms: u64,
+    /// When the store was last replaced by a copy; 0 if never. Older seen markers are refused.
+    pub restored_at_ms: u64,
     /// Bytes of the items that one group of conditional writes reads, and of those that it writes.
     pub proposal_bytes_max: usize,
 }
@@ -72,6 +74,7 @@ impl Default for ShardLimits {
             recent_changes_max: RECENT_CHANGES_MAX,
             actor_history_max: ACTOR_HISTORY_MAX,
             tombstone_delay_ms: TOMBSTONE_DELAY_MS_DEFAULT,
+            restored_at_ms: 0,
             proposal_bytes_max: PROPOSAL_BYTES_MAX,
         }
     }
@@ -293,7 +296,9 @@ impl ShardCore {
         marker: &SeenMarker,
     ) -> Result<Changes, PollError> {
         let mut changes = self.recent.since(self.dots.actors(), partition, range, marker);
-        if self.horizon.expires(now, marker, &changes) {
+        if self.recent.is_undone(marker, WallMs(self.limits.restored_at_ms))
+            || self.horizon.expires(now, marker, &changes)
+        {
             coverage::reach(Situation::MarkerExpires);
             return Err(PollError::MarkerExpired);
         }

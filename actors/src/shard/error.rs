@@ -180,9 +180,10 @@ pub enum PollError {
     /// The shard has reached its limit of pollers.
     #[error("too many polls are waiting: try again later")]
     TooMany,
-    /// The caller's marker is too old: a tombstone that it has not seen may have been collected.
+    /// The caller's marker is too old: a tombstone that it has not seen may have been collected, or a restore
+    /// may have undone what it has seen.
     #[error(
-        "the seen marker is older than deletions that were forgotten since: poll once without it, and start again"
+        "the seen marker is older than a restore, or than deletions that were forgotten: poll once without it, and start again"
     )]
     MarkerExpired,
     /// The node is stopping.

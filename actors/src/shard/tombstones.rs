@@ -53,13 +53,19 @@ impl CollectionHorizon {
     ///
     /// If this replica knows no pair of the marker, other replicas issued it. It is then trusted for half the delay,
     /// after which they may have collected something. (Half, because the nodes' wall clocks differ. A marker that far
-    /// in the future is not trusted either.)
+    /// in the future is not trusted either.) The same holds if this replica's pair is behind but other replicas issued
+    /// the marker too: a replica that was away finds out only now about deletions that they reported long ago.
     pub(super) fn expires(&self, now: WallMs, marker: &SeenMarker, changes: &Changes) -> bool {
         if is_on(Mutation::CollectedDeletionNotReported) {
             return false;
         }
-        let newest = |marker: &SeenMarker| marker.seen.iter().map(|pair| pair.1).max();
-        match (changes.unseen, newest(marker)) {
+        let newest = |marker: &SeenMarker| marker.positions().map(|pair| pair.1).max();
+        let is_old = |time: u64| time.abs_diff(now.0) > self.delay_ms / 2;
+        let issued = marker.issued().map(|time| time.0);
+        if marker.positions().count() > 1 && issued.is_some_and(|time| !is_old(time)) {
+            return false;
+        }
+        match (changes.unseen, issued.or_else(|| newest(marker))) {
             // Cap the horizon at what is committed: an uncommitted change may never be stored, so no marker could cover
             // it.
             (Some(unseen), _) => {
@@ -69,7 +75,7 @@ impl CollectionHorizon {
             // Nothing was stored when the marker was issued. The poll may have returned slightly newer items, and no
             // time says how old they are. So anything collected here counts as later.
             (None, Some(0)) => self.upto > Position(0),
-            (None, Some(newest)) => newest.abs_diff(now.0) > self.delay_ms / 2,
+            (None, Some(time)) => is_old(time),
         }
     }
 
@@ -139,6 +145,21 @@ mod tests {
         assert!(expires(30, 50));
         assert!(!expires(40, 50));
         assert!(!expires(30, 30), "what would be missing was never stored");
+    }
+
+    #[test]
+    fn a_marker_is_as_old_as_its_issue_and_not_as_the_last_commit() {
+        let horizon = CollectionHorizon::new(Position(40), 100);
+        let expires = |now, seen: &[(ActorId, u64)], after| {
+            let marker = SeenMarker { seen: seen.to_vec() }.issued_at(WallMs(1000));
+            horizon.expires(WallMs(now), &marker, &changes(after, 90))
+        };
+        let (mine, theirs) = ((ActorId(1), 30), (ActorId(9), 20));
+        assert!(!expires(1050, &[theirs], None));
+        assert!(expires(1051, &[theirs], None));
+        assert!(!expires(1050, &[mine, theirs], Some(30)), "this replica was away");
+        assert!(expires(1051, &[mine, theirs], Some(30)));
+        assert!(expires(1000, &[mine], Some(30)), "no other replica has reported the deletions");
     }
 
     #[test]

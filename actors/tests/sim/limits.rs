@@ -10,6 +10,7 @@ pub(crate) const SHARD_LIMITS: ShardLimits = ShardLimits {
     recent_changes_max: 4,
     actor_history_max: 3,
     tombstone_delay_ms: 100,
+    restored_at_ms: 0,
     proposal_bytes_max: 150,
 };
 

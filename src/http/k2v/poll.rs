@@ -105,7 +105,7 @@ impl Subscribed {
 pub(super) enum PollRead {
     /// The answer.
     Changed(HttpResponse),
-    /// Nothing new at `readers`. The poll reads again at `expiry`, even if the replicas delete the value later.
+    /// Nothing new at `readers`. The poll reads again at `expiry`, when a value ends or a marker is to be renewed.
     Unchanged { readers: Vec<NodeId>, expiry: Option<Expiry> },
 }
 

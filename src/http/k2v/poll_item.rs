@@ -1,4 +1,4 @@
-//! PollItem: the item, as soon as it holds something that the client has not seen.
+//! PollItem: the item, as soon as it differs from what the client has seen.
 
 use super::poll::{PollTerms, poll_timeout, wait_for_changes};
 use super::read_item::RequestedItem;

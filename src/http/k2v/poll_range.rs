@@ -3,6 +3,9 @@
 //! The poll subscribes, asks the replicas for their positions, and then reads. A commit after the subscription wakes the
 //! poll, and a commit before a position is in the snapshots taken afterwards. So the marker never covers a change that the
 //! client did not receive.
+//!
+//! A marker expires when tombstones anywhere in its shard are collected, and a 304 cannot replace it. So a poll whose
+//! marker is aging is answered with a new one, even without items.
 
 use super::item_json::push_item;
 use super::listing::Listing;
@@ -15,8 +18,10 @@ use crate::http::json::push_string;
 use crate::http::response_budget::ResponseBudget;
 use serde::Deserialize;
 use std::time::Duration;
-use troupe_actors::causality::{SeenMarker, TokenKey};
+use troupe_actors::causality::{Expiry, SeenMarker, TokenKey};
+use troupe_actors::clock::WallMs;
 use troupe_actors::ids::{Partition, PartitionHash};
+use troupe_actors::limits::EXPIRY_UNIX_S_MAX;
 use troupe_actors::replication::ReadError;
 use troupe_actors::replication::range_poll::PollVerdict;
 use troupe_actors::replication::range_poll::shell::{RangeChange, RangeChanges};
@@ -31,16 +36,19 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
     let terms = PollTerms::new(service, request, Watched::Range(partition.hash, range.clone()), timeout);
     Outcome::later(async move {
         let read = async || {
+            let issued = replicas.time().now();
+            let renewal = seen.as_ref().and_then(|seen| renewal_of(seen, issued, replicas.marker_renewal()));
             let changes =
                 replicas.changes(&partition, range.clone(), seen.clone().unwrap_or_default()).await?;
             let pages = ChangedItems {
                 changes,
+                issued,
                 tokens: tokens.clone(),
                 partition: partition.hash,
                 with_etags,
                 has_items: false,
             };
-            respond_if_changed(pages, seen.is_none(), &memory).await
+            respond_if_changed(pages, renewal, &memory).await
         };
         wait_for_changes(terms, read).await
     })
@@ -90,23 +98,31 @@ pub(super) fn parse_poll_range(
     })
 }
 
-/// Reads until the first unseen item, and only then starts a response. `is_first`: the client sent no marker.
+/// When a marker has to be replaced, at the age of `age_max`; `None` if that is now.
+fn renewal_of(seen: &SeenMarker, now: WallMs, age_max: Duration) -> Option<Expiry> {
+    let issued = seen.issued().filter(|issued| Duration::from_millis(issued.0.abs_diff(now.0)) < age_max)?;
+    let due_ms = issued.0.saturating_add(u64::try_from(age_max.as_millis()).unwrap_or(u64::MAX));
+    Expiry::at(due_ms.div_ceil(1000).min(EXPIRY_UNIX_S_MAX))
+}
+
+/// Reads until the first unseen item, and only then starts a response. Without a time of `renewal`, the client needs a
+/// marker now.
 async fn respond_if_changed(
     mut pages: ChangedItems,
-    is_first: bool,
+    renewal: Option<Expiry>,
     memory: &ResponseBudget,
 ) -> Result<PollRead, ApiError> {
     let mut first = Vec::new();
     loop {
         // One commit may wake thousands of polls. The memory budget lets only a few of them read at a time.
         let (end, share) = next_page(&mut pages, &mut first, memory).await?;
-        match PollVerdict::of(pages.has_items, end == PageEnd::Last, is_first) {
+        match PollVerdict::of(pages.has_items, end == PageEnd::Last, renewal.is_none()) {
             PollVerdict::Respond => {
                 return Ok(PollRead::Changed(json_response_from(first, end, pages, share, memory.clone())));
             }
             PollVerdict::ReadMore => drop(share),
             PollVerdict::Unchanged => {
-                return Ok(PollRead::Unchanged { readers: pages.changes.readers(), expiry: None });
+                return Ok(PollRead::Unchanged { readers: pages.changes.readers(), expiry: renewal });
             }
         }
         tokio::task::yield_now().await;
@@ -116,6 +132,8 @@ async fn respond_if_changed(
 /// The response body: `{"seenMarker":…,"items":[…]}`.
 struct ChangedItems {
     changes: RangeChanges,
+    /// When the read began.
+    issued: WallMs,
     tokens: TokenKey,
     partition: PartitionHash,
     with_etags: bool,
@@ -124,11 +142,11 @@ struct ChangedItems {
 
 impl Pages for ChangedItems {
     async fn next_page(&mut self, out: &mut Vec<u8>, item_bytes_max: usize) -> Result<PageEnd, ReadError> {
-        let ChangedItems { changes, tokens, partition, with_etags, has_items } = self;
+        let ChangedItems { changes, issued, tokens, partition, with_etags, has_items } = self;
         let mut emit = |change: RangeChange<'_>| match change {
             RangeChange::Marker(marker) => {
                 out.extend_from_slice(br#"{"seenMarker":"#);
-                push_string(out, &tokens.seal_marker(*partition, marker));
+                push_string(out, &tokens.seal_marker(*partition, &marker.issued_at(*issued)));
                 out.extend_from_slice(br#","items":["#);
             }
             RangeChange::Item(sort_key, item) => {

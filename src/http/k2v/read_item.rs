@@ -105,12 +105,13 @@ fn answer_bytes(item: &Item<'_>) -> usize {
 }
 
 /// The answer for an item, by the table of the protocol: what the client accepts against how many values there are.
+/// An absent item, which only a poll answers with, counts as deleted.
 fn answer(key: &ItemKey, item: &Item<'_>, accept: Accept, tokens: &TokenKey) -> HttpResponse {
     let mut siblings = item.siblings();
     let first = siblings.next().map(|(_, value)| value);
     let is_single = match (first, siblings.next()) {
-        (Some(_), None) => true,
-        (None, _) | (_, Some(_)) => item.values().len() == 1,
+        (_, None) => true,
+        (_, Some(_)) => item.values().len() == 1,
     };
     let with_token = |status| -> HttpResponseBuilder {
         let mut response = ItemVersion::of(key, item, tokens).response(status);
@@ -132,7 +133,10 @@ fn answer(key: &ItemKey, item: &Item<'_>, accept: Accept, tokens: &TokenKey) -> 
         (Accept::Octets, false, _) => with_token(StatusCode::CONFLICT).finish(),
         (Accept::Json, _, _) | (Accept::Either, false, _) => {
             let mut body = Vec::with_capacity(answer_bytes(item));
-            push_values(&mut body, item);
+            match first {
+                Some(_) => push_values(&mut body, item),
+                None => body.extend_from_slice(b"[null]"),
+            }
             with_token(StatusCode::OK).insert_header((CONTENT_TYPE, JSON)).body(body)
         }
     }

@@ -97,7 +97,7 @@ pub fn next_marker(seen: &SeenMarker, replicas: &[ReplicaChanges], replica_count
     let mut pairs: BTreeMap<ActorId, u64> = replicas.iter().filter_map(|replica| replica.reach).collect();
     let silent = replica_count.saturating_sub(replicas.len());
     let others: Vec<_> =
-        seen.seen.iter().filter(|(actor, _)| !pairs.contains_key(actor)).copied().take(silent).collect();
+        seen.positions().filter(|(actor, _)| !pairs.contains_key(actor)).take(silent).collect();
     pairs.extend(others);
     SeenMarker { seen: pairs.into_iter().collect() }
 }

@@ -8,7 +8,7 @@ pub mod sole;
 /// What a poll of a range does after a page.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PollVerdict {
-    /// Start the response: there is an unseen item, or the client needs its first marker.
+    /// Start the response: there is an unseen item, or the client needs a new marker.
     Respond,
     /// No unseen item so far: read the next page.
     ReadMore,
@@ -17,12 +17,12 @@ pub enum PollVerdict {
 }
 
 impl PollVerdict {
-    /// `is_first`: the client sent no marker, and gets one without waiting.
-    pub fn of(has_items: bool, is_last: bool, is_first: bool) -> PollVerdict {
+    /// `needs_marker`: the client sent no marker or an aging one, and gets a new one without waiting.
+    pub fn of(has_items: bool, is_last: bool, needs_marker: bool) -> PollVerdict {
         match (has_items, is_last) {
             (true, _) => PollVerdict::Respond,
             (false, false) => PollVerdict::ReadMore,
-            (false, true) if is_first => PollVerdict::Respond,
+            (false, true) if needs_marker => PollVerdict::Respond,
             (false, true) => PollVerdict::Unchanged,
         }
     }

@@ -105,7 +105,7 @@ fn read_item(method: &'static str, name: &str) -> Operation {
         .named(name)
         .about("With `causality_token` this is PollItem. Send `Accept: application/json` to always get a list of values.")
         .of_item()
-        .query("causality_token", "Wait until the item holds a value that this token does not cover", text())
+        .query("causality_token", "Wait until the item differs from what this token has seen", text())
         .query("timeout", &timeout, unsigned())
         .header("If-Match", "Answer 412 unless the item has one of these ETags. Not in a poll")
         .header("If-None-Match", "Answer 304 if the item has one of these ETags. Not in a poll")

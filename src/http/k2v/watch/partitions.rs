@@ -11,12 +11,13 @@ use super::stream::EventSource;
 use crate::http::k2v::pages::{PageEnd, Pages};
 use crate::http::k2v::poll::Subscribed;
 use crate::http::k2v::service::{Admitted, Service};
-use crate::http::limits::{WATCH_MARKER_RENEWAL, WATCH_PARTITIONS_MAX};
+use crate::http::limits::{WATCH_KEEP_ALIVE, WATCH_MARKER_RENEWAL, WATCH_PARTITIONS_MAX};
 use futures_util::future::join_all;
 use std::pin::pin;
 use std::task::Poll;
 use tokio::time::Instant;
 use troupe_actors::causality::{SeenMarker, TokenKey};
+use troupe_actors::clock::WallMs;
 use troupe_actors::control::Control;
 use troupe_actors::ids::{NodeId, Partition};
 use troupe_actors::replication::poll::core::Event;
@@ -61,6 +62,7 @@ enum ClientCopy {
 
 struct Reading {
     changes: RangeChanges,
+    began: WallMs,
     marker: SeenMarker,
     has_items: bool,
 }
@@ -111,8 +113,9 @@ impl PartitionEvents {
             let watched = Watched::Range(partition.hash, KeyRange::all());
             *subscribed = Some(Subscribed::new(&self.replicas, &self.control, &watched).await?);
         }
+        let began = self.replicas.time().now();
         let changes = self.replicas.changes(partition, KeyRange::all(), seen).await?;
-        Ok(Box::new(Reading { changes, marker: SeenMarker::default(), has_items: false }))
+        Ok(Box::new(Reading { changes, began, marker: SeenMarker::default(), has_items: false }))
     }
 
     /// Reads one page of a partition. After an error other than [`ReadError::TooLarge`], its read begins again.
@@ -121,12 +124,12 @@ impl PartitionEvents {
             Some(reading) => reading,
             None => self.begin(at, out).await?,
         };
-        let Reading { changes, marker, has_items } = &mut *reading;
+        let Reading { changes, began, marker, has_items } = &mut *reading;
         let (WatchedPartition { partition, copy, readers, is_due, .. }, tokens) =
             (&mut self.partitions[at], &self.tokens);
         let is_listing = !matches!(copy, ClientCopy::Seen(_));
         let mut emit = |change: RangeChange<'_>| match change {
-            RangeChange::Marker(next) => marker.clone_from(next),
+            RangeChange::Marker(next) => *marker = next.issued_at(*began),
             RangeChange::Item(_, item) if is_listing && item.is_tombstone() => {}
             RangeChange::Item(sort_key, item) => {
                 *has_items = true;
@@ -196,7 +199,9 @@ impl Pages for PartitionEvents {
 impl EventSource for PartitionEvents {
     async fn changed(&mut self) {
         // The marker of a quiet partition would expire when a tombstone of another one in its shard is collected.
-        if self.renewed_at.elapsed() >= WATCH_MARKER_RENEWAL {
+        if self.renewed_at.elapsed()
+            >= WATCH_MARKER_RENEWAL.min(self.replicas.marker_renewal().max(WATCH_KEEP_ALIVE))
+        {
             self.partitions.iter_mut().for_each(|watched| watched.is_due = true);
             (self.renewed_at, self.owes_id) = (Instant::now(), true);
             return;
