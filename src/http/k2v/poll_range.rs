@@ -36,7 +36,7 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
     let terms = PollTerms::new(service, request, Watched::Range(partition.hash, range.clone()), timeout);
     Outcome::later(async move {
         let read = async || {
-            let issued = replicas.time().now();
+            let issued = replicas.time().now().hides_upto;
             let renewal = seen.as_ref().and_then(|seen| renewal_of(seen, issued, replicas.marker_renewal()));
             let changes =
                 replicas.changes(&partition, range.clone(), seen.clone().unwrap_or_default()).await?;

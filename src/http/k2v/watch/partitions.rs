@@ -113,7 +113,7 @@ impl PartitionEvents {
             let watched = Watched::Range(partition.hash, KeyRange::all());
             *subscribed = Some(Subscribed::new(&self.replicas, &self.control, &watched).await?);
         }
-        let began = self.replicas.time().now();
+        let began = self.replicas.time().now().hides_upto;
         let changes = self.replicas.changes(partition, KeyRange::all(), seen).await?;
         Ok(Box::new(Reading { changes, began, marker: SeenMarker::default(), has_items: false }))
     }
