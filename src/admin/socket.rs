@@ -99,7 +99,7 @@ mod tests {
             match listen(&path) {
                 Ok(_listener) => drop(UnixStream::connect(&path).unwrap()),
                 Err(error) => {
-                    assert!(bytes > 96 && error.to_string().contains("a shorter metadata_dir"), "{error}")
+                    assert!(bytes > 96 && error.to_string().contains("a shorter metadata_dir"), "{error}");
                 }
             }
         }

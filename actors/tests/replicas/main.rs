@@ -8,6 +8,5 @@ mod polls;
 mod queues;
 mod ranges;
 mod seeded;
-mod slow_disk;
 mod world;
 mod writes;

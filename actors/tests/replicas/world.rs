@@ -1,8 +1,12 @@
 //! Nodes with memory stores and a memory network, all on one thread.
 
-use crate::slow_disk::SlowDisk;
+// The benchmark `scale` includes this file too.
+#[path = "slow_disk.rs"]
+mod slow_disk;
+
 use actix::prelude::{Arbiter, System};
 use rand::SeedableRng;
+use slow_disk::SlowDisk;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;

@@ -54,7 +54,7 @@ impl<'r> Writer<'r> {
             match self.coordinate(layout, part.clone(), mode, None).await {
                 // The disks of all leaders may be slow, and then the write has to wait for one.
                 Err(WriteError::Overloaded) if !waits_for_disk && part.is_conditional() => {
-                    waits_for_disk = true
+                    waits_for_disk = true;
                 }
                 written => return Ok(written?.receipts),
             }

@@ -392,7 +392,7 @@ impl Cluster {
                     self.send(at, usize::from(node.0[0]) - 1, Body::Register { racer, phase, request });
                 }
                 leader::Effect::Store(phase, states) => {
-                    self.send(at, at, Body::Store { racer, phase, states })
+                    self.send(at, at, Body::Store { racer, phase, states });
                 }
                 leader::Effect::HandOver(register) => match self.handed_over.insert(racer) {
                     true => self.send(
@@ -413,7 +413,11 @@ impl Cluster {
                     node.inputs = hash_of(&format!("{:?}", node.term));
                     match racer.checked_sub(SETTLING) {
                         Some(racer) => {
-                            self.leader_steps(self.racers[racer].node, racer, leader::Event::Settled(verdict))
+                            self.leader_steps(
+                                self.racers[racer].node,
+                                racer,
+                                leader::Event::Settled(verdict),
+                            );
                         }
                         None => self.outcomes[racer] = outcomes.pop().map(|outcome| outcome.map(drop)),
                     }
@@ -492,7 +496,7 @@ impl Cluster {
                 self.leader_steps(from, racer, leader::Event::Replied { phase, node: peer, reply });
             }
             Body::Store { racer, phase, .. } => {
-                self.leader_steps(from, racer, leader::Event::Stored(phase, outcome))
+                self.leader_steps(from, racer, leader::Event::Stored(phase, outcome));
             }
             Body::Settle { racer, .. } => self.leader_steps(from, racer, leader::Event::Settled(None)),
             Body::Merge { batch, .. } => {

@@ -61,7 +61,7 @@ pub(crate) struct EntropySender {
 /// A message from anti-entropy to a local shard. These messages keep their order.
 pub(crate) enum ShardInput {
     Merge { merge: MergeId, states: States, known: Vec<(ItemIndex, History)> },
-    RoundStored { end: RoundEnd, known: Box<Known> },
+    RoundStored { end: Box<RoundEnd>, known: Box<Known> },
     Transition(Transition),
     Remove,
 }
@@ -330,7 +330,7 @@ impl Cluster {
                         invariant: "a round that has ended had begun",
                         what: format!("{end:?}"),
                     })?;
-                    self.send_to_shard(node, shard, ShardInput::RoundStored { end, known });
+                    self.send_to_shard(node, shard, ShardInput::RoundStored { end: Box::new(end), known });
                 }
                 Effect::Transition { shard, transition } => {
                     self.trace.explain(|| format!("node {node}, shard {shard}: {transition:?}"));

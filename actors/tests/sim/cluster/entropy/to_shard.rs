@@ -37,7 +37,7 @@ impl Cluster {
                     held::check(&self.oracle, &self.machines[node].disk, at)?;
                 }
                 self.note("node {}, shard {}: what a round brought is stored", &[node as u64, shard as u64]);
-                self.shard_steps(node, shard, shard::Event::RoundStored(end), Vec::new())?;
+                self.shard_steps(node, shard, shard::Event::RoundStored(*end), Vec::new())?;
                 // The exception is what only the other replica's rows record, if the rows held the same values or were
                 // collected.
                 for at in items() {
