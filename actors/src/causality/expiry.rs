@@ -118,7 +118,7 @@ impl Item<'_> {
         }
         self.discard(|value| match value {
             Value::Expiring(_, expiry) if is_on(Mutation::HiddenValueSuperseded) => expiry.left_ms(now) == 0,
-            Value::Expiring(_, expiry) => expiry.is_due(expiry.certainly_reached(now)),
+            Value::Expiring(_, expiry) => expiry.is_due(now.agreed),
             Value::Expired(_) => true,
             Value::Tombstone | Value::Bytes(_) => false,
         });

@@ -97,9 +97,13 @@ impl Inner {
                 self.router.calls().serve(call.map(|call| (from, call)), written, withdrawn).await?
             }
             Message::Settle { version, shard, register } => {
-                if self.router.layout().version().number < version {
-                    return Err(Refusal::Busy);
+                let layout = self.router.layout();
+                // The proposal of a former replica may outrank the registers of those that were made without it.
+                let is_current = (layout.oldest_live()..=layout.version().number).contains(&version);
+                if !is_current || !layout.is_holder(from, shard) {
+                    return Err(Refusal::NotServed);
                 }
+                drop(layout);
                 let settled = conditional::shell::settle(&self.router, shard, *register);
                 Ok(encode(&self.router.calls().serve(None, settled, || None).await?))
             }

@@ -154,6 +154,11 @@ impl<A> Outbox<A> {
         queue.push_back(message);
     }
 
+    /// Whether every message is encoded, also the last piece of a long one.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.short.is_empty() && self.long.is_empty() && self.partial.is_none()
+    }
+
     /// Bytes of the queued answers.
     pub(crate) fn answer_bytes(&self) -> usize {
         self.answer_bytes

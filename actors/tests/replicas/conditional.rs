@@ -8,11 +8,13 @@ use troupe_actors::causality::{Context, Dot, Item, Value};
 use troupe_actors::ids::{ActorId, ShardIndex, SortKey};
 use troupe_actors::limits::{PROPOSAL_BYTES_MAX, PROPOSAL_KEPT_BYTES_MAX, REGISTER_TIMEOUT_S};
 use troupe_actors::replication::conditional::core::leaders;
+use troupe_actors::replication::message::Message;
 use troupe_actors::shard::{
     Condition, ItemState, ItemWrite, Lineage, Proposal, ProposalId, Receipt, RegisterBallot, RegisterReply,
     RegisterRequest, WriteError,
 };
 use troupe_actors::store::CommitError;
+use troupe_actors::transport::{Link, Refusal, Subsystem, Transport};
 
 fn shard() -> ShardIndex {
     partition("pk").shard()
@@ -181,6 +183,19 @@ fn a_proposal_that_a_failed_leader_left_open_is_finished_without_another_request
         cluster.leave_open(cluster.leaders()[0], "key").await;
         cluster.await_no_open_proposal().await;
         assert_eq!(cluster.values(3, "key").await.expect("a quorum is up"), ["open"]);
+    });
+}
+
+#[test]
+fn a_node_that_is_no_replica_cannot_have_a_proposal_settled() {
+    with_cluster(async |cluster| {
+        let settle = Message::Settle { version: 1, shard: shard(), register: Box::default() }.encode();
+        let ask = |from: usize| {
+            let (peers, to) = (cluster.network.node(cluster.nodes[from].id), cluster.nodes[0].id);
+            peers.request(to, Link::Request, Subsystem::Replication, settle.clone().into(), PATIENCE)
+        };
+        ask(1).await.expect("a replica may ask");
+        assert_eq!(ask(3).await, Err(Refusal::NotServed.into()));
     });
 }
 

@@ -235,7 +235,7 @@ impl Decision {
             Event::PeerLostData if is_voting => self.retry(&mut effects),
             Event::Abandoned(request) => self.group.abandon(request),
             Event::Stalled
-                if (is_voting || matches!(self.phase, Phase::Store(_)))
+                if (is_voting || matches!(self.phase, Phase::Store(_) | Phase::Pause))
                     && !is_on(Mutation::StalledLeaderStays) =>
             {
                 self.term.was_refused = true;

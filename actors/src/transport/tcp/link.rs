@@ -128,8 +128,9 @@ impl LinkTask {
             self.answer(done);
         }
         self.write(cx)?;
-        let is_done = self.serving.is_empty() && self.unsent.is_empty();
-        if self.hub.is_stopping() && is_done && !std::mem::replace(&mut self.has_said_goodbye, true) {
+        // The goodbye is short, and would overtake the pieces of a long answer.
+        let is_done = || self.serving.is_empty() && self.unsent.is_empty() && self.handle.outbox().is_empty();
+        if self.hub.is_stopping() && is_done() && !std::mem::replace(&mut self.has_said_goodbye, true) {
             // This tells the peer that its requests on the wire are not executed. The peer closes the link: closing a
             // socket with unread bytes here would reset it, and could discard the last answers.
             self.send(OutgoingMessage::Link(Head::Goodbye(Goodbye::Stopping)));
