@@ -41,7 +41,7 @@ export interface CallOptions {
 
 /** When a value expires: at most one of the two. Without either, it stays, unless `update` or `resolve` keeps an expiry. */
 export interface Expiry {
-  /** Seconds from now, rounded up. */
+  /** Seconds from now, rounded up. At most 30 years. */
   expiresIn?: number | typeof NEVER
   /** A time by the nodes' clocks, rounded up to a second. A number is in Unix seconds, like those of `Content.expires`. */
   expiresAt?: Date | number | typeof NEVER
@@ -170,8 +170,8 @@ export class Bucket {
   /** The same for the whole bucket, or for the partitions whose keys begin with `prefix`. */
   watch(options: WatchOptions & Scope): AsyncGenerator<Change, void>
   /**
-   * Derives temporary credentials for some partitions or all, for `expiresIn` seconds. No request is made. They may only
-   * read unless `write` is set, and never allow more than the access key does at the time of their use.
+   * Derives temporary credentials for some partitions or all, for `expiresIn` seconds, at most a year. No request is made.
+   * They may only read unless `write` is set, and never allow more than the access key does at the time of their use.
    */
   delegate(policy: Scope & { expiresIn: number; read?: boolean; write?: boolean }): Promise<Credentials>
 }

@@ -31,6 +31,11 @@ const POLL_TIMEOUT = { usual: 300_000, longest: 600_000 }
 const TIMEOUT_MAX = 86_400_000
 /** An earlier `expiresAt`, in Unix seconds, is a duration given by mistake. Its value would be gone at once. */
 const EXPIRES_AT_MIN = 1_000_000_000
+/** The longest `expiresIn` of a value and of a delegation. A longer one is a Unix time given by mistake. */
+const EXPIRES_IN_MAX = {
+  value: { seconds: 30 * 366 * 86_400, text: '30 years (see also `expiresAt` and NEVER)' },
+  delegation: { seconds: 366 * 86_400, text: 'a year' },
+}
 /**
  * The watches and polls that the pages of a site may have open at one endpoint. Further ones fail with `TooManyWaits`.
  * A browser queues all requests beyond six with HTTP/1.1, and beyond 100 with HTTP/2, which it speaks only over TLS.
@@ -85,6 +90,7 @@ export class Bucket {
   #caller
 
   constructor(options) {
+    checkCount('Bucket', arguments, 1)
     const { bucket, endpoints, credentials, region = 'garage', timeout = TIMEOUT } = checked('Bucket', options, BUCKET)
     if (!bucket || !endpoints || !credentials) {
       throw new InvalidRequest('a Bucket needs the options `bucket`, `endpoints` and `credentials`')
@@ -95,6 +101,7 @@ export class Bucket {
   }
 
   static fromEnv(options) {
+    checkCount('fromEnv', arguments, 1)
     options = checked('fromEnv', options, BUCKET)
     const optional = (name) => (globalThis.Deno ? Deno.env.get(name) : globalThis.process?.env[name])?.trim() || undefined
     const required = (name) => {
@@ -115,15 +122,18 @@ export class Bucket {
   }
 
   partition(key) {
+    checkCount('partition', arguments, 1)
     return new Partition(this.#caller, checkKey(key))
   }
 
   async write(writes, options) {
+    checkCount('write', arguments, 2)
     const { signal } = checked('write', options, ['signal'])
     return write(this.#caller, listOf('write', writes).map(batchEntry), signal)
   }
 
   async read(keys, options) {
+    checkCount('read', arguments, 2)
     const { signal } = checked('read', options, ['signal'])
     const queries = listOf('read', keys).map((pair) => {
       if (!Array.isArray(pair) || pair.length !== 2) throw new InvalidRequest('read takes pairs of a partition key and a sort key')
@@ -134,6 +144,7 @@ export class Bucket {
   }
 
   async *partitions(options) {
+    checkCount('partitions', arguments, 1)
     const { prefix, end, reverse, signal, ...paging } = checked('partitions', options, LISTING)
     const parse = ({ text }) => {
       const { partitionKeys, nextStart } = JSON.parse(text)
@@ -145,6 +156,7 @@ export class Bucket {
   }
 
   watch(scope, options) {
+    checkCount('watch', arguments, 2)
     if (Array.isArray(scope)) {
       if (!scope.length) throw new InvalidRequest('watch needs at least one partition key')
       return follow(this.#caller, { partitions: Array.from(scope, checkKey) }, checked('watch', options, WATCH))
@@ -156,12 +168,13 @@ export class Bucket {
   }
 
   async delegate(options) {
+    checkCount('delegate', arguments, 1)
     options = checked('delegate', options, ['expiresIn', 'prefix', 'allPartitions', 'read', 'write'])
     checkScope('delegate', options, ['prefix'], 'allPartitions')
     const { expiresIn, prefix, allPartitions, read = true, write = false } = options
     const { accessKeyId, secretAccessKey, sessionToken: parentToken } = await this.#caller.credentials()
     if (parentToken) throw new InvalidRequest('temporary credentials cannot delegate: use the access key itself')
-    const expires = Math.floor(this.#caller.now() / 1000) + wholeSeconds(expiresIn)
+    const expires = Math.floor(this.#caller.now() / 1000) + lifetime(expiresIn, 'delegation')
     const policy = jsonBytes({ expires, bucket: this.name, prefix, allPartitions: allPartitions || undefined, read, write })
     const sessionToken = toBase64(policy).replaceAll('+', '-').replaceAll('/', '_').replaceAll('=', '')
     const secret = await hmac(utf8(secretAccessKey), `troupe-delegation-v1\n${sessionToken}`)
@@ -178,10 +191,12 @@ class Partition {
   }
 
   async get(sortKey, options) {
+    checkCount('get', arguments, 2)
     return this.#read(sortKey, checked('get', options, ['signal']))
   }
 
   async poll(sortKey, token, options) {
+    checkCount('poll', arguments, 3)
     const { timeout = POLL_TIMEOUT.usual, signal } = checked('poll', options, ['timeout', 'signal'])
     if (!isName(token)) throw new InvalidRequest(`poll needs the token of a read or a write, not ${describe(token)}`)
     if (timeout > POLL_TIMEOUT.longest) throw new InvalidRequest(`a poll waits at most ${POLL_TIMEOUT.longest} ms: poll in a loop`)
@@ -190,17 +205,20 @@ class Partition {
   }
 
   async put(sortKey, value, options) {
+    checkCount('put', arguments, 3)
     const { token, signal, ...expiry } = checked('put', options, ['token', ...WRITE])
     const entry = { v: encodeValue(value), ...encodeExpiry(expiry) }
     return this.#write(sortKey, { ...entry, ct: token ?? (await this.get(sortKey, { signal })).token }, signal)
   }
 
   async insert(sortKey, value, options) {
+    checkCount('insert', arguments, 3)
     const { signal, ...expiry } = checked('insert', options, WRITE)
     return this.#write(sortKey, { v: encodeValue(value), ...encodeExpiry(expiry) }, signal)
   }
 
   async delete(sortKey, options) {
+    checkCount('delete', arguments, 2)
     const { token, etag, signal } = checked('delete', options, ['token', 'etag', 'signal'])
     if (token && etag) throw new InvalidRequest('delete takes `token` or `etag`, not both')
     if (token || etag) return this.#write(sortKey, { v: null, ct: token, if: etag }, signal)
@@ -209,17 +227,20 @@ class Partition {
   }
 
   async create(sortKey, value, options) {
+    checkCount('create', arguments, 3)
     const { signal, ...expiry } = checked('create', options, WRITE)
     return this.#write(sortKey, { v: encodeValue(value), ...encodeExpiry(expiry), if: 'absent' }, signal)
   }
 
   async replace(sortKey, value, options) {
+    checkCount('replace', arguments, 3)
     const { etag, signal, ...expiry } = checked('replace', options, ['etag', ...WRITE])
     if (!etag) throw new InvalidRequest('replace needs the option `etag`')
     return this.#write(sortKey, { v: encodeValue(value), ...encodeExpiry(expiry), if: etag }, signal)
   }
 
   async update(sortKey, change, options) {
+    checkCount('update', arguments, 3)
     const { signal, ...expiry } = checked('update', options, WRITE)
     const successor = successorBy('update', change, encodeExpiry(expiry))
     for (let rounds = 1; ; rounds++) {
@@ -236,6 +257,7 @@ class Partition {
   }
 
   async resolve(sortKey, merge, options) {
+    checkCount('resolve', arguments, 3)
     const { signal, ...expiry } = checked('resolve', options, WRITE)
     const successor = successorBy('resolve', merge, encodeExpiry(expiry))
     for (let rounds = 0; rounds < UPDATE_ROUNDS_MAX; rounds++) {
@@ -249,6 +271,7 @@ class Partition {
   }
 
   async take(options) {
+    checkCount('take', arguments, 1)
     const { signal, ...range } = checked('take', options, [...RANGE, 'reverse', 'limit', 'signal'])
     checkNotEmpty('take', range, RANGE)
     const body = jsonBytes(range)
@@ -257,6 +280,7 @@ class Partition {
   }
 
   async deleteRange(options) {
+    checkCount('deleteRange', arguments, 1)
     options = checked('deleteRange', options, [...RANGE, 'all', 'signal'])
     checkScope('deleteRange', options, RANGE, 'all')
     const { prefix, start, end, signal } = options
@@ -266,6 +290,7 @@ class Partition {
   }
 
   async *pages(options) {
+    checkCount('pages', arguments, 1)
     const { prefix, end, reverse, conflictsOnly, signal, ...paging } = checked('a listing', options, [...LISTING, 'conflictsOnly'])
     const parse = ({ text }) => {
       const [{ items, nextStart }] = JSON.parse(text)
@@ -276,14 +301,17 @@ class Partition {
   }
 
   async *items(options) {
+    checkCount('items', arguments, 1)
     for await (const page of this.pages(options)) yield* page
   }
 
   watch(options) {
+    checkCount('watch', arguments, 1)
     return follow(this.#caller, { partitions: [this.key] }, checked('watch', options, WATCH))
   }
 
   async presign(sortKey, options) {
+    checkCount('presign', arguments, 2)
     const { method = 'GET', expiresIn = 3600 } = checked('presign', options, ['method', 'expiresIn'])
     const seconds = wholeSeconds(expiresIn)
     if (seconds > PRESIGNED_SECONDS_MAX) {
@@ -369,20 +397,24 @@ class Content {
   }
 
   value() {
+    checkCount('value', arguments, 0)
     if (this.values.length <= 1) return this.values[0]
     const what = `${JSON.stringify(this.sortKey)} has ${this.values.length} concurrent values`
     throw new Conflict(`${what}: use \`values\` or \`resolve\``)
   }
 
   text() {
+    checkCount('text', arguments, 0)
     return this.value() && decodeText(this.value())
   }
 
   texts() {
+    checkCount('texts', arguments, 0)
     return this.values.map(decodeText)
   }
 
   json(fallback) {
+    checkCount('json', arguments, 1)
     return this.exists ? JSON.parse(this.text()) : fallback
   }
 }
@@ -423,7 +455,7 @@ function encodeExpiry({ expiresIn, expiresAt }) {
   if (expiresIn && expiresAt) throw new InvalidRequest('a write takes `expiresIn` or `expiresAt`, not both')
   if (expiresIn === NEVER || expiresAt === NEVER) return {}
   if (expiresAt) return { expires: Math.ceil(unixSeconds(expiresAt)) }
-  return expiresIn && { ttl: wholeSeconds(expiresIn) }
+  return expiresIn && { ttl: lifetime(expiresIn, 'value') }
 }
 
 function batchEntry(write) {
@@ -472,7 +504,11 @@ const OPTIONS = {
     test: (value) => isName(value) || (Array.isArray(value) && value.length > 0),
     narrows: true,
   },
-  etag: { ...NAME, narrows: true },
+  etag: {
+    what: "the `etag` of a read or a write ('absent', 'exists' and '*' are not ETags)",
+    test: (value) => isName(value) && !['absent', 'exists', '*'].includes(value),
+    narrows: true,
+  },
   expiresAt: {
     what: 'a Date or Unix seconds after 2001 (`expiresIn` takes a duration), or NEVER',
     test: (value) => value === NEVER || (Number.isFinite(unixSeconds(value)) && unixSeconds(value) >= EXPIRES_AT_MIN),
@@ -497,6 +533,13 @@ const OPTIONS = {
   // `encodeValue` checks it.
   value: { test: () => true },
   write: BOOLEAN,
+}
+
+/** JavaScript drops surplus arguments, and with them a bound or a condition that the caller relies on. */
+function checkCount(method, { length }, most) {
+  if (length <= most) return
+  const rule = `${method} got ${length} argument${length === 1 ? '' : 's'}, but takes ${most ? `at most ${most}` : 'none'}`
+  throw new InvalidRequest(`${rule}: options go into one object, and \`map\` needs an arrow function around a method`)
 }
 
 /** The options that are present. Throws unless all are among `names`, and are what `OPTIONS` says. */
@@ -540,6 +583,13 @@ function checkKey(key) {
 function wholeSeconds(seconds) {
   if (isPositive(seconds)) return Math.ceil(seconds)
   throw new InvalidRequest(`\`expiresIn\` must be a positive number of seconds, not ${describe(seconds)}`)
+}
+
+function lifetime(expiresIn, kind) {
+  const [seconds, longest] = [wholeSeconds(expiresIn), EXPIRES_IN_MAX[kind]]
+  if (seconds <= longest.seconds) return seconds
+  const rule = `\`expiresIn\` of a ${kind} must be at most ${longest.text}, not ${seconds} seconds`
+  throw new InvalidRequest(`${rule}: it counts from now, so do not add the present time`)
 }
 
 function unixSeconds(time) {

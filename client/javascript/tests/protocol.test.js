@@ -5,7 +5,7 @@ import { createHash } from 'node:crypto'
 import { readFileSync, readdirSync } from 'node:fs'
 import { createServer } from 'node:net'
 import { test } from 'node:test'
-import { Bucket, Denied, OutcomeUnknown, Signer, Unavailable } from 'troupe-k2v'
+import { Bucket, Denied, InvalidRequest, OutcomeUnknown, Signer, Unavailable } from 'troupe-k2v'
 
 const VECTORS = new URL('../../../tests/vectors/sigv4/', import.meta.url)
 const KEY = { accessKeyId: 'id', secretAccessKey: 'secret' }
@@ -94,3 +94,46 @@ test('expired credentials are renewed by their function', () => {
   const read = async (kv) => assert.deepEqual([(await kv.partition('p').get('a')).text(), issued], ['x', 2])
   return answeredBy(answer, (kv) => read(kv).then(() => read(kv)), () => ({ ...KEY, sessionToken: `${++issued}` }))
 })
+
+/** Expects `call` to be refused by the client itself, with this message. A stream is started. */
+function refuses(call, message) {
+  const run = async () => (await call())?.next?.()
+  return assert.rejects(run, (error) => error instanceof InvalidRequest && !error.status && message.test(error.message), `${call}`)
+}
+
+test('every method refuses a surplus argument', () =>
+  answeredBy(() => new Response('["MQ=="]', ITEM), async (kv) => {
+    const items = kv.partition('p')
+    const item = await items.get('a')
+    await refuses(() => items.deleteRange({ start: 'a' }, { end: 'b' }), /deleteRange got 2 arguments, but takes at most 1/)
+    await refuses(() => items.delete('a', undefined, { etag: item.etag }), /delete got 3/)
+    await refuses(() => new Bucket({}, {}), /Bucket got 2/)
+    await refuses(() => Bucket.fromEnv({}, {}), /fromEnv got 2/)
+    for (const [object, owner] of [[kv, kv], [items, items], [item, Object.getPrototypeOf(item)]]) {
+      for (const [name, { value }] of Object.entries(Object.getOwnPropertyDescriptors(Object.getPrototypeOf(owner)))) {
+        if (!value || name === 'constructor') continue
+        await refuses(() => object[name](...Array(value.length + 1).fill('a')), new RegExp(`^${name} got`))
+      }
+    }
+  }))
+
+test('a condition is not an ETag', () =>
+  answeredBy(() => new Response('', { status: 400 }), async (kv) => {
+    for (const etag of ['absent', 'exists', '*']) {
+      await refuses(() => kv.partition('p').replace('a', '1', { etag }), /not ETags/)
+      await refuses(() => kv.partition('p').delete('a', { etag }), /not ETags/)
+    }
+  }))
+
+test('a Unix time is not a duration', () =>
+  answeredBy(() => new Response('[{}]'), async (kv) => {
+    const [items, year, slip] = [kv.partition('p'), 365 * 86_400, Date.now() / 1000 + 60]
+    await kv.delegate({ expiresIn: year, prefix: 'p' })
+    await items.insert('a', '1', { expiresIn: 30 * year })
+    for (const expiresIn of [2 * year, slip]) await refuses(() => kv.delegate({ expiresIn, prefix: 'p' }), /a year.*present time/)
+    for (const expiresIn of [31 * year, slip]) {
+      await refuses(() => items.put('a', '1', { expiresIn }), /30 years.*present time/)
+      await refuses(() => items.update('a', () => '1', { expiresIn }), /30 years/)
+      await refuses(() => kv.write([{ partitionKey: 'p', sortKey: 'a', value: '1', expiresIn }]), /30 years/)
+    }
+  }))

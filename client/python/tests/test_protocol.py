@@ -5,10 +5,13 @@ import hashlib
 import itertools
 import json
 import os
+import signal
+import socket
 import ssl
 import subprocess
 import tempfile
 import threading
+import time
 import unittest
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -19,6 +22,7 @@ from unittest import mock
 from urllib.parse import parse_qsl
 
 import troupe_k2v as k2v
+from troupe_k2v._http import Response
 from troupe_k2v._signing import Signer
 
 VECTORS = Path(__file__).parents[3] / "tests/vectors/sigv4"
@@ -132,3 +136,60 @@ class Protocol(unittest.TestCase):
     def test_a_missing_variable_is_named(self) -> None:
         with mock.patch.dict(os.environ, {"K2V_ENDPOINT": " "}):
             self.assertRaisesRegex(k2v.InvalidRequest, "K2V_ENDPOINT", k2v.Bucket.from_env)
+
+    def test_a_condition_is_not_an_etag(self) -> None:
+        items = self.answered_by(lambda _: [])
+        for etag in ("absent", "exists", "*"):
+            self.assertRaisesRegex(k2v.InvalidRequest, "not an ETag", items.replace, "a", "1", etag=etag)
+            self.assertRaisesRegex(k2v.InvalidRequest, "not an ETag", items.delete, "a", etag=etag)
+
+    def test_a_unix_time_is_not_a_duration(self) -> None:
+        address = self.serve(lambda _: [OK, b'\r\n[{"ct": "", "etag": ""}]'])
+        kv, year = self.enterContext(k2v.Bucket("b", f"http://{address}", KEY)), 365 * 86_400
+        kv.delegate(expires_in=year, prefix="p")
+        kv["p"].insert("a", "1", expires_in=30 * year)
+        for slip in (2 * year, time.time() + 60):
+            self.assertRaisesRegex(k2v.InvalidRequest, "a year.*present time", kv.delegate, expires_in=slip, prefix="p")
+        for slip in (31 * year, time.time() + 60):
+            self.assertRaisesRegex(k2v.InvalidRequest, "30 years.*present time", kv["p"].put, "a", "1", expires_in=slip)
+            self.assertRaisesRegex(
+                k2v.InvalidRequest, "30 years", kv.write, [k2v.Write("p", "a", "1", expires_in=slip)]
+            )
+
+    def raise_on_signal(self, kind: type[BaseException]) -> None:
+        def handler(*_: object) -> None:
+            raise kind("from the handler")
+
+        self.addCleanup(signal.signal, signal.SIGUSR1, signal.signal(signal.SIGUSR1, handler))
+
+    def test_an_interruption_of_the_parser_reaches_the_caller_and_drops_the_connection(self) -> None:
+        address = self.serve(lambda _: [b'HTTP/1.1 200 OK\r\ncontent-length: 12\r\n\r\n{"items":[]}'])
+        callbacks = [name for name in vars(Response) if name.startswith("on_")]
+        for name, kind in itertools.product(callbacks, (KeyboardInterrupt, SystemExit, TimeoutError, ValueError)):
+            with self.subTest(name=name, kind=kind), k2v.Bucket("b", f"http://{address}", KEY) as kv:
+                self.raise_on_signal(kind)
+                with mock.patch.object(Response, name, lambda *_: signal.raise_signal(signal.SIGUSR1)):
+                    self.assertRaisesRegex(kind, "from the handler", kv["p"].take)
+                pool = kv._caller._current.pool
+                self.assertEqual((pool._idle, pool._busy), ([], set()))
+                self.assertEqual(kv["p"].take(), [])
+
+    def test_the_timeout_of_a_signal_handler_is_not_that_of_a_socket(self) -> None:
+        self.raise_on_signal(TimeoutError)
+        receive = socket.socket.recv
+        head = OK + b"content-type: text/event-stream\r\n\r\n"
+        items = self.answered_by(lambda _: [head])
+
+        def interrupt(*_: object) -> None:
+            signal.raise_signal(signal.SIGUSR1)
+
+        def interrupt_the_body(tcp: socket.socket, size: int) -> bytes:
+            if not (data := receive(tcp, size)):
+                interrupt()
+            return data
+
+        for name, fault in (("connect", interrupt), ("recv", interrupt), ("recv", interrupt_the_body)):
+            with self.subTest(name=name, fault=fault), mock.patch.object(socket.socket, name, fault):
+                self.assertRaisesRegex(TimeoutError, "from the handler", items.get, "a")
+                self.assertRaisesRegex(TimeoutError, "from the handler", items.take)
+                self.assertRaisesRegex(TimeoutError, "from the handler", next, items.watch(on_interruption=self.fail))

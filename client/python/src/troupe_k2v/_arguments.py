@@ -113,12 +113,20 @@ def seconds(name: str, value: object) -> float:
     return number
 
 
+def lifetime(of: str, expires_in: object, years_max: int) -> int:
+    if (number := math.ceil(seconds("expires_in", expires_in))) > years_max * 366 * 86_400:
+        longest = "a year" if years_max == 1 else f"{years_max} years"
+        rule = f"expires_in of {of} must be at most {longest}, not {number} seconds"
+        raise InvalidRequest(f"{rule}: it counts from now, so do not add the present time")
+    return number
+
+
 def expiry(expires_in: ExpiresIn, expires_at: ExpiresAt) -> dict[str, int]:
     """The API's field `ttl` or `expires`, or neither for a value that does not expire."""
     if expires_in is not OMITTED and expires_at is not OMITTED:
         raise InvalidRequest("a write takes expires_in or expires_at, not both")
     if expires_in is not OMITTED and expires_in is not NEVER:
-        return {"ttl": math.ceil(seconds("expires_in", expires_in))}
+        return {"ttl": lifetime("a value", expires_in, limits.VALUE_YEARS_MAX)}
     if expires_at is not OMITTED and expires_at is not NEVER:
         return {"expires": math.ceil(_unix_seconds(expires_at))}
     return {}

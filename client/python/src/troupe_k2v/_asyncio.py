@@ -12,6 +12,7 @@ from . import _bucket, _partition
 from . import _limits as limits
 from ._calls import Caller
 from ._effects import Admit, Connect, Effect, Emit, Pause, Receive, Send, Steps, Stream
+from ._signals import reraise_if_from_handler
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -85,6 +86,7 @@ async def _connect(loop: asyncio.AbstractEventLoop, effect: Connect) -> socket.s
                 unless_connected.pop_all()
                 return tcp
         except OSError as error:
+            reraise_if_from_handler(error)
             failure = error
     raise failure
 

@@ -4,12 +4,13 @@ import functools
 import socket
 import time
 from collections.abc import Callable, Generator
-from contextlib import closing
+from contextlib import ExitStack, closing
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
 from . import _bucket, _partition
 from . import _limits as limits
 from ._effects import Connect, Effect, Emit, Pause, Receive, Send, Steps, Stream
+from ._signals import reraise_if_from_handler
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -41,10 +42,27 @@ def _perform(effect: Effect) -> object:
         effect.socket.settimeout(effect.timeout)
         return effect.socket.recv(limits.CHUNK_BYTES)
     elif isinstance(effect, Connect):
-        return socket.create_connection((effect.host, effect.port), effect.timeout)
+        return _connect(effect)
     elif isinstance(effect, Pause):
         time.sleep(effect.seconds)
     return None
+
+
+def _connect(effect: Connect) -> socket.socket:
+    """`socket.create_connection` would take a signal handler's `TimeoutError` as a reason to try the next address."""
+    failure = OSError(f"{effect.host} has no address")
+    for family, kind, protocol, _, address in socket.getaddrinfo(effect.host, effect.port, type=socket.SOCK_STREAM):
+        try:
+            with ExitStack() as unless_connected:
+                tcp = unless_connected.enter_context(socket.socket(family, kind, protocol))
+                tcp.settimeout(effect.timeout)
+                tcp.connect(address)
+                unless_connected.pop_all()
+                return tcp
+        except OSError as error:
+            reraise_if_from_handler(error)
+            failure = error
+    raise failure
 
 
 def _elements(stream: Stream[T]) -> Generator[T, None, None]:

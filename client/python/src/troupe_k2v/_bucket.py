@@ -1,7 +1,6 @@
 """The operations on a bucket. `Bucket` and `AsyncBucket` make methods of them."""
 
 import json
-import math
 import os
 import ssl
 from collections.abc import Callable, Iterable, Sequence
@@ -61,13 +60,13 @@ class BaseBucket:
     ) -> Credentials:
         """Derives temporary credentials for the partitions whose keys begin with `prefix`, or for all.
 
-        They never allow more than the access key does at the time of their use. No request is made, so a wrong clock
-        is corrected only if the bucket has made a call before.
+        They last at most a year, and never allow more than the access key does at the time of their use. No request is
+        made, so a wrong clock is corrected only if the bucket has made a call before.
         """
         if arguments.check("all_partitions", all_partitions, bool) == (prefix is not OMITTED):
             raise InvalidRequest("delegate takes either a prefix, or all_partitions=True for the whole bucket")
         policy = {
-            "expires": self._caller.now() + math.ceil(arguments.seconds("expires_in", expires_in)),
+            "expires": self._caller.now() + arguments.lifetime("a delegation", expires_in, limits.DELEGATION_YEARS_MAX),
             "bucket": self.name,
             **({"allPartitions": True} if all_partitions else {"prefix": arguments.key("prefix", prefix)}),
             "read": arguments.check("read", read, bool),

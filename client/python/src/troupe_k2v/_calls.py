@@ -17,6 +17,7 @@ from . import _limits as limits
 from ._effects import Admit, Pause, Steps
 from ._errors import Denied, FailedCondition, InvalidRequest, K2VError, OutcomeUnknown, PreconditionFailed, Unavailable
 from ._http import Connection, Pool
+from ._signals import reraise_if_from_handler
 from ._signing import Credentials, Signer, canonical_query, percent_encode
 
 T = TypeVar("T")
@@ -217,12 +218,14 @@ class Caller:
         try:
             connection = yield from endpoint.pool.acquire(min(self._timeout, limits.CONNECT_TIMEOUT))
         except OSError as error:
+            reraise_if_from_handler(error)
             raise Unavailable(f"could not connect to {endpoint.origin}: {error!r}") from error
         try:
             yield from connection.request(call.method, target, headers, call.body, timeout)
         except BaseException as error:
             endpoint.pool.release(connection)
             if isinstance(error, OSError):
+                reraise_if_from_handler(error)
                 raise _lost(call, f"{endpoint.origin} did not answer: {error!r}") from error
             raise
         endpoint.answered_at = time.monotonic()
@@ -256,6 +259,7 @@ def parsing(call: Call) -> Iterator[None]:
     try:
         yield
     except (ValueError, LookupError, TypeError, AttributeError, RecursionError) as error:
+        reraise_if_from_handler(error)
         raise _lost(call, f"the answer is not what a Troupe node sends: {error!r}", "InvalidResponse") from error
 
 
@@ -272,6 +276,7 @@ def _read(call: Call, connection: Connection) -> Steps[Answer]:
             if len(body) > limits.RESPONSE_BYTES_MAX:
                 raise _lost(call, f"the answer exceeds {limits.RESPONSE_BYTES_MAX} bytes", "ResponseTooLarge")
     except OSError as error:
+        reraise_if_from_handler(error)
         raise _lost(call, f"the answer broke off: {error!r}") from error
     return Answer(connection.response.status, connection.response.headers, bytes(body))
 
@@ -291,7 +296,8 @@ def _refusal(call: Call, answer: Answer) -> K2VError:
         failed = [FailedCondition(item["pk"], item["sk"], item["ct"], item["etag"]) for item in body.get("failed", ())]
         if status == 403 and code == "RequestTimeTooSkewed" and 0 < body.get("serverTime", 0) < limits.SERVER_TIME_MAX:
             return WrongClock(message, body["serverTime"])
-    except (ValueError, LookupError, TypeError, RecursionError):
+    except (ValueError, LookupError, TypeError, RecursionError) as error:
+        reraise_if_from_handler(error)
         # A proxy's error page.
         message = f"the answer has the status {status}"
     if status == 412:

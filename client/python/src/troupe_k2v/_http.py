@@ -16,6 +16,7 @@ import httptools
 from . import _limits as limits
 from ._effects import Connect, Receive, Send, Steps
 from ._errors import InvalidRequest
+from ._signals import reraise_if_from_handler
 
 
 class Pool:
@@ -100,9 +101,9 @@ class Connection:
                 chunk = data[start : start + limits.CHUNK_BYTES]
                 yield Send(self._socket, self._tls.encrypt(chunk) if self._tls else chunk, timeout)
             self._was_sent = True
-        except ConnectionError:
+        except ConnectionError as error:
             # A peer that refuses a large body closes the connection, and its answer says why.
-            pass
+            reraise_if_from_handler(error)
         while not self.response.status:
             yield from self._receive()
 
@@ -125,14 +126,17 @@ class Connection:
             self._socket.setblocking(False)
             self._socket.recv(1)
         except OSError as error:
+            reraise_if_from_handler(error)
             return isinstance(error, BlockingIOError)
         return False
 
     def shut_down(self) -> None:
         """Ends the connection, although a forked child may have a copy of the socket. In that child it does nothing."""
         if self._process == os.getpid():
-            with suppress(OSError):
+            try:
                 self._socket.shutdown(socket.SHUT_RDWR)
+            except OSError as error:
+                reraise_if_from_handler(error)
 
     def close(self) -> None:
         self.shut_down()
@@ -175,7 +179,10 @@ class Response:
             self._parser.feed_data(data)
         except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
             self.keeps_alive = False
-            raise ConnectionError(f"the answer is not HTTP/1.1: {error.__context__ or error}") from error
+            if isinstance(error, httptools.HttpParserCallbackError) and error.__context__:
+                # httptools wraps whatever is raised while an `on_` method runs, even `KeyboardInterrupt`.
+                raise error.__context__ from None
+            raise ConnectionError(f"the answer is not HTTP/1.1: {error}") from error
         if not self.status:
             self._head_bytes += len(data)
             if self._head_bytes > limits.HEAD_BYTES_MAX:
@@ -189,7 +196,7 @@ class Response:
 
     def on_message_begin(self) -> None:
         if self.is_complete:
-            raise ValueError("a second answer follows it")
+            raise ConnectionError("a second answer follows the first")
         self.headers = {}
 
     def on_header(self, raw_name: bytes, raw_value: bytes) -> None:

@@ -7,6 +7,7 @@ from typing import Any, Literal, TypeAlias
 
 from ._arguments import OMITTED, Delete, ExpiresAt, ExpiresIn, Omitted
 from ._errors import Conflict, InvalidRequest
+from ._signals import reraise_if_from_handler
 
 Value: TypeAlias = bytes | bytearray | memoryview | str | int | float | Mapping[str, Any] | list[Any] | tuple[Any, ...]
 """Bytes are stored as they are, a string as UTF-8, and anything else as JSON."""
@@ -140,6 +141,7 @@ def encode_value(value: object) -> bytes:
         text = json.dumps(document, ensure_ascii=False, allow_nan=False, separators=(",", ":"))
         _check_names(document)
     except (TypeError, ValueError, RecursionError) as error:
+        reraise_if_from_handler(error)
         raise InvalidRequest(f"the value is not bytes, text or JSON: {error}") from error
     return encode_text(text)
 

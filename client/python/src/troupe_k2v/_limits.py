@@ -60,6 +60,12 @@ RESPONSE_BYTES_MAX = 64 << 20
 EXPIRES_AT_MIN = 1_000_000_000
 """An `expires_at` before this time, in 2001, is refused. It is a duration given by mistake, and would delete."""
 
+VALUE_YEARS_MAX = 30
+"""A longer `expires_in` of a value is refused. It is a Unix time given by mistake."""
+
+DELEGATION_YEARS_MAX = 1
+"""A longer `expires_in` of a delegation is refused, for the same reason."""
+
 SERVER_TIME_MAX = 253_402_300_800
 """A node's time from the year 10000 on is not adopted, because no signature can have it. The caller sees `Denied`."""
 

@@ -10,6 +10,7 @@ from ._calls import Call, Caller, Safety, backoff, is_transient, parsing
 from ._effects import Emit, Stream
 from ._errors import K2VError, Unavailable
 from ._items import Change, ItemChanged, Ready, Reset
+from ._signals import reraise_if_from_handler
 
 
 class EventParser:
@@ -82,6 +83,7 @@ def follow(
                             yield Emit(change)
             interruption: K2VError = Unavailable("the node ended the stream")
         except OSError as error:
+            reraise_if_from_handler(error)
             interruption = Unavailable(f"the stream broke off: {error!r}")
         except K2VError as error:
             # Before the first connection, a failure may mean a wrong address. Skipping an event would lose a change.
