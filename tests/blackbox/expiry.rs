@@ -181,7 +181,8 @@ fn an_expired_value_frees_its_quota_and_is_collected() {
 
 #[test]
 fn a_write_without_a_token_supersedes_what_has_expired() {
-    let node = shared_node();
+    // In a cluster, the replica that coordinates the second write may lack the first.
+    let node = Node::dev();
     let (client, pk) = (node.client(), unique("superseded"));
     let entry = |sk: &str| json!({ "pk": pk, "sk": sk, "v": base64("new") });
     let check = |sk: &str, write: &dyn Fn(&str)| {

@@ -143,7 +143,8 @@ fn a_node_that_lost_its_disk_is_no_part_of_the_quorum_for_reads() {
     }
     assert!(!cluster.try_command(0, &["healthcheck"]).status.success());
     cluster.start_node(2);
-    wait_for(&cluster, "/readyz", 200, "when a replica with everything is back");
+    wait_for(&cluster, "/health", 200, "when a replica with everything is back");
+    wait_until_ready(&cluster, 0);
     let waited = cluster.command(0, &["healthcheck", "--wait", "1m", "-o", "json"]);
     assert!(waited.contains("healthy"), "{waited}");
     assert_eq!(cluster.gauge(0, "shards_amnesiac"), 0, "it has everything back");

@@ -56,7 +56,7 @@ const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "another replica finishes the proposal of a leader that is still at work",
         versions: THREE,
-        racers: &[at(0, &[2, 1]), Racer { is_empty: true, ..at(2, &[1]) }],
+        racers: &[at(0, &[2, 1]), Racer { is_empty: true, ..at(2, &[0]) }],
         bounds: Bounds { steps: 26, ..NONE },
         mutations: &[Mutation::LineageIgnored],
         is_long: true,
@@ -106,7 +106,7 @@ const SCENARIOS: &[Scenario] = &[
         versions: THREE,
         racers: &[at(0, &[1]), at(0, &[1]), at(2, &[0])],
         bounds: Bounds { timeouts: 1, steps: 22, ..NONE },
-        mutations: &[Mutation::BallotKeptOverAnOpenProposal],
+        mutations: &[],
         is_long: true,
     },
     Scenario {

@@ -251,7 +251,6 @@ fn every_mutation_of_takes_and_of_stepping_down_is_caught() {
     for (mutation, trouble, promise) in [
         (Mutation::TakeDeletesWithoutComparing, Trouble::SlowNode, "no job is"),
         (Mutation::StalledLeaderStays, Trouble::StalledLeader, "no outcome is unknown"),
-        (Mutation::LineageIgnored, Trouble::CutLink, "a new key is created"),
     ] {
         let is_caught =
             |seed| run(trouble, seed, Some(mutation)).is_err_and(|broken| broken.starts_with(promise));

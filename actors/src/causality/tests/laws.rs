@@ -1,9 +1,11 @@
 use super::history::Events;
 use super::world::{REPLICA_COUNT, World, steps};
 use super::{bytes, context, dot, merged};
-use crate::causality::{Branch, Context, Dot, Item, Sibling, Value};
+use crate::causality::{Branch, Context, Dot, Expiry, Item, Sibling, Value};
+use crate::clock::WallMs;
+use crate::cluster_time::TtlStart;
 use crate::ids::ActorId;
-use crate::limits::TOKEN_ACTORS_MAX;
+use crate::limits::{EXPIRY_UNIX_S_MAX, TOKEN_ACTORS_MAX};
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 
@@ -57,9 +59,15 @@ fn the_bound_of_an_item_holds_for_the_longest_numbers_too() {
     let actors = (0..TOKEN_ACTORS_MAX as u64).map(|n| ActorId(u64::MAX - n));
     let seen: Vec<_> = actors.rev().map(|actor| (actor, u64::MAX - 4)).collect();
     let context = Context::from_ascending(seen.clone()).unwrap();
+    let at = WallMs((EXPIRY_UNIX_S_MAX - 1) * 1000);
+    let expiry = Expiry::after(TtlStart { at, distrusted_ms: at.0 }, 1).unwrap();
     for &(actor, time) in &seen {
         for later in 1..=4 {
-            item.write(Dot { actor, time: time + later }, &context, Value::Bytes(vec![7; 3].into()));
+            item.write(
+                Dot { actor, time: time + later },
+                &context,
+                Value::Expiring(vec![7; 3].into(), expiry),
+            );
         }
     }
     let values = item.sibling_count() as u64;
