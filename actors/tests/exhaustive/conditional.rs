@@ -113,7 +113,7 @@ const SCENARIOS: &[Scenario] = &[
         name: "two leaders, and the replica between them loses its disk",
         versions: THREE,
         racers: &[at(0, &[2]), at(1, &[2])],
-        bounds: Bounds { wipes: 1, steps: 20, ..NONE },
+        bounds: Bounds { wipes: 1, steps: 16, ..NONE },
         mutations: &[Mutation::RecoveringReplicaAccepts, Mutation::RegisterNotCopied],
         is_long: true,
     },

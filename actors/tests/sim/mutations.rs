@@ -297,7 +297,7 @@ pub(crate) const OF_CONDITIONAL_WRITES: &[(Mutation, &[&str])] = &[
 /// Those of them that take dozens of runs to catch, each with a seed that catches it.
 pub(crate) const SLOW_IN_CONDITIONAL_WRITES: &[(Mutation, u64)] = &[
     (Mutation::ConditionCheckedAtTheLeaderOnly, 88),
-    (Mutation::AcceptedBelowThePromise, 83),
+    (Mutation::AcceptedBelowThePromise, 172),
     (Mutation::RefusedWithoutTheRepair, 73),
     (Mutation::OpenProposalIgnored, 139),
     (Mutation::ProposalKnownByItsBallot, 124),
