@@ -170,7 +170,7 @@ pub(crate) const RARE_IN_A_CLUSTER: &[(Mutation, u64)] = &[
 
 /// The same for a cluster with conditional writes.
 pub(crate) const RARE_IN_CONDITIONAL_WRITES: &[(Mutation, u64)] =
-    &[(Mutation::RegisterCoveredByOneRound, 3_405)];
+    &[(Mutation::RegisterCoveredByOneRound, 4_600)];
 
 /// Mutations that take dozens of runs of a cluster to catch, each with a seed that catches it. Unlike the rare ones, they are part of a
 /// short test run: if the seed moves, the next one is near.
