@@ -1,6 +1,6 @@
 //! Content negotiation: the `Accept` header decides the format of a read.
 
-use crate::harness::{Client, Item, check_error, shared_node, unique};
+use troupe_harness::{Client, Item, check_error, shared_node, unique};
 
 const JSON: &str = "application/json";
 const BYTES: &str = "application/octet-stream";

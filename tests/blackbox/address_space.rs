@@ -1,10 +1,9 @@
 //! Machines whose address space is smaller than the default map.
 
-use crate::harness::node::{run, troupe};
-use crate::harness::{Home, Node};
 use crate::repairs::{repair, stop};
 use crate::snapshots::{restore, take};
 use std::process::Command;
+use troupe_harness::{Home, Node, run, troupe};
 
 /// 512 GiB, as under a kernel with addresses of 39 bits.
 const LIMIT: &str = "ulimit -v 536870912";

@@ -1,9 +1,9 @@
 //! Addressing: which request maps to which call, and that every key round-trips.
 
-use crate::harness::admin::{READ, WRITE};
-use crate::harness::percent::encoded;
-use crate::harness::{check_error, page_items, shared_node, unique};
 use serde_json::json;
+use troupe_harness::admin::{READ, WRITE};
+use troupe_harness::percent::encoded;
+use troupe_harness::{check_error, page_items, shared_node, unique};
 
 /// Keys that normalisers, decoders and encoders have stumbled over.
 const TRICKY: [&str; 20] = [

@@ -1,10 +1,9 @@
 //! The command line against a running node.
 
-use crate::harness::node::{free_address, run, troupe};
-use crate::harness::{Client, Credentials, Home, Node, check_error};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Output;
+use troupe_harness::{Client, Credentials, Home, Node, check_error, free_address, run, troupe};
 
 const KEY_ID: &str = "GK31c2f218a2e44f485b94239e";
 const SECRET: &str = "b892c0665f0ada8a4755dae98baa3b133590e11dae3bcc1f9d769d67f16c3835";

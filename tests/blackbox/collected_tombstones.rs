@@ -1,9 +1,8 @@
 //! Tombstones are collected after a while. A follower that missed a collected tombstone must start over.
 
-use crate::harness::answers::sort_keys_of;
-use crate::harness::cluster::wait_until;
-use crate::harness::{Home, Node, check_error};
 use serde_json::json;
+use troupe_harness::answers::sort_keys_of;
+use troupe_harness::{Home, Node, check_error, wait_until};
 
 const SOON: &[(&str, &str)] = &[("TROUPE_TOMBSTONE_DELAY_SECONDS", "1")];
 

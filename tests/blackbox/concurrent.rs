@@ -1,10 +1,10 @@
 //! Many concurrent clients on the same items: no write is lost, and no reader sees half of a batch.
 
-use crate::harness::{Client, base64, shared_node, unique};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
+use troupe_harness::{Client, base64, shared_node, unique};
 
 const CLIENTS: usize = 8;
 
@@ -31,7 +31,7 @@ fn read_set(client: &Client, pk: &str) -> (BTreeSet<String>, Option<String>) {
     if answer.status == 404 {
         return (BTreeSet::new(), None);
     }
-    let item = crate::harness::Item::of_answer(&answer.expect(200));
+    let item = troupe_harness::Item::of_answer(&answer.expect(200));
     let texts = item.values.into_iter().flatten().map(|value| String::from_utf8(value).unwrap());
     let members = texts.flat_map(|text| text.split(',').map(str::to_owned).collect::<Vec<_>>());
     (members.collect(), Some(item.token))

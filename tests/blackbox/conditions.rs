@@ -1,8 +1,8 @@
 //! Tokens on writes, ETags, and writes that take effect only on a condition.
 
-use crate::harness::admin::{READ, WRITE};
-use crate::harness::{Client, Connection, Item, Response, base64, check_error, shared_node, unique};
 use serde_json::{Value, json};
+use troupe_harness::admin::{READ, WRITE};
+use troupe_harness::{Client, Connection, Item, Response, base64, check_error, shared_node, unique};
 
 const RACERS: usize = 6;
 

@@ -1,7 +1,6 @@
 //! Configuration errors are found before anything starts, and are reported with their location.
 
-use crate::harness::node::{free_address, run, troupe};
-use crate::harness::{Credentials, Home, Node, check_error};
+use troupe_harness::{Credentials, Home, Node, check_error, free_address, run, troupe};
 
 #[track_caller]
 fn check_refused(text: &str, expected: &[&str]) {

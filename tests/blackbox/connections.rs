@@ -1,11 +1,11 @@
 //! Idle and stalled connections: each has a deadline, and their total number is limited.
 
-use crate::harness::admin::wait_for_pollers;
-use crate::harness::memory::anonymous_kib;
-use crate::harness::{Connection, Home, Node, Request, shared_node, unique};
 use std::io::Write;
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
+use troupe_harness::admin::wait_for_pollers;
+use troupe_harness::memory::anonymous_kib;
+use troupe_harness::{Connection, Home, Node, Request, shared_node, unique};
 
 /// The deadline for a request head, plus a margin for a busy machine.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(40);

@@ -1,13 +1,13 @@
 //! Preflights and the headers that let a browser read an answer.
 
-use crate::harness::sign::Signing;
-use crate::harness::{Response, check_error, shared_node, unique};
 use crate::index::in_own_bucket;
 use serde_json::json;
 use std::time::{Duration, SystemTime};
+use troupe_harness::sign::Signing;
+use troupe_harness::{Response, check_error, shared_node, unique};
 
 fn preflight(
-    client: &crate::harness::Client,
+    client: &troupe_harness::Client,
     path: &str,
     origin: &str,
     method: &str,

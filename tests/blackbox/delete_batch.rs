@@ -1,7 +1,7 @@
 //! DeleteBatch: ranges of tombstones.
 
-use crate::harness::{check_error, shared_node, unique};
 use serde_json::json;
+use troupe_harness::{check_error, shared_node, unique};
 
 #[test]
 fn a_range_is_deleted_and_counted() {

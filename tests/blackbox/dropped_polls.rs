@@ -1,11 +1,11 @@
 //! Polls whose clients disconnected cost nothing.
 
-use crate::harness::admin::wait_for_pollers;
-use crate::harness::memory::anonymous_kib;
-use crate::harness::{Client, Connection, Node, rounds};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
 use std::time::Duration;
+use troupe_harness::admin::wait_for_pollers;
+use troupe_harness::memory::anonymous_kib;
+use troupe_harness::{Client, Connection, Node, rounds};
 
 /// How much the allocator's pools may still grow after several rounds of a thousand polls: less than 4 KiB a poll,
 /// which is less than any poll takes.

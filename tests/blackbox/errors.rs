@@ -1,7 +1,7 @@
 //! The body of an error: one shape everywhere, with the request's own path and no server internals.
 
-use crate::harness::{check_error, shared_node, unique};
 use serde_json::json;
+use troupe_harness::{check_error, shared_node, unique};
 
 #[test]
 fn an_error_names_its_region_and_the_path_that_was_asked_for() {
@@ -30,7 +30,7 @@ fn the_connection_lives_on_after_a_refusal() {
     let node = shared_node();
     let client = node.client();
     let pk = unique("goes-on");
-    let mut connection = crate::harness::Connection::open(node.addr).unwrap();
+    let mut connection = troupe_harness::Connection::open(node.addr).unwrap();
     for _ in 0..20 {
         let refused = client.credentials.sign(client.put_request(&pk, "", None, "a body that nobody reads"));
         check_error(&connection.call(&refused).unwrap(), 400, "InvalidRequest");

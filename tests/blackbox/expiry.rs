@@ -1,12 +1,11 @@
 //! Values with a time of expiry. `tests/cluster/expiry.rs` has the tests with wrong clocks.
 
-use crate::harness::answers::sort_keys_of;
-use crate::harness::cluster::wait_until;
-use crate::harness::k2v::base64;
-use crate::harness::topology::shared_node;
-use crate::harness::{Client, Home, Item, Node, Response, check_error, page_items, unique};
 use serde_json::{Value, json};
 use std::time::{SystemTime, UNIX_EPOCH};
+use troupe_harness::answers::sort_keys_of;
+use troupe_harness::{
+    Client, Home, Item, Node, Response, base64, check_error, page_items, shared_node, unique, wait_until,
+};
 
 /// The first second of the year 3000.
 const FAR: u64 = 32_503_680_000;

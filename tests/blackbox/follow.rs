@@ -1,10 +1,10 @@
 //! One client follows a range while others write to it: nothing is missed, and the marker stays small.
 
-use crate::harness::{Client, Item, base64, page_items, rounds, shared_node, unique};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
+use troupe_harness::{Client, Item, base64, page_items, rounds, shared_node, unique};
 
 const KEYS: usize = 500;
 const WRITERS: usize = 4;

@@ -1,10 +1,10 @@
 //! A full map and a full disk: the write is refused, nothing acknowledged is lost, reads go on, deletions work, and
 //! the space comes back.
 
-use crate::harness::{Client, Home, Node, check_error};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use troupe_harness::{Client, Home, Node, check_error};
 
 const VALUE_BYTES: usize = 20_000;
 
@@ -42,7 +42,7 @@ fn check_a_full_store(node: Node, start_again: impl Fn(Home) -> Node) {
     check_everything_is_there(&client, "first", count);
     assert_eq!(client.get("first", "more").status, 404);
     let batch: Vec<_> = (0..50)
-        .map(|i| json!({ "pk": "batch", "sk": format!("{i}"), "v": crate::harness::base64([b'v'; VALUE_BYTES]) }))
+        .map(|i| json!({ "pk": "batch", "sk": format!("{i}"), "v": troupe_harness::base64([b'v'; VALUE_BYTES]) }))
         .collect();
     check_error(&client.insert_batch(&Value::Array(batch)), 507, "InsufficientStorage");
     assert!(client.list(&json!({ "partitionKey": "batch" })).is_empty(), "refused as a whole");

@@ -1,10 +1,10 @@
 //! Compatibility with Garage's admin API. Every call that it describes is sent. Requests and responses are validated
 //! against its description, `garage-admin-v2.json`, and against the one that the node serves.
 
-use crate::harness::{Admin, Node};
 use jsonschema::Validator;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
+use troupe_harness::{Admin, Node};
 
 /// The description, and the calls that were sent.
 struct Described {

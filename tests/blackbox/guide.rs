@@ -1,9 +1,8 @@
 //! The configuration of Garage's own K2V guide works as it is printed there.
 
-use crate::harness::node::{Process, free_address, troupe};
-use crate::harness::{Client, Credentials, Home, check_error};
 use std::net::TcpStream;
 use std::process::Stdio;
+use troupe_harness::{Client, Credentials, Home, Process, check_error, free_address, troupe};
 
 /// The configuration, verbatim from the guide.
 const GUIDE: &str = r#"

@@ -1,11 +1,11 @@
 //! Clients that make the node hold as much memory as they can. That memory is bounded, other clients are still served,
 //! and the memory is released afterwards.
 
-use crate::harness::admin::{READ, WRITE, wait_for_pollers, wait_until_pollers};
-use crate::harness::memory::{Watch, anonymous_kib, settled_kib};
-use crate::harness::sign::Signing;
-use crate::harness::{Client, Connection, Node, Request, base64};
 use serde_json::json;
+use troupe_harness::admin::{READ, WRITE, wait_for_pollers, wait_until_pollers};
+use troupe_harness::memory::{Watch, anonymous_kib, settled_kib};
+use troupe_harness::sign::Signing;
+use troupe_harness::{Client, Connection, Node, Request, base64};
 
 /// How much more memory than before the process may keep a minute after an attack.
 const KEPT_KIB_MAX: u64 = 64 << 10;

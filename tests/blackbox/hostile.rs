@@ -1,12 +1,12 @@
 //! Hostile input: the node refuses it clearly, keeps running, and releases the memory.
 
-use crate::harness::memory::anonymous_kib;
-use crate::harness::sign::Signing;
-use crate::harness::{Connection, Node, Response, base64, check_error, rounds, shared_node, unique};
 use serde_json::json;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
+use troupe_harness::memory::anonymous_kib;
+use troupe_harness::sign::Signing;
+use troupe_harness::{Connection, Node, Response, base64, check_error, rounds, shared_node, unique};
 
 /// How much more memory than before the allocator may keep after an attack.
 const KEPT_KIB_MAX: u64 = 48 << 10;

@@ -1,8 +1,5 @@
 //! HTTP/2 over TLS: the same responses as HTTP/1.1, and the same limits on concurrent requests.
 
-use crate::harness::memory::{Watch, anonymous_kib};
-use crate::harness::tls::{Signed, client_config};
-use crate::harness::{Client, Request};
 use crate::tls::Secure;
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -15,6 +12,9 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 use tokio_rustls::TlsConnector;
+use troupe_harness::memory::{Watch, anonymous_kib};
+use troupe_harness::tls::{Signed, client_config};
+use troupe_harness::{Client, Request};
 
 const MIB: usize = 1 << 20;
 

@@ -1,6 +1,6 @@
 //! What generic HTTP tools expect: HEAD beside every GET, and no header that is silently ignored.
 
-use crate::harness::{Connection, Home, Node, Request, check_error, shared_node, unique};
+use troupe_harness::{Connection, Home, Node, Request, check_error, shared_node, unique};
 
 #[test]
 fn every_get_of_every_port_has_its_head() {

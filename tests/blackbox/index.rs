@@ -1,8 +1,8 @@
 //! ReadIndex: the partitions of a bucket, with counters that are exact.
 
-use crate::harness::admin::{READ, WRITE};
-use crate::harness::{Client, Node, check_error, shared_node, unique};
 use serde_json::{Value, json};
+use troupe_harness::admin::{READ, WRITE};
+use troupe_harness::{Client, Node, check_error, shared_node, unique};
 
 /// A client in a bucket of its own.
 pub(crate) fn in_own_bucket(node: &Node, what: &str) -> Client {

@@ -1,7 +1,7 @@
 //! InsertBatch: all or nothing, with strict validation so that a malformed request stores nothing.
 
-use crate::harness::{base64, check_error, shared_node, unique};
 use serde_json::json;
+use troupe_harness::{base64, check_error, shared_node, unique};
 
 #[test]
 fn a_batch_writes_deletes_and_replaces() {
@@ -105,7 +105,7 @@ fn a_batch_over_many_partitions_arrives_whole() {
     let queries: Vec<_> = (0..100).map(|i| json!({ "partitionKey": format!("{pk}/{i}") })).collect();
     let answers = client.search(&json!(queries)).expect(200).json();
     for (i, page) in answers.as_array().unwrap().iter().enumerate() {
-        let items = crate::harness::page_items(page);
+        let items = troupe_harness::page_items(page);
         let expected: Vec<_> = (0..10).map(|row| format!("{:04}", row * 100 + i)).collect();
         assert_eq!(items.iter().map(|(sk, _)| sk).collect::<Vec<_>>(), expected.iter().collect::<Vec<_>>());
     }

@@ -1,6 +1,6 @@
 //! InsertItem, ReadItem and DeleteItem.
 
-use crate::harness::{Item, check_error, shared_node, unique};
+use troupe_harness::{Item, check_error, shared_node, unique};
 
 #[test]
 fn a_value_is_read_back_as_it_was_written() {

@@ -3,14 +3,13 @@
 
 mod ledger;
 
-use crate::harness::node::Process;
-use crate::harness::{Client, Home, Node, page_items, rounds};
 use ledger::Ledger;
 use rand::RngExt;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, HashSet};
 use std::thread;
 use std::time::Duration;
+use troupe_harness::{Client, Home, Node, Process, page_items, rounds};
 
 const WRITERS: usize = 8;
 

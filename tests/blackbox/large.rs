@@ -3,13 +3,13 @@
 //! The values are 600 bytes, so that any of these answers, or the work for it, held in memory as a whole would take
 //! more than the 32 MiB that are allowed.
 
-use crate::harness::memory::{Peak, anonymous_kib};
-use crate::harness::sign::Signing;
-use crate::harness::{Client, Node, Response, base64, rounds};
 use serde_json::{Value, json};
 use std::io::BufReader;
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use troupe_harness::memory::{Peak, anonymous_kib};
+use troupe_harness::sign::Signing;
+use troupe_harness::{Client, Node, Response, base64, rounds};
 
 const GROWTH_KIB_MAX: u64 = 32 << 10;
 const VALUE_BYTES: usize = 600;
@@ -48,7 +48,7 @@ fn fresh_after_filling(fill: impl FnOnce(&Client)) -> Node {
 }
 
 /// Returns the response, and the node's peak memory growth while it was sent.
-fn measured(node: &Node, request: crate::harness::Request) -> (Response, u64) {
+fn measured(node: &Node, request: troupe_harness::Request) -> (Response, u64) {
     let request = node.credentials.sign(request);
     let before = anonymous_kib(node.pid());
     let mut stream = TcpStream::connect(node.addr).unwrap();

@@ -1,9 +1,9 @@
 //! A large body is hashed and parsed off the HTTP workers, which meanwhile serve their other connections.
 
-use crate::harness::Node;
-use crate::harness::sign::Signing;
 use std::fs;
 use std::path::Path;
+use troupe_harness::Node;
+use troupe_harness::sign::Signing;
 
 /// Enough ticks of processor time that their sampling does not matter.
 const TICKS_MIN: u64 = 50;

@@ -1,9 +1,8 @@
 //! Large items: how large one may become, and that a small request about one stays small.
 
-use crate::harness::cluster::wait_until;
-use crate::harness::memory::{Peak, anonymous_kib};
-use crate::harness::{Node, check_error, shared_node, unique};
 use serde_json::{Value, json};
+use troupe_harness::memory::{Peak, anonymous_kib};
+use troupe_harness::{Node, check_error, shared_node, unique, wait_until};
 
 const MIB: usize = 1 << 20;
 

@@ -1,12 +1,12 @@
 //! The client library against a real node. Its own tests use a server in memory.
 
-use crate::harness::{Node, shared_node, unique};
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use k2v_client::{
     BatchDelete, BatchInsert, Bucket, Error, Items, K2vClient, KeyRange, Resolver, Union, Value, compat,
 };
 use std::time::Duration;
+use troupe_harness::{Item, Node, shared_node, unique};
 
 /// A bucket of the node, for a client with this region and secret.
 fn bucket_seen_with(node: &Node, region: &str, secret: &str) -> Bucket {

@@ -1,7 +1,7 @@
 //! Limits: what fits, what does not, and that the error names the limit.
 
-use crate::harness::{Node, check_error, shared_node, unique};
 use serde_json::json;
+use troupe_harness::{Node, check_error, shared_node, unique};
 
 #[test]
 fn keys_of_1024_bytes_fit_and_the_error_for_longer_ones_names_the_limit() {
@@ -39,7 +39,7 @@ fn a_value_up_to_the_limit_fits_and_the_error_for_a_longer_one_names_the_limit()
         message.contains("1048576") || message.contains("1 MiB") || message.contains("1,048,576"),
         "{message}"
     );
-    let base64 = crate::harness::base64([&largest[..], b"v"].concat());
+    let base64 = troupe_harness::base64([&largest[..], b"v"].concat());
     let batch = json!([{ "pk": pk, "sk": "first", "v": "" }, { "pk": pk, "sk": "more", "v": base64 }]);
     check_error(&client.insert_batch(&batch), 413, "EntityTooLarge");
     assert_eq!(client.get(&pk, "first").status, 404);
@@ -74,7 +74,7 @@ fn one_concurrent_value_too_many_is_refused_until_somebody_resolves_them() {
     let client = node.client();
     let pk = unique("too-many");
     let batch: Vec<_> = (0..256)
-        .map(|i| json!({ "pk": pk, "sk": "sk", "v": crate::harness::base64(i.to_string()) }))
+        .map(|i| json!({ "pk": pk, "sk": "sk", "v": troupe_harness::base64(i.to_string()) }))
         .collect();
     client.insert_batch(&json!(batch)).expect(204);
     let full = client.read(&pk, "sk");

@@ -1,7 +1,7 @@
 //! The log holds what operators need, and no secrets or user data.
 
-use crate::harness::{Credentials, Home, Node, Request};
 use serde_json::Value;
+use troupe_harness::{Credentials, Home, Node, Request};
 
 #[test]
 fn no_secret_and_no_value_is_ever_logged_not_even_when_everything_is() {
@@ -19,7 +19,7 @@ fn no_secret_and_no_value_is_ever_logged_not_even_when_everything_is() {
     let log = node.log();
     assert!(log.contains("started"), "{log}");
     let signature = presigned.query.rsplit("X-Amz-Signature=").next().unwrap();
-    let base64 = crate::harness::base64(value);
+    let base64 = troupe_harness::base64(value);
     for secret in [&client.credentials.secret, value, base64.as_str(), &"ab".repeat(32), signature] {
         let line = log.lines().find(|line| line.contains(secret));
         assert_eq!(line, None);

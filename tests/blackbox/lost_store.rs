@@ -1,8 +1,7 @@
 //! A store that is missing in whole or in part: the node refuses to start, and names the next step.
 
-use crate::harness::Home;
-use crate::harness::node::Node;
 use std::fs::{self, File};
+use troupe_harness::{Home, Node};
 
 /// Starts a node that must fail, and returns the last line of its log.
 fn refusal(home: &Home) -> String {

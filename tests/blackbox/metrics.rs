@@ -1,9 +1,9 @@
 //! The metrics, and their use by the dashboard and the alerts.
 
-use crate::harness::Node;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use troupe_harness::Node;
 
 const PREFIXES: [&str; 4] = ["api_", "cluster_", "rpc_", "troupe_"];
 

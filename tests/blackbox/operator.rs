@@ -1,12 +1,11 @@
 //! Operator tasks other than buckets and keys: finding a node, admin tokens, CORS rules, and usage errors.
 
-use crate::harness::node::{free_address, troupe};
-use crate::harness::{Client, Connection, Credentials, Home, Node, Request};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Output;
+use troupe_harness::{Client, Connection, Credentials, Home, Node, Request, free_address, troupe};
 
 const ADMIN_TOKEN: &str = "an-admin-token-that-nobody-may-see";
 

@@ -1,12 +1,11 @@
 //! Several processes that find each other.
 
-use crate::harness::memory::{Watch, anonymous_kib};
-use crate::harness::node::{free_address, run, troupe};
-use crate::harness::{Credentials, Home, Node};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
+use troupe_harness::memory::{Watch, anonymous_kib};
+use troupe_harness::{Credentials, Home, Node, free_address, run, troupe};
 
 const SECRET: &str = "4425f5c26c5e11581d3223904324dcb5b5d5dfb14e5e7f35e38c595424f5f1e6";
 

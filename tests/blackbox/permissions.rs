@@ -1,8 +1,8 @@
 //! Permissions: what a key may do, per bucket, and which bucket a name means to it.
 
-use crate::harness::admin::{OWNER, READ, WRITE};
-use crate::harness::{Client, Response, check_error, shared_node, unique};
 use serde_json::json;
+use troupe_harness::admin::{OWNER, READ, WRITE};
+use troupe_harness::{Client, Response, check_error, shared_node, unique};
 
 /// Every call that takes the permission to read, and every one that takes the permission to write.
 fn reading_and_writing(client: &Client, token: &str) -> (Vec<Response>, Vec<Response>) {

@@ -1,6 +1,6 @@
 //! PollItem responds as soon as the item changes.
 
-use crate::harness::{Client, Connection, Item, Response, check_error, shared_node, unique};
+use troupe_harness::{Client, Connection, Item, Response, check_error, shared_node, unique};
 
 /// Sends a poll without waiting for the response. The next step runs while the poll waits, or before it begins.
 fn start_poll(client: &Client, pk: &str, sk: &str, token: &str, timeout: &str) -> Connection {

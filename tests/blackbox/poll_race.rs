@@ -1,8 +1,8 @@
 //! Races polls against writes: no poll misses a write.
 
-use crate::harness::{Client, Connection, Item, page_items, rounds, shared_node, unique};
 use serde_json::json;
 use std::thread;
+use troupe_harness::{Client, Connection, Item, page_items, rounds, shared_node, unique};
 
 const RACERS: usize = 8;
 
@@ -37,9 +37,9 @@ impl Pair {
     fn race(
         &mut self,
         order: Order,
-        poll: crate::harness::Request,
-        write: crate::harness::Request,
-    ) -> crate::harness::Response {
+        poll: troupe_harness::Request,
+        write: troupe_harness::Request,
+    ) -> troupe_harness::Response {
         let poll = self.client.credentials.sign(poll).to_bytes();
         let write = self.client.credentials.sign(write).to_bytes();
         match order {

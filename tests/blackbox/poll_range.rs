@@ -1,8 +1,8 @@
 //! PollRange: the content of a range, then its changes, with a seen marker that records the client's progress.
 
-use crate::harness::answers::sort_keys_of;
-use crate::harness::{Client, Connection, check_error, page_items, shared_node, unique};
 use serde_json::{Value, json};
+use troupe_harness::answers::sort_keys_of;
+use troupe_harness::{Client, Connection, check_error, page_items, shared_node, unique};
 
 fn start_poll(client: &Client, pk: &str, body: &Value) -> Connection {
     let request = client.credentials.sign(client.poll_range_request(pk, body));

@@ -1,8 +1,8 @@
 //! Permissions for a prefix of a bucket's partition keys: everything else is 403 and in no listing.
 
-use crate::harness::admin::{READ, WRITE, wait_for_pollers};
-use crate::harness::{Client, Connection, Node, Response, check_error, shared_node, unique};
 use serde_json::{Value, json};
+use troupe_harness::admin::{READ, WRITE, wait_for_pollers};
+use troupe_harness::{Client, Connection, Node, Response, check_error, shared_node, unique};
 
 pub(crate) const ANN: &str = "u/ann/";
 

@@ -1,9 +1,9 @@
 //! A node's files are private to its user, whatever the umask.
 
-use crate::harness::{Home, Node};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use troupe_harness::{Home, Node};
 
 /// Every file and folder below `dir`, itself included, with its permission bits.
 fn modes(dir: &Path) -> Vec<(PathBuf, u32)> {

@@ -1,7 +1,7 @@
 //! Partitions with long runs of deleted items, which listings skip.
 
-use crate::harness::{Client, Node};
 use serde_json::{Value, json};
+use troupe_harness::{Client, Node};
 
 const JOBS: usize = 300;
 

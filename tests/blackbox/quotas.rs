@@ -1,9 +1,8 @@
 //! Bucket quotas.
 
-use crate::harness::admin::{READ, WRITE};
-use crate::harness::cluster::wait_until;
-use crate::harness::{Client, Home, Node, bystander, check_error};
 use serde_json::{Value, json};
+use troupe_harness::admin::{READ, WRITE};
+use troupe_harness::{Client, Home, Node, bystander, check_error, wait_until};
 
 fn set_quotas(node: &Node, quotas: &Value) {
     let admin = node.admin();

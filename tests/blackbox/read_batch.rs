@@ -1,8 +1,8 @@
 //! ReadBatch: ranges of one or several partitions, filtered, counted and streamed.
 
-use crate::harness::answers::sort_keys_of;
-use crate::harness::{Client, base64, check_error, page_items, shared_node, unique};
 use serde_json::{Value, json};
+use troupe_harness::answers::sort_keys_of;
+use troupe_harness::{Client, base64, check_error, page_items, shared_node, unique};
 
 /// The answer to one query about `pk`.
 #[track_caller]

@@ -1,13 +1,11 @@
 //! The commands on another machine, which has only the node's admin port and a token.
 
-use crate::harness::cluster::wait_until;
-use crate::harness::node::{free_address, run, troupe};
-use crate::harness::{Connection, Home, Node, Request, bystander};
 use serde_json::json;
 use std::fs;
 use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
+use troupe_harness::{Connection, Home, Node, Request, bystander, free_address, run, troupe, wait_until};
 
 /// An operator's machine.
 pub(crate) struct Workstation {

@@ -1,9 +1,9 @@
 //! Rows that a disk damaged, and counters that are wrong.
 
-use crate::harness::home::{damage, hide_rows};
-use crate::harness::{Home, Node, check_error};
 use serde_json::json;
 use std::time::{Duration, Instant};
+use troupe_harness::home::{damage, hide_rows};
+use troupe_harness::{Home, Node, check_error};
 
 const VALUE: &str = "the value that the disk is going to damage";
 

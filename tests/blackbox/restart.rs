@@ -1,9 +1,8 @@
 //! Values, tokens and seen markers stay valid across restarts.
 
-use crate::harness::answers::sort_keys_of;
-use crate::harness::node::Node;
-use crate::harness::{Client, page_items};
 use serde_json::{Value, json};
+use troupe_harness::answers::sort_keys_of;
+use troupe_harness::{Client, Node, page_items};
 
 #[derive(Clone, Copy, Debug)]
 enum End {
@@ -122,7 +121,7 @@ fn what_the_node_keeps_secret_nobody_else_may_read() {
     use std::os::unix::fs::PermissionsExt;
     let node = Node::fresh(&[]);
     for name in ["admin.sock", "node_key"] {
-        let path = crate::harness::home::find(node.home.path(), name).expect("it is there");
+        let path = troupe_harness::home::find(node.home.path(), name).expect("it is there");
         let mode = std::fs::metadata(&path).unwrap().permissions().mode();
         assert_eq!(mode & 0o077, 0, "{name} has mode {mode:o}");
     }

@@ -1,12 +1,12 @@
 //! Polls, uploads and long answers may take minutes. A revocation also ends those that are under way.
 
-use crate::harness::admin::{Admin, READ, WRITE, wait_for_pollers};
-use crate::harness::sign::Signing;
-use crate::harness::{
-    Client, Connection, Credentials, Node, Request, Response, bystander, check_error, unique,
-};
 use serde_json::json;
 use std::net::SocketAddr;
+use troupe_harness::admin::{READ, WRITE, wait_for_pollers};
+use troupe_harness::sign::Signing;
+use troupe_harness::{
+    Admin, Client, Connection, Credentials, Node, Request, Response, bystander, check_error, unique,
+};
 
 /// A node with a bucket, the client that writes to it, and another one that reads it with a key of its own.
 struct Scene {

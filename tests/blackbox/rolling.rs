@@ -1,7 +1,5 @@
 //! Nodes that are restarted one after the other under load, and a client that knows all of them.
 
-use crate::harness::node::free_address;
-use crate::harness::{Credentials, Home, Node};
 use futures_util::TryStreamExt;
 use k2v_client::{Bucket, Error, K2vClient};
 use std::collections::BTreeSet;
@@ -9,6 +7,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::Barrier;
+use troupe_harness::{Credentials, Home, Node, free_address};
 
 const BUCKET: &str = "rolling";
 const WRITERS: usize = 16;

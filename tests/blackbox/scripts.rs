@@ -1,11 +1,10 @@
 //! The commands in scripts: JSON, bare ids and secrets, any call of the admin API.
 
-use crate::harness::node::troupe;
-use crate::harness::{Client, Credentials, Node};
 use serde_json::{Value, json};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
+use troupe_harness::{Client, Credentials, Node, troupe};
 
 /// A command whose configuration file is named after its words, with something on its standard input.
 fn run(file: &Path, arguments: &[&str], input: &str) -> Output {

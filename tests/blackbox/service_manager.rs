@@ -1,10 +1,9 @@
 //! The notifications that a node sends to systemd.
 
-use crate::harness::node::{Process, free_address, troupe};
-use crate::harness::{Connection, Home, Request};
 use std::os::unix::net::UnixDatagram;
 use std::process::Stdio;
 use std::time::Duration;
+use troupe_harness::{Connection, Home, Process, Request, free_address, troupe};
 
 /// The timeout of every wait in this file.
 const TIMEOUT: Duration = Duration::from_secs(60);

@@ -1,13 +1,13 @@
 //! Anonymous clients and tenants that try to hold all connections: each is limited to its share, and others are served.
 
-use crate::harness::admin::wait_for_pollers;
-use crate::harness::flood::{self, Windowless};
-use crate::harness::sign::Signing;
-use crate::harness::tls::{self, Signed};
-use crate::harness::{Client, Connection, Credentials, Home, Node, Request, bystander, check_error};
 use crate::tls::Secure;
 use serde_json::json;
 use std::net::{SocketAddr, TcpStream};
+use troupe_harness::admin::wait_for_pollers;
+use troupe_harness::flood::{self, Windowless};
+use troupe_harness::sign::Signing;
+use troupe_harness::tls::{self, Signed};
+use troupe_harness::{Client, Connection, Credentials, Home, Node, Request, bystander, check_error};
 
 const PLACES: usize = 32;
 const ADMIN_PLACES: usize = 256;

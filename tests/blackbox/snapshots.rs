@@ -1,14 +1,12 @@
 //! Snapshots that a node takes while it serves, and nodes that start from them.
 
-use crate::harness::cluster::wait_until;
-use crate::harness::node::{run, troupe};
-use crate::harness::{Home, Node, check_error};
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
+use troupe_harness::{Home, Node, check_error, run, troupe, wait_until};
 
 /// Runs `troupe meta snapshot` and returns the snapshot's path.
 pub(crate) fn take(node: &Node) -> PathBuf {

@@ -1,14 +1,12 @@
 //! A start that finds something unexpected reports it and damages nothing.
 
-use crate::harness::cluster::wait_until;
-use crate::harness::node::{Process, free_address, run, troupe};
-use crate::harness::{Credentials, Home, Node};
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::Duration;
+use troupe_harness::{Credentials, Home, Node, Process, free_address, run, troupe, wait_until};
 
 const KEY_ID: &str = "GK31c2f218a2e44f485b94239e";
 const SECRET: &str = "b892c0665f0ada8a4755dae98baa3b133590e11dae3bcc1f9d769d67f16c3835";

@@ -1,12 +1,11 @@
 //! Stopping and starting: SIGTERM ends a node without losing anything, and one directory has one process.
 
-use crate::harness::node::{Process, troupe};
-use crate::harness::{Client, Connection, Home, Node, unique};
 use serde_json::json;
 use std::io::ErrorKind;
 use std::net::TcpStream;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
+use troupe_harness::{Client, Connection, Home, Node, Process, troupe, unique};
 
 #[test]
 fn sigterm_answers_the_polls_drains_and_ends_with_success() {
@@ -33,7 +32,7 @@ fn sigterm_answers_the_polls_drains_and_ends_with_success() {
     late.send(b"01234").unwrap();
     // Requests on one connection are read in order: once a later one is answered, the earlier ones have arrived.
     client.put("elsewhere", "other", None, "x").expect(204);
-    crate::harness::admin::wait_for_pollers(&node, 20);
+    troupe_harness::admin::wait_for_pollers(&node, 20);
 
     node.process().terminate();
     let asked = Instant::now();

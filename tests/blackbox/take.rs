@@ -1,9 +1,9 @@
 //! Take hands each value to at most one client.
 
-use crate::harness::admin::{READ, WRITE};
-use crate::harness::{Client, Response, base64, check_error, shared_node, unique};
 use crate::prefixes::Tenants;
 use serde_json::{Value, json};
+use troupe_harness::admin::{READ, WRITE};
+use troupe_harness::{Client, Response, base64, check_error, shared_node, unique};
 
 fn take(client: &Client, pk: &str, body: &Value) -> Response {
     client.call(client.request("POST", Some(pk), &[("take", "")]).with_body(body.to_string()))

@@ -1,11 +1,11 @@
 //! Temporary credentials: derived without the server, signed by a stock signer, never stronger than their key.
 
-use crate::harness::admin::{READ, WRITE, wait_for_pollers};
-use crate::harness::sign::Signing;
-use crate::harness::{Client, Connection, Home, Node, Request, check_error, flood, shared_node, unique};
 use crate::prefixes::{ANN, Tenants};
 use serde_json::{Value, json};
 use std::time::{Duration, SystemTime};
+use troupe_harness::admin::{READ, WRITE, wait_for_pollers};
+use troupe_harness::sign::Signing;
+use troupe_harness::{Client, Connection, Home, Node, Request, check_error, flood, shared_node, unique};
 
 pub(crate) fn now_s() -> u64 {
     SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs()

@@ -1,9 +1,6 @@
 //! TLS on the ports: with the client library, while certificates change, and with clients that never finish a
 //! handshake.
 
-use crate::harness::node::{Process, free_address};
-use crate::harness::tls::{Signed, Tls, call, client_config, connect};
-use crate::harness::{Client, Credentials, Home, Node, Request, Response, bystander, flood};
 use crate::remote::Workstation;
 use k2v_client::K2vClient;
 use rustls::crypto::CryptoProvider;
@@ -13,6 +10,10 @@ use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use troupe_harness::tls::{Signed, Tls, call, client_config, connect};
+use troupe_harness::{
+    Client, Credentials, Home, Node, Process, Request, Response, bystander, flood, free_address,
+};
 
 pub(crate) const KEY: &str =
     "GK31c2f218a2e44f485b94239e:b892c0665f0ada8a4755dae98baa3b133590e11dae3bcc1f9d769d67f16c3835";

@@ -1,10 +1,10 @@
 //! Causality tokens: sealed by the server, opaque to clients, refused when they are anything else.
 
-use crate::harness::token::context_of;
-use crate::harness::{Client, Node, check_error, shared_node, unique};
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE, URL_SAFE_NO_PAD};
 use serde_json::json;
+use troupe_harness::token::context_of;
+use troupe_harness::{Client, Node, check_error, shared_node, unique};
 
 /// Strings that resemble `token` but are invalid.
 fn impostors(token: &str) -> Vec<(&'static str, String)> {

@@ -1,6 +1,6 @@
 //! HTTP/1.1 as clients really speak it: pipelines, chunks, expectations, old versions.
 
-use crate::harness::{Connection, Credentials, Item, Request, check_error, shared_node, unique};
+use troupe_harness::{Connection, Credentials, Item, Request, check_error, shared_node, unique};
 
 #[test]
 fn requests_in_one_write_are_answered_in_their_order() {

@@ -1,8 +1,8 @@
 //! A call refuses every parameter, field and header of the API that it would not honour, and then changes nothing.
 
-use crate::harness::{Client, Request, check_error, shared_node};
 use crate::index::in_own_bucket;
 use serde_json::{Value, json};
+use troupe_harness::{Client, Request, check_error, shared_node};
 
 /// Each with a value that the calls which take it accept. Keywords that select another call are left to `route`.
 const PARAMETERS: [(&str, &str); 15] = [

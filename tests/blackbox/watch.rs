@@ -2,14 +2,13 @@
 
 mod calls;
 
-use crate::harness::admin::{READ, wait_for_pollers};
-use crate::harness::cluster::wait_until;
-use crate::harness::events::Follower;
-use crate::harness::sign::Signing;
-use crate::harness::{Connection, Home, Node, check_error, shared_node, unique};
 use crate::index::in_own_bucket;
 use serde_json::json;
 use std::time::{Duration, SystemTime};
+use troupe_harness::admin::{READ, wait_for_pollers};
+use troupe_harness::events::Follower;
+use troupe_harness::sign::Signing;
+use troupe_harness::{Connection, Home, Node, check_error, shared_node, unique, wait_until};
 
 const LISTED: &[(&str, &str)] = &[("partitions", r#"["a","b"]"#)];
 const WHOLE: &[(&str, &str)] = &[];

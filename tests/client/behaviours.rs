@@ -1,8 +1,6 @@
 //! The library has the behaviours of `docs/reference/client-behaviours.md`, at three real nodes of which one is killed half way.
 //! Each behaviour is a function of its name, which also names its partition.
 
-use crate::harness::cluster::{BUCKET, Cluster, TIMEOUT};
-use crate::harness::node::free_address;
 use crate::lossy_proxy::{Fate, LossyProxy};
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
@@ -16,6 +14,8 @@ use k2v_client::{
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::time::{Duration, SystemTime};
+use troupe_harness::cluster::{BUCKET, TIMEOUT};
+use troupe_harness::{Cluster, free_address};
 
 const HOUR: Duration = Duration::from_secs(3600);
 

@@ -1,11 +1,11 @@
 //! Conditions, expiry, `take` and temporary credentials on the command line.
 
-use crate::harness::{shared_node, unique};
 use crate::lossy_proxy::{Fate, LossyProxy};
 use crate::program::Program;
 use k2v_client::{Delegation, K2vClient, Scope};
 use serde_json::json;
 use std::time::Duration;
+use troupe_harness::{shared_node, unique};
 
 #[test]
 fn a_failed_condition_writes_nothing_and_has_its_own_exit_code() {

@@ -1,8 +1,8 @@
 //! `resolve` with an editor, for which a script stands in.
 
-use crate::harness::Home;
 use crate::program::Program;
 use std::fs;
+use troupe_harness::Home;
 
 fn plant(program: &Program, sk: &str) {
     program.ok_args(&["put", "pk", sk, "pear"]);

@@ -1,13 +1,12 @@
 //! Several endpoints in place of one: the client uses one that is up.
 
-use crate::harness::node::free_address;
-use crate::harness::{Credentials, Home, Node, shared_node, unique};
 use crate::program::Program;
 use k2v_client::{Bucket, Error, K2vClient, RetryPolicy};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
+use troupe_harness::{Credentials, Home, Node, free_address, shared_node, unique};
 
 const BUCKET: &str = "endpoints";
 

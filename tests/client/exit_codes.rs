@@ -1,7 +1,7 @@
 //! Exit codes, and errors that say what to do next.
 
-use crate::harness::{shared_node, unique};
 use crate::program::Program;
+use troupe_harness::{shared_node, unique};
 
 /// Runs the program, and checks its exit code and its message.
 fn check(program: &Program, arguments: &str, code: i32, words: &str) {
@@ -118,7 +118,7 @@ fn profiles_say_where_to_go_and_win_over_the_environment_when_named() {
     let bucket = unique("profiles");
     let program = Program::at(&node, &bucket);
     program.ok("put pk sk value");
-    let home = crate::harness::Home::new();
+    let home = troupe_harness::Home::new();
     std::fs::create_dir(home.path().join("k2v")).unwrap();
     let secret_file = home.write("secret", &format!("{}\n", node.credentials.secret));
     let profiles = format!(
@@ -157,7 +157,7 @@ fn the_doctor_says_what_is_wrong() {
 
     let reader = node.admin().create_key("reader", &node.credentials.region);
     let id = node.admin().create_bucket(&unique("doctor-reader"));
-    node.admin().allow(&id, &reader, &[crate::harness::admin::READ]);
+    node.admin().allow(&id, &reader, &[troupe_harness::admin::READ]);
     let reader = program
         .with("AWS_ACCESS_KEY_ID", &reader.key_id)
         .with("AWS_SECRET_ACCESS_KEY", &reader.secret)

@@ -2,10 +2,6 @@
 
 #![expect(clippy::unwrap_used, clippy::expect_used, reason = "a test that cannot go on has failed")]
 
-#[path = "../blackbox/harness/mod.rs"]
-#[expect(dead_code, unused_imports, reason = "the other test binary uses the rest")]
-mod harness;
-
 mod lossy_proxy;
 mod program;
 

@@ -1,7 +1,7 @@
 //! Help, completions and man pages.
 
-use crate::harness::{Home, Node};
 use crate::program::Program;
+use troupe_harness::{Home, Node};
 
 const COMMANDS: [&str; 26] = [
     "get",

@@ -2,8 +2,6 @@
 //! are lost throughout, and one node is killed half way.
 
 use crate::behaviours::bucket_at;
-use crate::harness::cluster::{BUCKET, Cluster};
-use crate::harness::rounds;
 use crate::lossy_proxy::{Fate, LossyProxy};
 use crate::program::{Running, built};
 use futures_util::TryStreamExt;
@@ -13,6 +11,8 @@ use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 use std::sync::mpsc;
 use std::time::{Duration, UNIX_EPOCH};
+use troupe_harness::cluster::BUCKET;
+use troupe_harness::{Cluster, rounds};
 
 const PATTERNS: [&str; 9] =
     ["lock", "leader", "queue", "work_queue", "unique_name", "counter", "rate_limit", "session", "index"];

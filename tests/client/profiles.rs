@@ -1,8 +1,8 @@
 //! `profile add`, `ls` and `use`.
 
-use crate::harness::{Home, shared_node, unique};
 use crate::program::Program;
 use std::fs;
+use troupe_harness::{Home, shared_node, unique};
 
 #[test]
 fn a_profile_keeps_what_dev_prints_and_is_used_without_a_variable() {

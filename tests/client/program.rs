@@ -1,13 +1,13 @@
 //! Runs `k2v-cli` with only the environment that a test gives it.
 
-use crate::harness::admin::{OWNER, READ, WRITE};
-use crate::harness::{Node, shared_node, unique};
 use std::fs;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
+use troupe_harness::admin::{OWNER, READ, WRITE};
+use troupe_harness::{Node, run, shared_node, unique};
 
 /// The exit code and output of a run.
 #[derive(Debug)]

@@ -1,8 +1,8 @@
 //! The command of docs/how-to/sample-data.md, as it is printed there.
 
-use crate::harness::Node;
 use crate::program::{Program, binary};
 use std::path::Path;
+use troupe_harness::Node;
 
 #[test]
 fn the_debian_package_list_comes_back_byte_for_byte() {

@@ -2,11 +2,11 @@
 
 mod deviations;
 
-use crate::harness::{Home, Node};
 use crate::program::{Program, Ran};
 use deviations::{DEVIATIONS, Deviation};
 use serde::Deserialize;
 use std::collections::BTreeMap;
+use troupe_harness::{Home, Node, run};
 
 /// A call as `recorded/README.md` describes it.
 #[derive(Debug, Deserialize)]

@@ -1,7 +1,7 @@
 //! What scripts written for the older tool do: positional keys, one-letter options, and the global ones in front.
 
-use crate::harness::{Node, shared_node, unique};
 use crate::program::Program;
+use troupe_harness::{Node, shared_node, unique};
 
 #[test]
 fn values_come_from_a_file_the_input_base64_or_a_text() {

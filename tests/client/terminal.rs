@@ -1,9 +1,9 @@
 //! A real terminal: width, colours, questions, progress.
 
-use crate::harness::Home;
 use crate::program::Program;
 use std::process::Command;
 use std::time::{Duration, Instant};
+use troupe_harness::Home;
 
 /// A terminal of a certain size, with a shell in it.
 struct Terminal {

@@ -1,10 +1,10 @@
 //! Moving data: export, import, copy; twice, and interrupted.
 
-use crate::harness::{Home, Node, shared_node, unique};
 use crate::program::Program;
 use serde_json::json;
 use std::fs;
 use std::path::Path;
+use troupe_harness::{Home, Node, shared_node, unique};
 
 /// Items of every sort: text, bytes, nothing, siblings, tombstones beside values, odd keys.
 fn variety(items: usize) -> String {

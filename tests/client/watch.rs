@@ -1,13 +1,12 @@
 //! Following a partition while its node is killed and started again.
 
-use crate::harness::node::{Process, troupe};
-use crate::harness::{Node, unique};
 use crate::program::Program;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 use std::sync::mpsc;
 use std::time::Duration;
+use troupe_harness::{Node, Process, troupe, unique};
 
 const WRITES: usize = 10_000;
 const KEYS: usize = 400;
@@ -23,7 +22,7 @@ fn lines(rounds: std::ops::Range<usize>) -> String {
 }
 
 fn base64_of(text: &str) -> String {
-    crate::harness::base64(text.as_bytes())
+    troupe_harness::base64(text.as_bytes())
 }
 
 #[test]

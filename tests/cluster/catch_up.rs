@@ -1,10 +1,9 @@
 //! A node that was down receives the writes it missed, without an operator.
 
-use crate::cluster::Cluster;
-use crate::harness::{base64, rounds};
 use crate::replicas::wait_until_nodes_agree;
 use serde_json::{Value, json};
 use std::time::Instant;
+use troupe_harness::{Cluster, base64, rounds};
 
 const BATCH: usize = 500;
 

@@ -1,10 +1,10 @@
 //! Nodes with wrong clocks: the order of writes does not depend on them, and the operator is warned.
 
-use crate::cluster::{BUCKET, Cluster, wait_until};
-use crate::harness::sign::Signing;
-use crate::harness::{Client, Item, Request, Response};
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
+use troupe_harness::cluster::BUCKET;
+use troupe_harness::sign::Signing;
+use troupe_harness::{Client, Cluster, Item, Request, Response, wait_until};
 
 const HOUR: Duration = Duration::from_secs(3600);
 

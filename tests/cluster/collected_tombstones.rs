@@ -1,8 +1,8 @@
 //! Each node collects tombstones by itself, also while one node is down.
 
-use crate::cluster::{Cluster, wait_within};
 use crate::replicas::wait_until_nodes_agree;
 use std::time::Duration;
+use troupe_harness::{Cluster, wait_within};
 
 const ITEMS: usize = 50;
 

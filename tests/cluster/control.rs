@@ -1,8 +1,8 @@
 //! Buckets, keys and permissions, made at one node and used at another.
 
-use crate::cluster::{BUCKET, Cluster, wait_until};
-use crate::harness::{Client, rounds};
 use std::time::{Duration, Instant};
+use troupe_harness::cluster::BUCKET;
+use troupe_harness::{Client, Cluster, rounds, wait_until};
 
 /// How long a change of the control plane may take to reach every connected node.
 const SPREAD: Duration = Duration::from_secs(2);

@@ -1,10 +1,10 @@
 //! The layout decides the number of copies, whatever a node's configuration says. Also: what works with two copies
 //! while a node is down.
 
-use crate::cluster::{Cluster, wait_until};
 use crate::membership::wait_until_settled;
 use serde_json::Value;
 use std::collections::BTreeSet;
+use troupe_harness::{Cluster, Item, wait_until};
 
 fn partitions() -> impl Iterator<Item = String> {
     (0..40).map(|number| format!("pk-{number}"))

@@ -1,10 +1,9 @@
 //! A machine was cloned with its data folder, or a folder was copied: two processes have the identity of one node.
 
-use crate::cluster::{BUCKET, Cluster, wait_until};
-use crate::harness::node::{free_address, run, troupe};
-use crate::harness::{Home, Node};
 use std::net::SocketAddr;
 use std::process::{Command, Output};
+use troupe_harness::cluster::BUCKET;
+use troupe_harness::{Cluster, Home, Node, free_address, run, troupe, wait_until};
 
 /// Copies the folder of a stopped node, for a second process on other ports.
 struct Copied {

@@ -1,11 +1,11 @@
 //! Values expire by the cluster's time: a clock that jumps destroys none of them.
 
 use crate::clocks::faketime;
-use crate::cluster::{BUCKET, Cluster, wait_until};
-use crate::harness::{Client, Home, Item, Response};
 use serde_json::json;
 use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
+use troupe_harness::cluster::BUCKET;
+use troupe_harness::{Client, Cluster, Home, Item, Response, wait_until};
 
 /// Longer than a test, and shorter than a jump. Signatures tolerate the jumps.
 const TTL_S: u64 = 600;
@@ -218,7 +218,7 @@ fn wrong_clocks_in_a_cluster_destroy_no_value() {
         clocked.trust(1);
         // The peers' clocks were ahead a moment ago, and a setback is believed only when it has lasted.
         wait_until("a time to live counts from the right time", || {
-            let (before, sk) = (now_s(), crate::harness::unique("ttl"));
+            let (before, sk) = (now_s(), troupe_harness::unique("ttl"));
             put(&client, &sk, "ttl", TTL_S);
             let answer = get(&client, &sk);
             let at: u64 = answer.header("x-troupe-expires").unwrap().parse().unwrap();

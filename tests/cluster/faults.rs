@@ -1,12 +1,11 @@
 //! Nodes that are killed, stopped for a while, and lose their disks, under load.
 
-use crate::cluster::Cluster;
-use crate::harness::rounds;
 use crate::load::{Load, Promises};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
+use troupe_harness::Cluster;
 
 pub(crate) const WRITERS: usize = 8;
 
@@ -126,7 +125,7 @@ pub(crate) fn lose_disk(meta: &std::path::Path) {
 
 /// Waits until the node reports that its replicas are complete.
 pub(crate) fn wait_until_whole(cluster: &Cluster, at: usize) {
-    crate::cluster::wait_until("the node has everything again", || {
+    troupe_harness::wait_until("the node has everything again", || {
         let left = cluster.gauge(at, "shards_recovering") + cluster.gauge(at, "shards_receiving");
         let status = cluster.command(at, &["status"]);
         if left == 0 && !status.contains("votes in no read") { Ok(()) } else { Err(status) }

@@ -1,10 +1,9 @@
 //! Problems are reported by `status` and by the metrics that alerts use, with the next step.
 
-use crate::cluster::{Cluster, RPC_SECRET, wait_until};
-use crate::harness::node::{free_address, run, troupe};
-use crate::harness::{Connection, Home, Node, Response};
 use crate::health::wait_until_ready;
 use std::time::Instant;
+use troupe_harness::cluster::RPC_SECRET;
+use troupe_harness::{Cluster, Connection, Home, Node, Response, free_address, run, troupe, wait_until};
 
 const VALUE_BYTES: usize = 20_000;
 

@@ -1,11 +1,10 @@
 //! From one node to three and back, with the exact commands of the guides. Also: what a node reports that was
 //! started alone before it met the others.
 
-use crate::cluster::{RPC_SECRET, wait_until};
 use crate::guide::{Machine, Site, Step, serves, set_up, steps_of};
-use crate::harness::node::{free_address, run, troupe};
-use crate::harness::{Client, Credentials, Home, Node};
 use std::collections::BTreeMap;
+use troupe_harness::cluster::RPC_SECRET;
+use troupe_harness::{Client, Credentials, Home, Node, free_address, run, troupe, wait_until};
 
 pub(crate) const PAGES: &str =
     concat!(include_str!("../../docs/how-to/grow.md"), include_str!("../../docs/how-to/shrink.md"));

@@ -1,13 +1,12 @@
 //! Runs the exact commands of the operator's guides in docs/how-to. Each machine is a folder with its own addresses,
 //! and `systemctl.sh` stands in for systemd.
 
-use crate::cluster::wait_within;
-use crate::harness::Home;
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
+use troupe_harness::{Home, wait_within};
 
 /// The guides, in the order in which one cluster goes through them.
 const PAGES: &str = concat!(

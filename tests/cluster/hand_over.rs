@@ -1,13 +1,11 @@
 //! During a layout change, dead new nodes and slow clients neither stop reads nor delay the change.
 
-use crate::cluster::{Cluster, wait_until, wait_within};
-use crate::harness::k2v::base64;
-use crate::harness::{Connection, Request};
 use crate::membership::wait_until_settled;
 use serde_json::{Value, json};
 use std::io::{Read, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use troupe_harness::{Cluster, Connection, Request, base64, wait_until, wait_within};
 
 const ITEMS: usize = 40;
 
@@ -143,7 +141,7 @@ fn read_slowly(cluster: &Cluster, request: Request, begun: impl FnOnce(), may_hu
         std::thread::sleep(Duration::from_millis(100));
     }
     let mut all = std::io::BufReader::new(head.as_slice().chain(stream));
-    crate::harness::Response::read(&mut all, false).unwrap().expect(200).json()
+    troupe_harness::Response::read(&mut all, false).unwrap().expect(200).json()
 }
 
 /// Two clients read 16 MB slowly through node 0, while `change` takes the partition to other replicas.

@@ -1,8 +1,5 @@
 //! Handshakes of unknown peers on the RPC port are cheap and rate-limited, and lock no node out.
 
-use crate::cluster::{Cluster, RPC_SECRET};
-use crate::harness::bystander;
-use crate::stranger::{Stranger, connect, is_let_go};
 use rustls::crypto::ring::{default_provider, kx_group};
 use rustls::crypto::{CryptoProvider, SupportedKxGroup};
 use rustls::{AlertDescription, ClientConfig, ClientConnection, Error, RootCertStore};
@@ -11,6 +8,9 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::Instant;
 use troupe_actors::limits::{HANDSHAKES_MAX, HANDSHAKES_PER_SECOND_MAX};
+use troupe_harness::cluster::RPC_SECRET;
+use troupe_harness::stranger::{Stranger, connect, is_let_go};
+use troupe_harness::{Cluster, bystander};
 
 /// The first byte of a TLS record that continues a handshake.
 const HANDSHAKE_RECORD: u8 = 0x16;

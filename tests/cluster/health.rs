@@ -1,9 +1,9 @@
 //! The health that load balancers see when a quorum is lost, when it returns, and when a node is about to stop.
 
-use crate::cluster::{Cluster, wait_until, wait_within};
 use crate::faults::lose_disk;
 use serde_json::json;
 use std::time::{Duration, Instant};
+use troupe_harness::{Cluster, wait_until, wait_within};
 
 /// How soon docs/reference/health.md promises that a lost or regained quorum is reported.
 const NOTICED: Duration = Duration::from_secs(10);

@@ -1,9 +1,9 @@
 //! Rows that one node's disk lost silently: they are missing, but the node's shard clock covers them.
 
-use crate::cluster::{Cluster, wait_until};
-use crate::harness::home::{find, hide_rows};
 use crate::replicas::wait_until_nodes_agree;
 use std::path::Path;
+use troupe_harness::home::{find, hide_rows};
+use troupe_harness::{Cluster, wait_until};
 
 /// The number of items in the partition that is damaged.
 const NAMES: [&str; 4] = ["victim-1", "victim-2", "victim-3", "victim-4"];

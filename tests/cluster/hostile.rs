@@ -1,11 +1,12 @@
 //! A peer that is not a node of the cluster, or misbehaves, is disconnected and costs the others nothing.
 
-use crate::cluster::{Cluster, RPC_SECRET};
-use crate::harness::memory::{Watch, anonymous_kib};
-use crate::stranger::{Stranger, connect, is_let_go};
 use rand::RngExt;
 use std::io::Write;
 use std::net::{SocketAddr, TcpStream};
+use troupe_harness::Cluster;
+use troupe_harness::cluster::RPC_SECRET;
+use troupe_harness::memory::{Watch, anonymous_kib};
+use troupe_harness::stranger::{Stranger, connect, is_let_go};
 
 /// How much a node's memory may grow during these attacks.
 const GROWTH_KIB_MAX: u64 = 32 << 10;

@@ -2,7 +2,6 @@
 //!
 //! Forgeries are encoded by the server's own types, so that they stay well-formed when the wire changes.
 
-use crate::stranger::{Stranger, is_let_go};
 use std::net::SocketAddr;
 use std::time::Duration;
 use troupe_actors::causality::{Context, Dot, Item, Value};
@@ -13,6 +12,7 @@ use troupe_actors::shard::message::MergeRequest;
 use troupe_actors::shard::{ItemState, States};
 use troupe_actors::transport::{Refusal, Subsystem};
 use troupe_actors::{antientropy, membership, replication};
+use troupe_harness::stranger::{Stranger, is_let_go};
 
 /// The partition key and the sort key of the item that is forged.
 pub(crate) const FORGED: &str = "forged";

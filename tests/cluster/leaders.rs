@@ -1,10 +1,9 @@
 //! Conditional writes and takes have known outcomes while their leaders restart or stall.
 
-use crate::cluster::{Cluster, wait_until};
-use crate::harness::{Client, Connection, Home};
 use crate::health::wait_until_ready;
 use crate::stalled_disk::start_with_a_disk_that_stalls;
 use std::sync::atomic::{AtomicBool, Ordering};
+use troupe_harness::{Client, Cluster, Connection, Home, wait_until};
 
 /// Enough partitions that each node leads some.
 const PARTITIONS: usize = 12;

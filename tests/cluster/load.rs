@@ -3,9 +3,6 @@
 //! A writer has keys of its own. It replaces a value with the token of its last read, adds concurrent values without one,
 //! and deletes; a request without a clear answer may have happened or not, and stays in doubt for ever.
 
-use crate::cluster::BUCKET;
-use crate::harness::percent::{encoded, query_of};
-use crate::harness::{Connection, Credentials, Item, Request, Response};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,6 +11,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
+use troupe_harness::cluster::BUCKET;
+use troupe_harness::percent::{encoded, query_of};
+use troupe_harness::{Connection, Credentials, Item, Request, Response};
 
 const KEYS_OF_A_WRITER: usize = 8;
 

@@ -3,14 +3,9 @@
 
 #![expect(clippy::unwrap_used, clippy::expect_used, reason = "a test that cannot go on has failed")]
 
-#[path = "../blackbox/harness/mod.rs"]
-#[expect(dead_code, unused_imports, reason = "the other test binaries use the rest")]
-mod harness;
-
 mod intruder;
 mod load;
 mod replicas;
-mod stranger;
 
 mod catch_up;
 mod clocks;
@@ -45,5 +40,3 @@ mod top;
 mod trust;
 mod watch;
 mod workers;
-
-use harness::cluster;

@@ -1,10 +1,9 @@
 //! Nodes that come and go under load.
 
-use crate::cluster::{Cluster, wait_until, wait_within};
-use crate::harness::Item;
 use crate::load::Load;
 use std::net::SocketAddr;
 use std::time::Duration;
+use troupe_harness::{Cluster, Item, wait_until, wait_within};
 
 /// The timeout of a hand-over, generous for an unoptimised build beside other tests.
 const HAND_OVER: Duration = Duration::from_secs(300);

@@ -1,6 +1,6 @@
 //! The metrics of traffic between nodes.
 
-use crate::cluster::{Cluster, wait_until};
+use troupe_harness::{Cluster, wait_until};
 
 #[test]
 fn all_traffic_between_nodes_is_counted() {

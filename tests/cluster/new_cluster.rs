@@ -1,8 +1,8 @@
 //! One node's copy becomes a cluster of its own.
 
-use crate::cluster::{Cluster, wait_until};
 use crate::faults::lose_disk;
 use std::path::Path;
+use troupe_harness::{Cluster, wait_until};
 
 const ITEMS: usize = 60;
 

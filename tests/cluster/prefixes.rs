@@ -1,9 +1,9 @@
 //! Prefixes and temporary credentials, given with the commands at one node and used at the others.
 
-use crate::cluster::{BUCKET, Cluster, wait_until};
-use crate::harness::{Client, Connection, Credentials};
 use serde_json::{Value, json};
 use std::time::SystemTime;
+use troupe_harness::cluster::BUCKET;
+use troupe_harness::{Client, Cluster, Connection, Credentials, wait_until};
 
 fn bucket_command(cluster: &Cluster, at: usize, verb: &str, options: &[&str]) -> String {
     cluster.command(at, &[&["bucket", verb, BUCKET, "--key", "ann"], options].concat())

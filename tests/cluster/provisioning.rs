@@ -1,9 +1,9 @@
 //! Names, grants and keys survive new machines, restarts, and concurrent identical commands.
 
-use crate::cluster::{BUCKET, Cluster, wait_until};
 use crate::faults::lose_disk;
-use crate::harness::{Client, Credentials};
 use std::collections::BTreeMap;
+use troupe_harness::cluster::BUCKET;
+use troupe_harness::{Client, Cluster, Credentials, wait_until};
 
 const KEY: &str = "GK0123456789abcdef01234567";
 const SECRET: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";

@@ -1,7 +1,7 @@
 //! A bucket's quota holds across all nodes.
 
-use crate::cluster::{BUCKET, Cluster, wait_until};
-use crate::harness::check_error;
+use troupe_harness::cluster::BUCKET;
+use troupe_harness::{Cluster, check_error, wait_until};
 
 /// The most that the nodes may accept before they exchange their counts.
 const ITEMS_MAX: u64 = 60;

@@ -1,7 +1,6 @@
 //! A write that one node acknowledged is visible through every other node.
 
-use crate::cluster::Cluster;
-use crate::harness::rounds;
+use troupe_harness::{Cluster, rounds};
 
 fn writes_at_one_node_and_reads_at_the_others(cluster: &Cluster, nodes: &[usize], writes: usize, name: &str) {
     let clients: Vec<_> = nodes.iter().map(|&at| cluster.client(at)).collect();

@@ -1,10 +1,10 @@
 //! A row that one node's disk damaged.
 
-use crate::cluster::{Cluster, wait_until};
-use crate::harness::home::{damage, find};
 use crate::membership::wait_until_settled;
 use std::fs;
 use std::path::Path;
+use troupe_harness::home::{damage, find};
+use troupe_harness::{Cluster, wait_until};
 
 const VALUE: &str = "the value that one disk is going to damage";
 

@@ -1,10 +1,9 @@
 //! Layout commands while nodes are down: none of them lowers redundancy without a warning.
 
-use crate::cluster::{Cluster, TIMEOUT, wait_until};
-use crate::harness::Item;
-use crate::harness::node::{Process, troupe};
 use std::process::{Output, Stdio};
 use std::time::{Duration, Instant};
+use troupe_harness::cluster::TIMEOUT;
+use troupe_harness::{Cluster, Item, Process, troupe, wait_until};
 
 #[track_caller]
 fn refusal(output: &Output) -> String {

@@ -1,7 +1,7 @@
 //! Compares the content of replicas through their nodes.
 
-use crate::cluster::{Cluster, wait_until};
 use serde_json::json;
+use troupe_harness::{Cluster, wait_until};
 
 /// Waits until every node shows the same items in these partitions.
 pub(crate) fn wait_until_nodes_agree(cluster: &Cluster, nodes: &[usize], partitions: &[String]) {

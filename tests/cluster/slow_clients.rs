@@ -1,11 +1,10 @@
 //! A change of the layout waits for requests that are planned by the old one, but never for a client.
 
-use crate::cluster::{Cluster, wait_until};
-use crate::harness::Connection;
 use serde_json::json;
 use std::io::Read;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
+use troupe_harness::{Cluster, Connection, wait_until};
 
 /// With [`PAUSE`], fast enough for the node's deadlines.
 const PIECE_BYTES: usize = 32 << 10;

@@ -1,10 +1,9 @@
 //! A node whose disk hangs is not ready, and everything that reports on it keeps answering.
 
-use crate::cluster::{Cluster, wait_until};
-use crate::harness::Home;
 use crate::health::wait_until_ready;
 use std::path::PathBuf;
 use std::process::Command;
+use troupe_harness::{Cluster, Home, wait_until};
 
 /// Starts `nodes` nodes. The last one's syncs hang while the returned file exists.
 pub(crate) fn start_with_a_disk_that_stalls(nodes: usize, tools: &Home) -> (Cluster, PathBuf) {

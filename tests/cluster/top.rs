@@ -1,7 +1,7 @@
 //! One node shows an operator the load and the alarms of all.
 
-use crate::cluster::{Cluster, wait_until};
 use serde_json::json;
+use troupe_harness::{Cluster, wait_until};
 
 #[test]
 fn top_and_the_slow_log_name_the_partition_that_makes_the_load() {

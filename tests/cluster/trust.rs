@@ -1,9 +1,9 @@
 //! `rpc_secret` opens a link and nothing more, and it can be replaced while clients are served.
 
-use crate::cluster::{BUCKET, Cluster, RPC_SECRET, wait_until};
-use crate::harness::bystander;
 use crate::intruder::{self, FORGED};
-use crate::stranger::Stranger;
+use troupe_harness::cluster::{BUCKET, RPC_SECRET};
+use troupe_harness::stranger::Stranger;
+use troupe_harness::{Cluster, bystander, wait_until};
 
 #[test]
 fn a_hostile_node_changes_nothing_and_learns_only_the_layout() {

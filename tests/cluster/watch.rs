@@ -1,10 +1,9 @@
 //! Event streams while nodes die and return.
 
-use crate::cluster::Cluster;
-use crate::harness::events::Follower;
-use crate::harness::{Client, base64};
 use crate::membership::wait_until_settled;
 use serde_json::{Value, json};
+use troupe_harness::events::Follower;
+use troupe_harness::{Client, Cluster, base64};
 
 const QUERIES: [&[(&str, &str)]; 2] = [&[("partitions", r#"["p0","p1","p2","p3","p4","p5"]"#)], &[]];
 

@@ -1,6 +1,6 @@
 //! Background workers can be inspected and throttled from any node.
 
-use crate::cluster::{Cluster, wait_until};
+use troupe_harness::{Cluster, wait_until};
 
 const RATE: &str = "anti-entropy-bytes-per-second";
 

@@ -2,10 +2,6 @@
 
 use crate::caller::Findings;
 use crate::faults::faketime;
-use crate::harness::node::Process;
-use crate::harness::node::{run, troupe};
-use crate::harness::tls::Signed;
-use crate::harness::{Admin, Connection, Credentials, Request, Response};
 use crate::network::{self, Network, PREFIX};
 use crate::service::Service;
 use std::collections::BTreeMap;
@@ -15,6 +11,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use troupe_harness::tls::Signed;
+use troupe_harness::{Admin, Connection, Credentials, Process, Request, Response, program, run, troupe};
 
 pub(crate) const BUCKET: &str = "data";
 pub(crate) const K2V_PORT: u16 = 3904;

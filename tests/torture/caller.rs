@@ -1,8 +1,6 @@
 //! One client's access to all nodes: its connections, its deadlines, and the outcome of each write.
 
 use crate::arena::{BUCKET, K2V_PORT};
-use crate::harness::percent::{encoded, query_of};
-use crate::harness::{Connection, Credentials, Request, Response, base64};
 use crate::history::{Outcome, Values};
 use base64::Engine;
 use rand::rngs::StdRng;
@@ -12,6 +10,8 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
+use troupe_harness::percent::{encoded, query_of};
+use troupe_harness::{Connection, Credentials, Request, Response, base64};
 
 /// How long a client waits for an answer beyond what it asked to wait for.
 const TIMEOUT: Duration = Duration::from_secs(6);

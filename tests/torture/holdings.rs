@@ -1,12 +1,12 @@
 //! The resource use of nodes: files, memory, disk.
 
 use crate::arena::Arena;
-use crate::harness::memory::anonymous_kib;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use troupe_harness::memory::anonymous_kib;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ResourceUse {

@@ -10,15 +10,8 @@
 #![cfg(target_os = "linux")]
 #![expect(clippy::expect_used, reason = "a run that cannot go on has failed")]
 
-#[path = "../blackbox/harness/mod.rs"]
-#[expect(dead_code, unused_imports, reason = "the other test binaries use the rest")]
-mod harness;
-
 #[path = "../cluster/intruder.rs"]
 mod intruder;
-#[path = "../cluster/stranger.rs"]
-#[expect(dead_code, reason = "the tests of clusters use the rest")]
-mod stranger;
 
 mod arena;
 mod caller;

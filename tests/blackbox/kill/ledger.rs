@@ -3,11 +3,11 @@
 //! A writer has keys of its own, so it knows exactly what they hold but for the one request that was not answered
 //! when the node died: that one may have happened as a whole or not at all.
 
-use crate::harness::token::context_of;
-use crate::harness::{Client, Connection, Item, Request, base64};
 use rand::RngExt;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use troupe_harness::token::context_of;
+use troupe_harness::{Client, Connection, Item, Request, base64};
 
 const REPLACED_KEYS: usize = 6;
 const BATCH_KEYS: usize = 5;

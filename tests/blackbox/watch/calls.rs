@@ -1,10 +1,10 @@
 //! What a watch sends, on one node and through any node of a cluster.
 
 use super::{LISTED, WHOLE};
-use crate::harness::events::Follower;
-use crate::harness::{Client, Connection, base64, check_error, shared_node};
 use crate::index::in_own_bucket;
 use serde_json::{Value, json};
+use troupe_harness::events::Follower;
+use troupe_harness::{Client, Connection, base64, check_error, shared_node};
 
 fn delete(client: &Client, pk: &str, sk: &str) {
     client.delete(pk, sk, Some(&client.read(pk, sk).token)).expect(204);

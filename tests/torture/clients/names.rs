@@ -4,8 +4,6 @@
 use super::Book;
 use crate::arena::{Arena, PROVISIONED_BUCKET, PROVISIONED_KEY};
 use crate::caller::Caller;
-use crate::harness::percent::query_of;
-use crate::harness::{Admin, Request, Response};
 use rand::RngExt;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,6 +11,8 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use troupe_harness::percent::query_of;
+use troupe_harness::{Admin, Request, Response};
 
 /// The number of contested names in one run.
 const NAMES_MAX: u32 = 150;

@@ -152,7 +152,7 @@ pub(super) fn flip_bits(arena: &mut Arena, at: usize, rng: &mut StdRng) -> Resul
     const META_PAGES: u64 = 2 * 4096;
     arena.allows_damage = true;
     arena.stop(&[at]);
-    let path = crate::harness::home::find(&arena.meta(at), "data.mdb").ok_or("no data.mdb")?;
+    let path = troupe_harness::home::find(&arena.meta(at), "data.mdb").ok_or("no data.mdb")?;
     let mut file = File::options().read(true).write(true).open(path).map_err(problem)?;
     let length = file.metadata().map_err(problem)?.len();
     for _ in 0..3 {

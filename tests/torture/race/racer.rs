@@ -3,7 +3,6 @@
 use super::record::{Operation, RECORDS_MARK, Record, Step, now_us};
 use crate::arena::TIMEOUT;
 use crate::caller::{Caller, Findings, call, values_of};
-use crate::harness::{Credentials, Request, Response};
 use crate::history::Outcome;
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
@@ -11,6 +10,7 @@ use serde_json::json;
 use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
+use troupe_harness::{Credentials, Request, Response};
 
 /// Rounds that share a counter. The checker's memory grows with the square of an item's history.
 const ROUNDS_PER_COUNTER: u64 = 10;

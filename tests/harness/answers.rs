@@ -1,26 +1,26 @@
 //! Parses responses, and checks the shape that every error has.
 
-use super::Response;
+use crate::Response;
 use base64::Engine;
 use serde_json::Value;
 
 /// What an item holds: a token, and values of which `None` is a tombstone.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Item {
-    pub(crate) token: String,
-    pub(crate) values: Vec<Option<Vec<u8>>>,
+pub struct Item {
+    pub token: String,
+    pub values: Vec<Option<Vec<u8>>>,
 }
 
 impl Item {
     /// Parses the JSON response to ReadItem or PollItem.
     #[track_caller]
-    pub(crate) fn of_answer(response: &Response) -> Item {
+    pub fn of_answer(response: &Response) -> Item {
         assert_eq!(response.header("content-type"), Some("application/json"), "{response}");
         Item { token: response.token(), values: values_of(&response.json()) }
     }
 
     /// Whether the item holds exactly these values. Concurrent values have no order, so any order matches.
-    pub(crate) fn holds(&self, expected: &[Option<&str>]) -> bool {
+    pub fn holds(&self, expected: &[Option<&str>]) -> bool {
         let mut values = self.values.clone();
         let mut expected: Vec<_> =
             expected.iter().map(|value| value.map(|v| v.as_bytes().to_vec())).collect();
@@ -32,7 +32,7 @@ impl Item {
 
 /// The items of one page of ReadBatch or PollRange, in their order.
 #[track_caller]
-pub(crate) fn page_items(page: &Value) -> Vec<(String, Item)> {
+pub fn page_items(page: &Value) -> Vec<(String, Item)> {
     let item = |item: &Value| {
         let text = |field: &str| item[field].as_str().expect("a string").to_owned();
         (text("sk"), Item { token: text("ct"), values: values_of(&item["v"]) })
@@ -42,7 +42,7 @@ pub(crate) fn page_items(page: &Value) -> Vec<(String, Item)> {
 
 /// The sort keys of one page, in their order.
 #[track_caller]
-pub(crate) fn sort_keys_of(page: &Value) -> Vec<String> {
+pub fn sort_keys_of(page: &Value) -> Vec<String> {
     page_items(page).into_iter().map(|(sk, _)| sk).collect()
 }
 
@@ -57,7 +57,7 @@ fn values_of(list: &Value) -> Vec<Option<Vec<u8>>> {
 /// Checks the status, the code, and what holds for every error: its shape, its exact content type, and that it reveals
 /// nothing of the server's internals.
 #[track_caller]
-pub(crate) fn check_error(response: &Response, status: u16, code: &str) -> String {
+pub fn check_error(response: &Response, status: u16, code: &str) -> String {
     assert_eq!(response.status, status, "{response}");
     assert_eq!(response.header("content-type"), Some("application/json"), "{response}");
     let body = response.json();

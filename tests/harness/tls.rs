@@ -1,8 +1,6 @@
 //! Certificates, and clients that trust them.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
-
-use super::{Request, Response};
+use crate::{Request, Response};
 use rcgen::{CertificateParams, Issuer, KeyPair};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -16,19 +14,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// A private certificate authority, and a certificate that it signed for 127.0.0.1.
-pub(crate) struct Signed {
-    pub(crate) authority: String,
-    pub(crate) certificate: String,
+pub struct Signed {
+    pub authority: String,
+    pub certificate: String,
     key: String,
 }
 
 impl Signed {
-    pub(crate) fn new() -> Signed {
+    pub fn new() -> Signed {
         Signed::valid_until(4000)
     }
 
     /// A certificate that expires at the end of `year`.
-    pub(crate) fn valid_until(year: i32) -> Signed {
+    pub fn valid_until(year: i32) -> Signed {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         let authority_key = KeyPair::generate().unwrap();
@@ -42,7 +40,7 @@ impl Signed {
     }
 
     /// Writes both files into `folder`. Returns the lines of a configuration that name them.
-    pub(crate) fn install(&self, folder: &Path) -> String {
+    pub fn install(&self, folder: &Path) -> String {
         let (certificate, key) = (folder.join("cert.pem"), folder.join("key.pem"));
         fs::write(&certificate, &self.certificate).unwrap();
         fs::write(&key, &self.key).unwrap();
@@ -51,10 +49,10 @@ impl Signed {
     }
 }
 
-pub(crate) type Tls = BufReader<StreamOwned<ClientConnection, TcpStream>>;
+pub type Tls = BufReader<StreamOwned<ClientConnection, TcpStream>>;
 
 /// Trusts the authority, and offers these protocols.
-pub(crate) fn client_config(signed: &Signed, protocols: &[&[u8]]) -> ClientConfig {
+pub fn client_config(signed: &Signed, protocols: &[&[u8]]) -> ClientConfig {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(signed.authority.as_bytes()).unwrap()).unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -66,11 +64,11 @@ pub(crate) fn client_config(signed: &Signed, protocols: &[&[u8]]) -> ClientConfi
 }
 
 /// Opens an HTTP/1.1 connection.
-pub(crate) fn connect(addr: SocketAddr, signed: &Signed) -> io::Result<Tls> {
+pub fn connect(addr: SocketAddr, signed: &Signed) -> io::Result<Tls> {
     handshake(TcpStream::connect(addr)?, signed, b"http/1.1")
 }
 
-pub(crate) fn handshake(tcp: TcpStream, signed: &Signed, protocol: &[u8]) -> io::Result<Tls> {
+pub fn handshake(tcp: TcpStream, signed: &Signed, protocol: &[u8]) -> io::Result<Tls> {
     let config = Arc::new(client_config(signed, &[protocol]));
     tcp.set_read_timeout(Some(Duration::from_secs(60)))?;
     tcp.set_nodelay(true)?;
@@ -83,7 +81,7 @@ pub(crate) fn handshake(tcp: TcpStream, signed: &Signed, protocol: &[u8]) -> io:
     Ok(BufReader::new(stream))
 }
 
-pub(crate) fn call(connection: &mut Tls, request: &Request) -> io::Result<Response> {
+pub fn call(connection: &mut Tls, request: &Request) -> io::Result<Response> {
     connection.get_mut().write_all(&request.to_bytes())?;
     Response::read(connection, false)
 }

@@ -1,18 +1,18 @@
 /// A request as it goes over the wire. Nothing is checked: hostile ones are built with it too.
 #[derive(Clone, Debug)]
-pub(crate) struct Request {
-    pub(crate) method: String,
+pub struct Request {
+    pub method: String,
     /// Raw, with its leading slash.
-    pub(crate) path: String,
+    pub path: String,
     /// Raw, without the question mark; empty for none.
-    pub(crate) query: String,
+    pub query: String,
     /// In order; a name may repeat.
-    pub(crate) headers: Vec<(String, String)>,
-    pub(crate) body: Vec<u8>,
+    pub headers: Vec<(String, String)>,
+    pub body: Vec<u8>,
 }
 
 impl Request {
-    pub(crate) fn new(method: &str, path: &str, query: &str) -> Request {
+    pub fn new(method: &str, path: &str, query: &str) -> Request {
         Request {
             method: method.to_owned(),
             path: path.to_owned(),
@@ -22,29 +22,29 @@ impl Request {
         }
     }
 
-    pub(crate) fn with(mut self, name: &str, value: &str) -> Request {
+    pub fn with(mut self, name: &str, value: &str) -> Request {
         self.headers.push((name.to_owned(), value.to_owned()));
         self
     }
 
-    pub(crate) fn with_body(mut self, body: impl Into<Vec<u8>>) -> Request {
+    pub fn with_body(mut self, body: impl Into<Vec<u8>>) -> Request {
         self.body = body.into();
         self
     }
 
-    pub(crate) fn without(mut self, name: &str) -> Request {
+    pub fn without(mut self, name: &str) -> Request {
         self.headers.retain(|(known, _)| !known.eq_ignore_ascii_case(name));
         self
     }
 
-    pub(crate) fn header(&self, name: &str) -> Option<&str> {
+    pub fn header(&self, name: &str) -> Option<&str> {
         self.headers
             .iter()
             .find(|(known, _)| known.eq_ignore_ascii_case(name))
             .map(|(_, value)| value.as_str())
     }
 
-    pub(crate) fn replace(&mut self, name: &str, change: impl Fn(&str) -> String) {
+    pub fn replace(&mut self, name: &str, change: impl Fn(&str) -> String) {
         for (known, value) in &mut self.headers {
             if known.eq_ignore_ascii_case(name) {
                 *value = change(value);
@@ -53,12 +53,12 @@ impl Request {
     }
 
     /// Path and query, as in the request line.
-    pub(crate) fn target(&self) -> String {
+    pub fn target(&self) -> String {
         if self.query.is_empty() { self.path.clone() } else { format!("{}?{}", self.path, self.query) }
     }
 
     /// The head alone, with a truthful `Content-Length` unless the request brings its own framing.
-    pub(crate) fn head(&self) -> Vec<u8> {
+    pub fn head(&self) -> Vec<u8> {
         let mut head = format!("{} {} HTTP/1.1\r\n", self.method, self.target());
         for (name, value) in &self.headers {
             head.push_str(&format!("{name}: {value}\r\n"));
@@ -72,7 +72,7 @@ impl Request {
         head.into_bytes()
     }
 
-    pub(crate) fn to_bytes(&self) -> Vec<u8> {
+    pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = self.head();
         bytes.extend_from_slice(&self.body);
         bytes

@@ -4,9 +4,9 @@
 //! shared node to a random one. Tests of one process (its files, signals and exit codes) start it with [`Node::dev`] or
 //! a variant, and always run against a single node.
 
-use super::cluster::Cluster;
-use super::node::{Process, troupe};
-use super::{Home, Node};
+use crate::cluster::Cluster;
+use crate::node::{Process, troupe};
+use crate::{Home, Node};
 use rand::seq::IndexedRandom;
 use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
@@ -39,7 +39,7 @@ fn topology() -> Topology {
 static SPREAD: OnceLock<Vec<SocketAddr>> = OnceLock::new();
 
 /// Where a request to this address goes.
-pub(crate) fn one_of(addr: SocketAddr) -> SocketAddr {
+pub fn one_of(addr: SocketAddr) -> SocketAddr {
     match SPREAD.get() {
         Some(nodes) if nodes.contains(&addr) => *nodes.choose(&mut rand::rng()).expect("there are nodes"),
         Some(_) | None => addr,
@@ -47,14 +47,14 @@ pub(crate) fn one_of(addr: SocketAddr) -> SocketAddr {
 }
 
 /// Whether requests to this address go to any node of a cluster.
-pub(super) fn is_spread(addr: SocketAddr) -> bool {
+pub(crate) fn is_spread(addr: SocketAddr) -> bool {
     SPREAD.get().is_some_and(|nodes| nodes.contains(&addr))
 }
 
 impl Node {
     /// A node that the test may stop, measure and configure through the environment. In a cluster, it is the node that
     /// `TROUPE_TEST_CLUSTER` selects.
-    pub(crate) fn fresh(environment: &[(&str, &str)]) -> Node {
+    pub fn fresh(environment: &[(&str, &str)]) -> Node {
         let at = match topology() {
             Topology::Alone => return Node::dev_in(Home::new(), environment),
             Topology::Node(at) => at,
@@ -64,7 +64,7 @@ impl Node {
     }
 
     /// Restarts a node from [`Node::fresh`] after its process ended.
-    pub(crate) fn restart(home: Home, environment: &[(&str, &str)]) -> Node {
+    pub fn restart(home: Home, environment: &[(&str, &str)]) -> Node {
         if home.others.is_some() {
             Cluster::start_lent(home, environment)
         } else {
@@ -73,7 +73,7 @@ impl Node {
     }
 
     /// Starts the bare process of [`Node::restart`], without waiting for it.
-    pub(crate) fn restart_process(home: &Home) -> Process {
+    pub fn restart_process(home: &Home) -> Process {
         if home.others.is_none() {
             return Node::dev_process(home);
         }
@@ -83,8 +83,8 @@ impl Node {
     }
 }
 
-/// A node that tests share. Each uses its own buckets and partitions: see [`super::unique`].
-pub(crate) fn shared_node() -> Arc<Node> {
+/// A node that tests share. Each uses its own buckets and partitions: see [`crate::unique`].
+pub fn shared_node() -> Arc<Node> {
     static SHARED: OnceLock<(Arc<Node>, Child)> = OnceLock::new();
     let (node, _) = SHARED.get_or_init(|| {
         let node = Node::fresh(&[]);

@@ -2,15 +2,15 @@ use std::io::{self, BufRead, Read};
 
 /// A response as it came over the wire, with the body's framing removed.
 #[derive(Clone, Debug)]
-pub(crate) struct Response {
-    pub(crate) status: u16,
-    pub(crate) headers: Vec<(String, String)>,
-    pub(crate) body: Vec<u8>,
+pub struct Response {
+    pub status: u16,
+    pub headers: Vec<(String, String)>,
+    pub body: Vec<u8>,
 }
 
 impl Response {
     /// Reads one response. Set `has_no_body` for `HEAD`, whose `Content-Length` describes a body that is not sent.
-    pub(crate) fn read(reader: &mut impl BufRead, has_no_body: bool) -> io::Result<Response> {
+    pub fn read(reader: &mut impl BufRead, has_no_body: bool) -> io::Result<Response> {
         let status_line = line(reader)?;
         let status = status_line
             .strip_prefix("HTTP/1.1 ")
@@ -65,7 +65,7 @@ impl Response {
         }
     }
 
-    pub(crate) fn header(&self, name: &str) -> Option<&str> {
+    pub fn header(&self, name: &str) -> Option<&str> {
         self.headers
             .iter()
             .find(|(known, _)| known.eq_ignore_ascii_case(name))
@@ -73,27 +73,27 @@ impl Response {
     }
 
     /// The causality token, which must be there.
-    pub(crate) fn token(&self) -> String {
+    pub fn token(&self) -> String {
         self.header("x-garage-causality-token").unwrap_or_else(|| panic!("no token: {self}")).to_owned()
     }
 
     /// The ETag, which must be there.
-    pub(crate) fn etag(&self) -> String {
+    pub fn etag(&self) -> String {
         assert_eq!(self.header("x-troupe-etag"), self.header("etag"), "{self}");
         self.header("etag").unwrap_or_else(|| panic!("no ETag: {self}")).to_owned()
     }
 
-    pub(crate) fn text(&self) -> &str {
+    pub fn text(&self) -> &str {
         std::str::from_utf8(&self.body).expect("the body is text")
     }
 
-    pub(crate) fn json(&self) -> serde_json::Value {
+    pub fn json(&self) -> serde_json::Value {
         serde_json::from_slice(&self.body).unwrap_or_else(|error| panic!("{error}: {self}"))
     }
 
     /// Asserts the status and returns the response.
     #[track_caller]
-    pub(crate) fn expect(self, status: u16) -> Response {
+    pub fn expect(self, status: u16) -> Response {
         assert_eq!(self.status, status, "{self}");
         self
     }

@@ -1,5 +1,5 @@
-use super::topology::one_of;
-use super::{Request, Response};
+use crate::topology::one_of;
+use crate::{Request, Response};
 use socket2::{Domain, Socket, Type};
 use std::io::{self, BufReader, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -10,17 +10,17 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// One TCP connection, to be used for one request after the other.
 #[derive(Debug)]
-pub(crate) struct Connection {
+pub struct Connection {
     reader: BufReader<TcpStream>,
 }
 
 impl Connection {
-    /// Connects to the node at this address, or to another node of its cluster: see [`super::topology`].
-    pub(crate) fn open(addr: SocketAddr) -> io::Result<Connection> {
+    /// Connects to the node at this address, or to another node of its cluster: see [`crate::topology`].
+    pub fn open(addr: SocketAddr) -> io::Result<Connection> {
         Connection::open_at(one_of(addr))
     }
 
-    pub(crate) fn open_at(addr: SocketAddr) -> io::Result<Connection> {
+    pub fn open_at(addr: SocketAddr) -> io::Result<Connection> {
         let stream = TcpStream::connect(addr)?;
         stream.set_nodelay(true)?;
         let connection = Connection::of(stream);
@@ -29,7 +29,7 @@ impl Connection {
     }
 
     /// Connects with a small receive buffer, so that the kernel accepts little of an unread response.
-    pub(crate) fn open_narrow(addr: SocketAddr) -> io::Result<Connection> {
+    pub fn open_narrow(addr: SocketAddr) -> io::Result<Connection> {
         let socket = Socket::new(Domain::for_address(addr), Type::STREAM, None)?;
         socket.set_recv_buffer_size(32 << 10)?;
         socket.connect(&addr.into())?;
@@ -37,53 +37,53 @@ impl Connection {
         Ok(Connection::of(socket.into()))
     }
 
-    pub(crate) fn of(stream: TcpStream) -> Connection {
+    pub fn of(stream: TcpStream) -> Connection {
         Connection { reader: BufReader::with_capacity(64 << 10, stream) }
     }
 
     /// The socket. Every response must have been read.
-    pub(crate) fn into_stream(self) -> TcpStream {
+    pub fn into_stream(self) -> TcpStream {
         assert!(self.reader.buffer().is_empty(), "bytes of an answer would be lost");
         self.reader.into_inner()
     }
 
-    pub(crate) fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
+    pub fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.reader.get_mut().write_all(bytes)
     }
 
-    pub(crate) fn receive(&mut self) -> io::Result<Response> {
+    pub fn receive(&mut self) -> io::Result<Response> {
         Response::read(&mut self.reader, false)
     }
 
-    pub(crate) fn call(&mut self, request: &Request) -> io::Result<Response> {
+    pub fn call(&mut self, request: &Request) -> io::Result<Response> {
         self.send(&request.to_bytes())?;
         Response::read(&mut self.reader, request.method == "HEAD")
     }
 
     /// For a response that is read piece by piece.
-    pub(crate) fn into_reader(self) -> BufReader<TcpStream> {
+    pub fn into_reader(self) -> BufReader<TcpStream> {
         self.reader
     }
 
     /// Sets the timeout of each read and each write.
-    pub(crate) fn set_timeout(&self, timeout: Duration) -> io::Result<()> {
+    pub fn set_timeout(&self, timeout: Duration) -> io::Result<()> {
         let stream = self.reader.get_ref();
         stream.set_read_timeout(Some(timeout))?;
         stream.set_write_timeout(Some(timeout))
     }
 
     /// Closes the sending half. The response can still be read.
-    pub(crate) fn finish_sending(&mut self) -> io::Result<()> {
+    pub fn finish_sending(&mut self) -> io::Result<()> {
         self.reader.get_mut().shutdown(Shutdown::Write)
     }
 
     /// Reads until the connection ends.
-    pub(crate) fn read_to_end(&mut self, bytes: &mut Vec<u8>) -> io::Result<usize> {
+    pub fn read_to_end(&mut self, bytes: &mut Vec<u8>) -> io::Result<usize> {
         self.reader.read_to_end(bytes)
     }
 
     /// Waits for the server to close the connection, and returns whether it did.
-    pub(crate) fn is_closed_by_server(&mut self) -> bool {
+    pub fn is_closed_by_server(&mut self) -> bool {
         use std::io::BufRead;
         match self.reader.fill_buf() {
             Ok(bytes) => bytes.is_empty(),

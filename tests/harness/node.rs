@@ -1,8 +1,8 @@
 //! Real processes. No process outlives its test, however the test ends.
 
-use super::home::find;
-use super::topology::is_spread;
-use super::{Admin, Client, Connection, Credentials, Home, Request};
+use crate::home::find;
+use crate::topology::is_spread;
+use crate::{Admin, Client, Connection, Credentials, Home, Request};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read};
@@ -15,13 +15,14 @@ use std::time::{Duration, Instant};
 /// The timeout of every wait in this file.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The program under test: the one that was built with the tests, or the one that `TROUPE_TEST_PROGRAM` names.
-fn program() -> PathBuf {
-    std::env::var_os("TROUPE_TEST_PROGRAM").map_or_else(|| env!("CARGO_BIN_EXE_troupe").into(), PathBuf::from)
+/// The program under test: the one that `TROUPE_TEST_PROGRAM` names, or the one that cargo built for this test.
+pub fn program() -> PathBuf {
+    let named = ["TROUPE_TEST_PROGRAM", "CARGO_BIN_EXE_troupe"].into_iter().find_map(std::env::var_os);
+    named.expect("run the test with cargo, or set TROUPE_TEST_PROGRAM").into()
 }
 
 /// A command that runs the program under test, without the environment variables that would configure it.
-pub(crate) fn troupe() -> Command {
+pub fn troupe() -> Command {
     let mut command = Command::new(program());
     for (name, _) in std::env::vars_os() {
         let name = name.to_string_lossy().into_owned();
@@ -34,37 +35,37 @@ pub(crate) fn troupe() -> Command {
 
 /// A process that is killed, by its id, when it is dropped.
 #[derive(Debug)]
-pub(crate) struct Process {
+pub struct Process {
     child: Child,
     log: PathBuf,
 }
 
 impl Process {
-    pub(crate) fn start(mut command: Command, log: &Path) -> Process {
+    pub fn start(mut command: Command, log: &Path) -> Process {
         let file = File::options().create(true).append(true).open(log).expect("the log is writable");
         let child = command.stdin(Stdio::null()).stderr(file).spawn().expect("the program under test starts");
         Process { child, log: log.to_owned() }
     }
 
-    pub(crate) fn id(&self) -> u32 {
+    pub fn id(&self) -> u32 {
         self.child.id()
     }
 
     /// `kill -9`, and waits until the process is gone.
-    pub(crate) fn kill(&mut self) {
+    pub fn kill(&mut self) {
         // It may be gone already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 
     /// Sends `SIGTERM`.
-    pub(crate) fn terminate(&self) {
+    pub fn terminate(&self) {
         let script = format!("kill -TERM {}", self.id());
         assert!(Command::new("sh").args(["-c", &script]).status().expect("there is a shell").success());
     }
 
     /// Waits for the process to exit, which it must be about to do.
-    pub(crate) fn wait(&mut self) -> ExitStatus {
+    pub fn wait(&mut self) -> ExitStatus {
         let deadline = Instant::now() + TIMEOUT;
         loop {
             if let Some(status) = self.has_ended() {
@@ -75,12 +76,12 @@ impl Process {
         }
     }
 
-    pub(crate) fn has_ended(&mut self) -> Option<ExitStatus> {
+    pub fn has_ended(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().expect("the process can be asked")
     }
 
     /// The log of this process and of earlier ones in the same home.
-    pub(crate) fn log(&self) -> String {
+    pub fn log(&self) -> String {
         fs::read_to_string(&self.log).unwrap_or_default()
     }
 }
@@ -93,36 +94,36 @@ impl Drop for Process {
 
 /// A running node, with its address and credentials.
 #[derive(Debug)]
-pub(crate) struct Node {
+pub struct Node {
     process: Process,
-    pub(crate) home: Home,
-    pub(crate) addr: SocketAddr,
-    pub(crate) credentials: Credentials,
-    pub(crate) bucket: String,
+    pub home: Home,
+    pub addr: SocketAddr,
+    pub credentials: Credentials,
+    pub bucket: String,
     /// The variables that `dev` printed.
-    pub(crate) exports: BTreeMap<String, String>,
+    pub exports: BTreeMap<String, String>,
 }
 
 impl Node {
     /// `troupe dev` in an empty directory, on free ports.
-    pub(crate) fn dev() -> Node {
+    pub fn dev() -> Node {
         Node::dev_in(Home::new(), &[])
     }
 
     /// `troupe dev` in an existing directory, under these environment variables.
-    pub(crate) fn dev_in(home: Home, environment: &[(&str, &str)]) -> Node {
+    pub fn dev_in(home: Home, environment: &[(&str, &str)]) -> Node {
         let mut command = dev_command(troupe(), &home);
         command.envs(environment.iter().copied());
         Node::dev_as(home, command)
     }
 
     /// `troupe dev` in an empty directory, under a limit that the shell's `ulimit` sets.
-    pub(crate) fn dev_with_limit(limit: &str) -> Node {
+    pub fn dev_with_limit(limit: &str) -> Node {
         Node::dev_under(Home::new(), &format!("ulimit {limit}"))
     }
 
     /// `troupe dev` in an existing directory, after a command of the shell.
-    pub(crate) fn dev_under(home: Home, first: &str) -> Node {
+    pub fn dev_under(home: Home, first: &str) -> Node {
         let mut shell = Command::new("sh");
         let script = format!("{first}; exec \"$0\" \"$@\"");
         shell.args(["-c", &script]).arg(program());
@@ -150,7 +151,7 @@ impl Node {
     }
 
     /// The bare process of [`Node::dev_in`], not waited for.
-    pub(crate) fn dev_process(home: &Home) -> Process {
+    pub fn dev_process(home: &Home) -> Process {
         let mut command = dev_command(troupe(), home);
         command.stdout(Stdio::null());
         Process::start(command, &home.path().join("stderr.log"))
@@ -158,7 +159,7 @@ impl Node {
 
     /// Runs `troupe -c FILE server` with this configuration and these arguments, and waits until it responds at `addr`.
     /// The test supplies the bucket and the key.
-    pub(crate) fn server(
+    pub fn server(
         home: Home,
         config: &str,
         addr: SocketAddr,
@@ -170,7 +171,7 @@ impl Node {
     }
 
     /// Like [`Node::server`], with environment variables.
-    pub(crate) fn server_under(
+    pub fn server_under(
         home: Home,
         config: &str,
         addr: SocketAddr,
@@ -186,7 +187,7 @@ impl Node {
     }
 
     /// Like [`Node::server_under`], without waiting for the node.
-    pub(crate) fn server_unawaited(
+    pub fn server_unawaited(
         home: Home,
         config: &str,
         addr: SocketAddr,
@@ -199,7 +200,7 @@ impl Node {
     }
 
     /// Starts the bare process of [`Node::server`], and waits until `answers` returns true.
-    pub(crate) fn server_process(
+    pub fn server_process(
         home: &Home,
         config: &str,
         arguments: &[&str],
@@ -215,21 +216,21 @@ impl Node {
         process
     }
 
-    pub(crate) fn pid(&self) -> u32 {
+    pub fn pid(&self) -> u32 {
         self.process.id()
     }
 
     /// The port of the admin API of a `dev` node.
-    pub(crate) fn admin_addr(&self) -> SocketAddr {
+    pub fn admin_addr(&self) -> SocketAddr {
         address_of(&self.exports["ADMIN_ENDPOINT"])
     }
 
     /// A client with its own connection, the node's key and the node's bucket.
-    pub(crate) fn client(&self) -> Client {
+    pub fn client(&self) -> Client {
         Client::new(self.addr, self.credentials.clone(), &self.bucket)
     }
 
-    pub(crate) fn admin(&self) -> Admin {
+    pub fn admin(&self) -> Admin {
         let socket =
             |home: &Home| find(home.path(), "admin.sock").expect("a running node has an admin socket");
         let admin = Admin::at(socket(&self.home));
@@ -242,20 +243,20 @@ impl Node {
         }
     }
 
-    pub(crate) fn log(&self) -> String {
+    pub fn log(&self) -> String {
         self.process.log()
     }
 
-    pub(crate) fn is_running(&mut self) -> bool {
+    pub fn is_running(&mut self) -> bool {
         self.process.has_ended().is_none()
     }
 
-    pub(crate) fn process(&mut self) -> &mut Process {
+    pub fn process(&mut self) -> &mut Process {
         &mut self.process
     }
 
     /// Sends `SIGKILL` and returns the node's directory.
-    pub(crate) fn kill(mut self) -> Home {
+    pub fn kill(mut self) -> Home {
         self.process.kill();
         self.home
     }
@@ -307,7 +308,7 @@ fn wait_until(process: &mut Process, answers: impl Fn() -> bool) {
 }
 
 /// Runs a command to its end and returns its output. A command that times out is killed, and fails the test.
-pub(crate) fn run(mut command: Command) -> Output {
+pub fn run(mut command: Command) -> Output {
     let mut child = command
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
@@ -346,13 +347,13 @@ pub(crate) fn run(mut command: Command) -> Output {
 }
 
 /// The socket address of `http://host:port`.
-pub(crate) fn address_of(endpoint: &str) -> SocketAddr {
+pub fn address_of(endpoint: &str) -> SocketAddr {
     let host_and_port = endpoint.strip_prefix("http://").expect("an http endpoint").trim_end_matches('/');
     host_and_port.parse().expect("an address and a port")
 }
 
 /// An unused address, below the ports that the kernel gives to outgoing connections.
-pub(crate) fn free_address() -> SocketAddr {
+pub fn free_address() -> SocketAddr {
     static NEXT: Mutex<u16> = Mutex::new(0);
     let mut next = NEXT.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     // Far from the ports of a process with the next id: one test starts this program again.

@@ -1,27 +1,27 @@
-use super::cluster::Lender;
+use crate::cluster::Lender;
 use std::fs;
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
 /// The directory of a node, which outlives its processes.
 #[derive(Debug)]
-pub(crate) struct Home {
+pub struct Home {
     /// The other nodes of its cluster. They end before the directory is removed.
-    pub(super) others: Option<Box<Lender>>,
+    pub(crate) others: Option<Box<Lender>>,
     dir: TempDir,
 }
 
 impl Home {
-    pub(crate) fn new() -> Home {
+    pub fn new() -> Home {
         Home { others: None, dir: TempDir::with_prefix("troupe-test-").expect("a temporary directory") }
     }
 
-    pub(crate) fn path(&self) -> &Path {
+    pub fn path(&self) -> &Path {
         self.dir.path()
     }
 
     /// Writes a file into the directory.
-    pub(crate) fn write(&self, name: &str, text: &str) -> PathBuf {
+    pub fn write(&self, name: &str, text: &str) -> PathBuf {
         let path = self.path().join(name);
         fs::write(&path, text).expect("the directory is writable");
         path
@@ -29,7 +29,7 @@ impl Home {
 }
 
 /// The first file of that name below `dir`.
-pub(crate) fn find(dir: &Path, name: &str) -> Option<PathBuf> {
+pub fn find(dir: &Path, name: &str) -> Option<PathBuf> {
     let mut below = Vec::new();
     for entry in fs::read_dir(dir).ok()?.flatten() {
         if entry.file_name() == name {
@@ -44,7 +44,7 @@ pub(crate) fn find(dir: &Path, name: &str) -> Option<PathBuf> {
 
 /// Replaces every occurrence of `bytes` in the trees below `dir` with as many other bytes, as a failing disk might. The
 /// node must have stopped cleanly, so that the tree holds everything from its journal.
-pub(crate) fn damage(dir: &Path, bytes: &[u8], by: &[u8]) {
+pub fn damage(dir: &Path, bytes: &[u8], by: &[u8]) {
     let path = find(dir, "data.mdb").expect("there is a store");
     let mut data = fs::read(&path).expect("the tree is readable");
     let places: Vec<usize> = memchr::memmem::find_iter(&data, bytes).collect();
@@ -61,7 +61,7 @@ pub(crate) fn damage(dir: &Path, bytes: &[u8], by: &[u8]) {
 /// leaf page of LMDB:  number u64, unused u16, flags u16 (2: a leaf), end of the places u16, unused u16, places [u16] … rows
 /// row:                lengths and flags [u16; 3], length of the key u16, key …
 /// ```
-pub(crate) fn hide_rows(dir: &Path, is_hidden: impl Fn(&[u8]) -> bool) -> usize {
+pub fn hide_rows(dir: &Path, is_hidden: impl Fn(&[u8]) -> bool) -> usize {
     const PAGE_BYTES: usize = 4096;
     const HEAD_BYTES: usize = 16;
     const LEAF: u16 = 2;

@@ -1,7 +1,7 @@
 //! Hostile clients: many connections from another address, and HTTP/2 spoken frame by frame.
 
-use super::Request;
-use super::tls::{Signed, Tls, handshake};
+use crate::Request;
+use crate::tls::{Signed, Tls, handshake};
 use socket2::{Domain, Socket, Type};
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -18,7 +18,7 @@ const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 
 /// Opens `count` connections, and sends `bytes` on each.
-pub(crate) fn send(addr: SocketAddr, bytes: &[u8], count: usize) -> Vec<TcpStream> {
+pub fn send(addr: SocketAddr, bytes: &[u8], count: usize) -> Vec<TcpStream> {
     let open = |_| {
         let mut tcp = connect(addr).expect("the node accepts connections");
         // The node may have shed it already.
@@ -41,25 +41,25 @@ fn connect(addr: SocketAddr) -> io::Result<TcpStream> {
 }
 
 /// An HTTP/2 connection whose streams have a window of 0.
-pub(crate) struct Windowless {
+pub struct Windowless {
     tls: Tls,
     streams: u32,
 }
 
 impl Windowless {
-    pub(crate) fn open(addr: SocketAddr, signed: &Signed) -> io::Result<Windowless> {
+    pub fn open(addr: SocketAddr, signed: &Signed) -> io::Result<Windowless> {
         let mut client = Windowless { tls: handshake(connect(addr)?, signed, b"h2")?, streams: 0 };
         client.send(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")?;
         client.send(&frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 0]))?;
         Ok(client)
     }
 
-    pub(crate) fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
+    pub fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.tls.get_mut().write_all(bytes)
     }
 
     /// Sends the head of `request` on `count` streams. A body never follows.
-    pub(crate) fn ask(&mut self, request: &Request, count: usize) -> io::Result<()> {
+    pub fn ask(&mut self, request: &Request, count: usize) -> io::Result<()> {
         let target = request.target();
         let pseudo = [(":method", request.method.as_str()), (":scheme", "https"), (":path", &target)];
         let headers =
@@ -74,12 +74,12 @@ impl Windowless {
     }
 
     /// Lets one byte of each answer through.
-    pub(crate) fn trickle(&mut self) -> io::Result<()> {
+    pub fn trickle(&mut self) -> io::Result<()> {
         (0..self.streams).try_for_each(|at| self.send(&frame(WINDOW_UPDATE, 0, 2 * at + 1, &[0, 0, 0, 1])))
     }
 
     /// Reads until the last stream ends. Returns false if it was reset instead.
-    pub(crate) fn wait_for_end(&mut self) -> io::Result<bool> {
+    pub fn wait_for_end(&mut self) -> io::Result<bool> {
         loop {
             let mut head = [0; 9];
             self.tls.read_exact(&mut head)?;
@@ -93,7 +93,7 @@ impl Windowless {
     }
 }
 
-pub(crate) fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     [&(payload.len() as u32).to_be_bytes()[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
 }
 

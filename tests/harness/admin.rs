@@ -1,7 +1,7 @@
 //! The admin API over the node's Unix socket, as the commands use it.
 
-use super::percent::query_of;
-use super::{Credentials, Node, Request, Response};
+use crate::percent::query_of;
+use crate::{Credentials, Node, Request, Response};
 use serde_json::{Value, json};
 use std::io::{self, BufReader, Write};
 use std::os::unix::net::UnixStream;
@@ -13,32 +13,32 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A client of the admin API.
 #[derive(Debug)]
-pub(crate) struct Admin {
+pub struct Admin {
     socket: PathBuf,
     /// The sockets of the nodes that a change must reach before a call returns.
     others: Vec<PathBuf>,
 }
 
 /// What a key may do with a bucket.
-pub(crate) const READ: &str = "read";
-pub(crate) const WRITE: &str = "write";
-pub(crate) const OWNER: &str = "owner";
+pub const READ: &str = "read";
+pub const WRITE: &str = "write";
+pub const OWNER: &str = "owner";
 
 impl Admin {
-    pub(crate) fn at(socket: PathBuf) -> Admin {
+    pub fn at(socket: PathBuf) -> Admin {
         Admin { socket, others: Vec::new() }
     }
 
     /// Makes calls wait until a change has reached the nodes at these sockets too.
-    pub(super) fn with_others(self, others: Vec<PathBuf>) -> Admin {
+    pub(crate) fn with_others(self, others: Vec<PathBuf>) -> Admin {
         Admin { others, ..self }
     }
 
-    pub(crate) fn get(&self, path: &str, query: &[(&str, &str)]) -> Response {
+    pub fn get(&self, path: &str, query: &[(&str, &str)]) -> Response {
         self.call(Request::new("GET", path, &query_of(query)))
     }
 
-    pub(crate) fn post(&self, path: &str, query: &[(&str, &str)], body: &Value) -> Response {
+    pub fn post(&self, path: &str, query: &[(&str, &str)], body: &Value) -> Response {
         let request = Request::new("POST", path, &query_of(query)).with("content-type", "application/json");
         let answer = self.call(request.with_body(body.to_string()));
         if answer.status == 200 {
@@ -78,7 +78,7 @@ impl Admin {
     }
 
     /// Calls a node that may be down or hang.
-    pub(crate) fn try_call(&self, request: Request) -> io::Result<Response> {
+    pub fn try_call(&self, request: Request) -> io::Result<Response> {
         let mut stream = UnixStream::connect(&self.socket)?;
         stream.set_read_timeout(Some(TIMEOUT))?;
         let request = request.with("host", "localhost").with("connection", "close");
@@ -87,13 +87,13 @@ impl Admin {
     }
 
     /// Creates a bucket with this alias and returns its id.
-    pub(crate) fn create_bucket(&self, alias: &str) -> String {
+    pub fn create_bucket(&self, alias: &str) -> String {
         let answer = self.post("/v2/CreateBucket", &[], &json!({ "globalAlias": alias })).expect(200).json();
         answer["id"].as_str().expect("a bucket id").to_owned()
     }
 
     /// Creates a key without permissions.
-    pub(crate) fn create_key(&self, name: &str, region: &str) -> Credentials {
+    pub fn create_key(&self, name: &str, region: &str) -> Credentials {
         let answer = self.post("/v2/CreateKey", &[], &json!({ "name": name })).expect(200).json();
         let text = |field: &str| answer[field].as_str().expect("it is shown once").to_owned();
         Credentials {
@@ -104,26 +104,20 @@ impl Admin {
     }
 
     /// Allows the key to create buckets, which also lets it see that a bucket does not exist.
-    pub(crate) fn allow_creating_buckets(&self, key: &Credentials) {
+    pub fn allow_creating_buckets(&self, key: &Credentials) {
         self.post("/v2/UpdateKey", &[("id", &key.key_id)], &json!({ "allow": { "createBucket": true } }))
             .expect(200);
     }
 
-    pub(crate) fn allow(&self, bucket_id: &str, key: &Credentials, permissions: &[&str]) {
+    pub fn allow(&self, bucket_id: &str, key: &Credentials, permissions: &[&str]) {
         self.change_permissions("/v2/AllowBucketKey", bucket_id, key, permissions, None);
     }
 
-    pub(crate) fn allow_prefix(
-        &self,
-        bucket_id: &str,
-        key: &Credentials,
-        permissions: &[&str],
-        prefix: &str,
-    ) {
+    pub fn allow_prefix(&self, bucket_id: &str, key: &Credentials, permissions: &[&str], prefix: &str) {
         self.change_permissions("/v2/AllowBucketKey", bucket_id, key, permissions, Some(prefix));
     }
 
-    pub(crate) fn deny(&self, bucket_id: &str, key: &Credentials, permissions: &[&str]) {
+    pub fn deny(&self, bucket_id: &str, key: &Credentials, permissions: &[&str]) {
         self.change_permissions("/v2/DenyBucketKey", bucket_id, key, permissions, None);
     }
 
@@ -151,17 +145,17 @@ impl Admin {
         answer.expect(200);
     }
 
-    pub(crate) fn add_local_alias(&self, bucket_id: &str, key: &Credentials, alias: &str) {
+    pub fn add_local_alias(&self, bucket_id: &str, key: &Credentials, alias: &str) {
         let body = json!({ "bucketId": bucket_id, "accessKeyId": key.key_id, "localAlias": alias });
         self.post("/v2/AddBucketAlias", &[], &body).expect(200);
     }
 
-    pub(crate) fn bucket_id(&self, alias: &str) -> String {
+    pub fn bucket_id(&self, alias: &str) -> String {
         let answer = self.get("/v2/GetBucketInfo", &[("globalAlias", alias)]).expect(200).json();
         answer["id"].as_str().expect("a bucket id").to_owned()
     }
 
-    pub(crate) fn set_cors(&self, bucket_id: &str, rules: &Value) {
+    pub fn set_cors(&self, bucket_id: &str, rules: &Value) {
         self.post("/troupe/v1/SetBucketCors", &[("id", bucket_id)], &json!({ "corsRules": rules }))
             .expect(200);
     }
@@ -175,12 +169,12 @@ fn pollers(admin: &Admin) -> u32 {
 }
 
 /// Waits until exactly `count` polls wait at the node. Returns how long that took.
-pub(crate) fn wait_for_pollers(node: &Node, count: u32) -> Duration {
+pub fn wait_for_pollers(node: &Node, count: u32) -> Duration {
     wait_until_pollers(node, |waiting| waiting == count)
 }
 
 /// Waits until `is_wanted` accepts the number of waiting polls. Returns how long that took.
-pub(crate) fn wait_until_pollers(node: &Node, is_wanted: impl Fn(u32) -> bool) -> Duration {
+pub fn wait_until_pollers(node: &Node, is_wanted: impl Fn(u32) -> bool) -> Duration {
     let admin = node.admin();
     let begun = Instant::now();
     loop {

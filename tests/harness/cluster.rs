@@ -1,27 +1,27 @@
 //! Several nodes that form one store.
 
-use super::home::find;
-use super::node::{free_address, run, troupe};
-use super::permit::ClusterPermit;
-use super::{Admin, Client, Credentials, Home, Node, Response};
+use crate::home::find;
+use crate::node::{free_address, run, troupe};
+use crate::permit::ClusterPermit;
+use crate::{Admin, Client, Credentials, Home, Node, Response};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::Output;
 use std::time::{Duration, Instant};
 
-pub(crate) const BUCKET: &str = "data";
+pub const BUCKET: &str = "data";
 
 /// The timeout for anything that a cluster does by itself. A correct cluster needs far less.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(crate) const RPC_SECRET: &str = "6c1f0e0b3c2d4a5968778695a4b3c2d1e0f00112233445566778899aabbccdde";
+pub const RPC_SECRET: &str = "6c1f0e0b3c2d4a5968778695a4b3c2d1e0f00112233445566778899aabbccdde";
 
 /// One member: a running node, or the folder and addresses to restart it with.
 #[derive(Debug)]
-pub(crate) struct Member {
-    pub(crate) id: String,
-    pub(crate) k2v_addr: SocketAddr,
-    pub(crate) rpc_addr: SocketAddr,
+pub struct Member {
+    pub id: String,
+    pub k2v_addr: SocketAddr,
+    pub rpc_addr: SocketAddr,
     admin_addr: SocketAddr,
     node: Option<Node>,
     home: Option<Home>,
@@ -29,9 +29,9 @@ pub(crate) struct Member {
 
 /// A cluster whose nodes are all in the layout, with one bucket and one key that may do everything.
 #[derive(Debug)]
-pub(crate) struct Cluster {
-    pub(crate) members: Vec<Member>,
-    pub(crate) credentials: Credentials,
+pub struct Cluster {
+    pub members: Vec<Member>,
+    pub credentials: Credentials,
     replication_factor: usize,
     extra: String,
     environment: Vec<(String, String)>,
@@ -41,17 +41,17 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     /// Starts `nodes` nodes, each in its own zone, with three replicas of every shard, or as many as nodes.
-    pub(crate) fn start(nodes: usize) -> Cluster {
+    pub fn start(nodes: usize) -> Cluster {
         Cluster::start_with(nodes, "")
     }
 
     /// Like [`Cluster::start`], with more lines at the end of each configuration file.
-    pub(crate) fn start_with(nodes: usize, extra: &str) -> Cluster {
+    pub fn start_with(nodes: usize, extra: &str) -> Cluster {
         Cluster::start_under(nodes, extra, &[])
     }
 
     /// Like [`Cluster::start_with`], with environment variables for each process.
-    pub(crate) fn start_under(nodes: usize, extra: &str, environment: &[(&str, &str)]) -> Cluster {
+    pub fn start_under(nodes: usize, extra: &str, environment: &[(&str, &str)]) -> Cluster {
         let permit = ClusterPermit::take();
         let mut cluster = Cluster::start_at_once(nodes, extra, environment);
         cluster.permit = Some(permit);
@@ -60,7 +60,7 @@ impl Cluster {
 
     /// Like [`Cluster::start_under`], without a [`ClusterPermit`]. For tests with several clusters, which could
     /// deadlock on a second permit.
-    pub(super) fn start_at_once(nodes: usize, extra: &str, environment: &[(&str, &str)]) -> Cluster {
+    pub(crate) fn start_at_once(nodes: usize, extra: &str, environment: &[(&str, &str)]) -> Cluster {
         let unknown =
             Credentials { key_id: String::new(), secret: String::new(), region: "garage".to_owned() };
         let mut cluster = Cluster {
@@ -85,7 +85,7 @@ impl Cluster {
     }
 
     /// Starts one more node that knows the others. It has no role yet.
-    pub(crate) fn add_node(&mut self) -> usize {
+    pub fn add_node(&mut self) -> usize {
         let mut member = Member::new();
         member.learn_id();
         self.members.push(member);
@@ -96,7 +96,7 @@ impl Cluster {
     }
 
     /// Gives nodes a role in a zone of their own, in one new layout version.
-    pub(crate) fn assign(&self, nodes: &[usize]) {
+    pub fn assign(&self, nodes: &[usize]) {
         for &at in nodes {
             let zone = format!("zone{at}");
             self.command(0, &["layout", "assign", "-z", &zone, "-c", "1G", &self.members[at].id]);
@@ -105,19 +105,19 @@ impl Cluster {
     }
 
     /// Applies the staged layout changes.
-    pub(crate) fn apply(&self) {
+    pub fn apply(&self) {
         let version = self.layout_version() + 1;
         self.command(0, &["layout", "apply", "--version", &version.to_string()]);
     }
 
     /// The newest layout version that the first node knows.
-    pub(crate) fn layout_version(&self) -> u64 {
+    pub fn layout_version(&self) -> u64 {
         let layout = self.admin(0).get("/v2/GetClusterLayout", &[]).expect(200).json();
         layout["version"].as_u64().expect("a version")
     }
 
     /// Starts or restarts a node on its folder.
-    pub(crate) fn start_node(&mut self, at: usize) {
+    pub fn start_node(&mut self, at: usize) {
         let config = self.config(at);
         let credentials = self.credentials.clone();
         let member = &mut self.members[at];
@@ -128,7 +128,7 @@ impl Cluster {
     }
 
     /// Like [`Cluster::start_node`], without waiting for the node.
-    pub(crate) fn start_node_unawaited(&mut self, at: usize) {
+    pub fn start_node_unawaited(&mut self, at: usize) {
         let config = self.config(at);
         let credentials = self.credentials.clone();
         let member = &mut self.members[at];
@@ -139,14 +139,14 @@ impl Cluster {
     }
 
     /// Like [`Cluster::start_node`], with environment variables for this process only.
-    pub(crate) fn start_node_under(&mut self, at: usize, environment: &[(&str, &str)]) {
+    pub fn start_node_under(&mut self, at: usize, environment: &[(&str, &str)]) {
         let usual = std::mem::replace(&mut self.environment, owned(environment));
         self.start_node(at);
         self.environment = usual;
     }
 
     /// Like [`Cluster::start_node`], with a configured replication factor that differs from the cluster's.
-    pub(crate) fn start_node_configured(&mut self, at: usize, replication_factor: usize) {
+    pub fn start_node_configured(&mut self, at: usize, replication_factor: usize) {
         let usual = std::mem::replace(&mut self.replication_factor, replication_factor);
         self.start_node(at);
         self.replication_factor = usual;
@@ -154,7 +154,7 @@ impl Cluster {
 
     /// Hands a running node to a test that is unaware of the cluster. The other nodes run until the node's [`Home`] is
     /// dropped.
-    pub(crate) fn lend(mut self, at: usize) -> Node {
+    pub fn lend(mut self, at: usize) -> Node {
         let mut node = self.members[at].node.take().expect("the node is running");
         node.credentials = self.credentials.clone();
         let admin = format!("http://{}", self.members[at].admin_addr);
@@ -165,7 +165,7 @@ impl Cluster {
 
     /// Restarts a lent node. An unacknowledged write may be on one replica only, and appear whenever that replica is
     /// read. So this waits until anti-entropy has compared every shard, which settles such writes.
-    pub(crate) fn start_lent(mut home: Home, environment: &[(&str, &str)]) -> Node {
+    pub fn start_lent(mut home: Home, environment: &[(&str, &str)]) -> Node {
         let Lender { mut cluster, at } = *home.others.take().expect("the node was lent by a cluster");
         cluster.members[at].home = Some(home);
         cluster.start_node_under(at, environment);
@@ -175,13 +175,13 @@ impl Cluster {
     }
 
     /// `kill -9`.
-    pub(crate) fn kill(&mut self, at: usize) {
+    pub fn kill(&mut self, at: usize) {
         let member = &mut self.members[at];
         member.home = Some(member.node.take().expect("the node is running").kill());
     }
 
     /// Asks the node to stop, and waits until it has.
-    pub(crate) fn stop(&mut self, at: usize) {
+    pub fn stop(&mut self, at: usize) {
         let node = self.members[at].node.as_mut().expect("the node is running");
         node.process().terminate();
         let status = node.process().wait();
@@ -190,38 +190,38 @@ impl Cluster {
     }
 
     /// Sends the named signal to the node's process.
-    pub(crate) fn signal(&self, at: usize, name: &str) {
+    pub fn signal(&self, at: usize, name: &str) {
         let pid = self.node(at).pid();
         let script = format!("kill -{name} {pid}");
         let status = std::process::Command::new("sh").args(["-c", &script]).status();
         assert!(status.expect("there is a shell").success());
     }
 
-    pub(crate) fn node(&self, at: usize) -> &Node {
+    pub fn node(&self, at: usize) -> &Node {
         self.members[at].node.as_ref().expect("the node is running")
     }
 
-    pub(crate) fn is_running(&self, at: usize) -> bool {
+    pub fn is_running(&self, at: usize) -> bool {
         self.members[at].node.is_some()
     }
 
     /// The folder of a node that is not running.
-    pub(crate) fn home(&self, at: usize) -> &Home {
+    pub fn home(&self, at: usize) -> &Home {
         self.members[at].home.as_ref().expect("the node is not running")
     }
 
     /// A client of one node.
-    pub(crate) fn client(&self, at: usize) -> Client {
+    pub fn client(&self, at: usize) -> Client {
         Client::new(self.members[at].k2v_addr, self.credentials.clone(), BUCKET)
     }
 
-    pub(crate) fn admin(&self, at: usize) -> Admin {
+    pub fn admin(&self, at: usize) -> Admin {
         let home = self.node(at).home.path();
         Admin::at(find(home, "admin.sock").expect("a running node has an admin socket"))
     }
 
     /// The value of an integer metric of the node.
-    pub(crate) fn gauge(&self, at: usize, name: &str) -> u64 {
+    pub fn gauge(&self, at: usize, name: &str) -> u64 {
         let metrics = self.admin(at).get("/metrics", &[]).expect(200);
         let start = format!("troupe_{name} ");
         let line = metrics.text().lines().find_map(|line| line.strip_prefix(&start)).map(str::trim);
@@ -230,14 +230,14 @@ impl Cluster {
 
     /// Runs a `troupe` command at a node and returns its output. The command must succeed.
     #[track_caller]
-    pub(crate) fn command(&self, at: usize, arguments: &[&str]) -> String {
+    pub fn command(&self, at: usize, arguments: &[&str]) -> String {
         let Output { status, stdout, stderr } = self.try_command(at, arguments);
         let stderr = String::from_utf8_lossy(&stderr);
         assert!(status.success(), "{arguments:?}: {stderr}");
         String::from_utf8_lossy(&stdout).into_owned()
     }
 
-    pub(crate) fn try_command(&self, at: usize, arguments: &[&str]) -> Output {
+    pub fn try_command(&self, at: usize, arguments: &[&str]) -> Output {
         let home = self.members[at].home.as_ref().unwrap_or_else(|| &self.node(at).home);
         let mut command = troupe();
         command.arg("-c").arg(home.path().join("troupe.toml")).args(arguments);
@@ -245,7 +245,7 @@ impl Cluster {
     }
 
     /// Waits until the node serves reads of the bucket without an error.
-    pub(crate) fn wait_until_served(&self, at: usize) {
+    pub fn wait_until_served(&self, at: usize) {
         let client = self.client(at);
         wait_until(&format!("node {at} serves"), || {
             let answers = ["a", "m", "z"].map(|pk| client.get(pk, "nobody wrote this"));
@@ -257,7 +257,7 @@ impl Cluster {
     }
 
     /// Waits until the node has compared all its shards with the other replicas.
-    pub(crate) fn wait_until_compared(&self, at: usize) {
+    pub fn wait_until_compared(&self, at: usize) {
         wait_until(&format!("node {at} has compared everything"), || {
             let gauge = |name| self.gauge(at, &format!("anti_entropy_{name}"));
             // The other gauges are 0 before the first comparison too. Read this one first: each is read at another
@@ -270,7 +270,7 @@ impl Cluster {
 
     /// Waits until the other running nodes have persisted a node's incarnation, which takes two seconds at most. Before
     /// that they cannot detect that it lost its disk.
-    pub(crate) fn wait_until_incarnation_is_persisted(&self, at: usize) {
+    pub fn wait_until_incarnation_is_persisted(&self, at: usize) {
         let id = hex::decode(&self.members[at].id).expect("hex digits");
         for other in (0..self.members.len()).filter(|&other| other != at && self.is_running(other)) {
             let file = self.node(other).home.path().join("meta/incarnation");
@@ -283,7 +283,7 @@ impl Cluster {
     }
 
     /// Waits until each running node is linked with every other one.
-    pub(crate) fn wait_until_all_are_linked(&self) {
+    pub fn wait_until_all_are_linked(&self) {
         let running: Vec<usize> = (0..self.members.len()).filter(|&at| self.is_running(at)).collect();
         for &at in &running {
             let admin = self.admin(at);
@@ -323,14 +323,14 @@ fn owned(environment: &[(&str, &str)]) -> Vec<(String, String)> {
 
 /// The cluster that lent a node, and the node's index in it.
 #[derive(Debug)]
-pub(crate) struct Lender {
-    pub(crate) cluster: Cluster,
+pub struct Lender {
+    pub cluster: Cluster,
     at: usize,
 }
 
 impl Member {
     /// The member's node, if it runs and was not lent.
-    pub(super) fn node(&self) -> Option<&Node> {
+    pub(crate) fn node(&self) -> Option<&Node> {
         self.node.as_ref()
     }
 
@@ -371,13 +371,13 @@ impl Member {
 
 /// Polls `check` until it returns `Ok`. On a timeout, panics with `what` and the last error.
 #[track_caller]
-pub(crate) fn wait_until(what: &str, check: impl FnMut() -> Result<(), String>) {
+pub fn wait_until(what: &str, check: impl FnMut() -> Result<(), String>) {
     wait_within(TIMEOUT, what, check);
 }
 
 /// Like [`wait_until`], with its own timeout.
 #[track_caller]
-pub(crate) fn wait_within(timeout: Duration, what: &str, mut check: impl FnMut() -> Result<(), String>) {
+pub fn wait_within(timeout: Duration, what: &str, mut check: impl FnMut() -> Result<(), String>) {
     let deadline = Instant::now() + timeout;
     while let Err(seen) = check() {
         assert!(Instant::now() < deadline, "timed out waiting until: {what}. Last seen: {seen}");

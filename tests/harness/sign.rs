@@ -1,7 +1,7 @@
 //! Signs with a widely used client library that shares no code with the server.
 
-use super::Request;
-use super::percent::encoded;
+use crate::Request;
+use crate::percent::encoded;
 use aws_sigv4::http_request::{
     PayloadChecksumKind, PercentEncodingMode, SignableBody, SignableRequest, SignatureLocation,
     SigningSettings, UriPathNormalizationMode, sign,
@@ -11,24 +11,24 @@ use std::time::{Duration, SystemTime};
 
 /// An access key and its region.
 #[derive(Clone, Debug)]
-pub(crate) struct Credentials {
-    pub(crate) key_id: String,
-    pub(crate) secret: String,
-    pub(crate) region: String,
+pub struct Credentials {
+    pub key_id: String,
+    pub secret: String,
+    pub region: String,
 }
 
 /// Deviations from the usual way to sign a request.
 #[derive(Clone, Debug)]
-pub(crate) struct Signing {
-    pub(crate) service: &'static str,
-    pub(crate) time: SystemTime,
+pub struct Signing {
+    pub service: &'static str,
+    pub time: SystemTime,
     /// `Some`: a presigned URL that lives this long.
-    pub(crate) presigned_for: Option<Duration>,
-    pub(crate) covers_body: bool,
+    pub presigned_for: Option<Duration>,
+    pub covers_body: bool,
     /// Whether `x-amz-content-sha256` is sent.
-    pub(crate) states_payload: bool,
+    pub states_payload: bool,
     /// The session token of temporary credentials.
-    pub(crate) session_token: Option<String>,
+    pub session_token: Option<String>,
 }
 
 impl Default for Signing {
@@ -46,17 +46,17 @@ impl Default for Signing {
 
 impl Credentials {
     /// Signs in the header, with the body's digest.
-    pub(crate) fn sign(&self, request: Request) -> Request {
+    pub fn sign(&self, request: Request) -> Request {
         self.sign_as(request, &Signing::default())
     }
 
     /// Signs in the query, for five minutes.
-    pub(crate) fn presign(&self, request: Request) -> Request {
+    pub fn presign(&self, request: Request) -> Request {
         let presigned_for = Some(Duration::from_secs(300));
         self.sign_as(request, &Signing { presigned_for, covers_body: false, ..Signing::default() })
     }
 
-    pub(crate) fn sign_as(&self, mut request: Request, signing: &Signing) -> Request {
+    pub fn sign_as(&self, mut request: Request, signing: &Signing) -> Request {
         let mut settings = SigningSettings::default();
         settings.percent_encoding_mode = PercentEncodingMode::Double;
         settings.uri_path_normalization_mode = UriPathNormalizationMode::Disabled;

@@ -1,9 +1,9 @@
 //! The K2V calls, one method each.
 
-use super::percent::{encoded, query_of};
-use super::sign::Signing;
-use super::topology::one_of;
-use super::{Connection, Credentials, Item, Request, Response, page_items};
+use crate::percent::{encoded, query_of};
+use crate::sign::Signing;
+use crate::topology::one_of;
+use crate::{Connection, Credentials, Item, Request, Response, page_items};
 use base64::Engine;
 use hmac::{Hmac, KeyInit, Mac};
 use serde_json::{Value, json};
@@ -13,12 +13,12 @@ use std::net::SocketAddr;
 
 /// A client with one bucket, one key, and one connection to each node that it uses.
 #[derive(Debug)]
-pub(crate) struct Client {
-    pub(crate) addr: SocketAddr,
-    pub(crate) credentials: Credentials,
-    pub(crate) bucket: String,
+pub struct Client {
+    pub addr: SocketAddr,
+    pub credentials: Credentials,
+    pub bucket: String,
     /// Sent with temporary credentials.
-    pub(crate) session_token: Option<String>,
+    pub session_token: Option<String>,
     connections: RefCell<BTreeMap<SocketAddr, Connection>>,
 }
 
@@ -30,12 +30,12 @@ impl Clone for Client {
 }
 
 /// Standard base64 with padding, as values travel in JSON.
-pub(crate) fn base64(value: impl AsRef<[u8]>) -> String {
+pub fn base64(value: impl AsRef<[u8]>) -> String {
     base64::engine::general_purpose::STANDARD.encode(value)
 }
 
 impl Client {
-    pub(crate) fn new(addr: SocketAddr, credentials: Credentials, bucket: &str) -> Client {
+    pub fn new(addr: SocketAddr, credentials: Credentials, bucket: &str) -> Client {
         Client {
             addr,
             credentials,
@@ -46,7 +46,7 @@ impl Client {
     }
 
     /// The same key and node, another bucket.
-    pub(crate) fn in_bucket(&self, bucket: &str) -> Client {
+    pub fn in_bucket(&self, bucket: &str) -> Client {
         Client {
             session_token: self.session_token.clone(),
             ..Client::new(self.addr, self.credentials.clone(), bucket)
@@ -54,12 +54,12 @@ impl Client {
     }
 
     /// The same node and bucket, another key.
-    pub(crate) fn with_key(&self, credentials: &Credentials) -> Client {
+    pub fn with_key(&self, credentials: &Credentials) -> Client {
         Client::new(self.addr, credentials.clone(), &self.bucket)
     }
 
     /// The same node and bucket, with temporary credentials that are derived from this client's secret.
-    pub(crate) fn delegated(&self, policy: &Value) -> Client {
+    pub fn delegated(&self, policy: &Value) -> Client {
         let token = base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(policy.to_string());
         let mac =
             Hmac::<sha2::Sha256>::new_from_slice(self.credentials.secret.as_bytes()).expect("any length");
@@ -72,33 +72,33 @@ impl Client {
     }
 
     /// The usual way to sign, with the session token if there is one.
-    pub(crate) fn signing(&self) -> Signing {
+    pub fn signing(&self) -> Signing {
         Signing { session_token: self.session_token.clone(), ..Signing::default() }
     }
 
-    pub(crate) fn sign(&self, request: Request) -> Request {
+    pub fn sign(&self, request: Request) -> Request {
         self.credentials.sign_as(request, &self.signing())
     }
 
     /// An unsigned request on the bucket, or on one of its partitions.
-    pub(crate) fn request(&self, method: &str, pk: Option<&str>, query: &[(&str, &str)]) -> Request {
+    pub fn request(&self, method: &str, pk: Option<&str>, query: &[(&str, &str)]) -> Request {
         let bucket = encoded(&self.bucket);
         let path = pk.map_or(format!("/{bucket}"), |pk| format!("/{bucket}/{}", encoded(pk)));
         Request::new(method, &path, &query_of(query)).with("host", &self.addr.to_string())
     }
 
     /// A request with a literal path and query, for input that no well-behaved client sends.
-    pub(crate) fn raw(&self, method: &str, path: &str, query: &str) -> Request {
+    pub fn raw(&self, method: &str, path: &str, query: &str) -> Request {
         Request::new(method, path, query).with("host", &self.addr.to_string())
     }
 
     /// Signs and sends.
-    pub(crate) fn call(&self, request: Request) -> Response {
+    pub fn call(&self, request: Request) -> Response {
         self.exchange(&self.sign(request))
     }
 
     /// Sends the request unchanged. Reconnects once if the server closed the idle connection.
-    pub(crate) fn exchange(&self, request: &Request) -> Response {
+    pub fn exchange(&self, request: &Request) -> Response {
         let addr = one_of(self.addr);
         let mut connections = self.connections.borrow_mut();
         if let Some(mut connection) = connections.remove(&addr)
@@ -119,87 +119,81 @@ impl Client {
         response
     }
 
-    pub(crate) fn get(&self, pk: &str, sk: &str) -> Response {
+    pub fn get(&self, pk: &str, sk: &str) -> Response {
         self.call(self.request("GET", Some(pk), &[("sort_key", sk)]))
     }
 
-    pub(crate) fn get_accepting(&self, pk: &str, sk: &str, accept: &str) -> Response {
+    pub fn get_accepting(&self, pk: &str, sk: &str, accept: &str) -> Response {
         self.call(self.request("GET", Some(pk), &[("sort_key", sk)]).with("accept", accept))
     }
 
     /// What the item holds now.
-    pub(crate) fn read(&self, pk: &str, sk: &str) -> Item {
+    pub fn read(&self, pk: &str, sk: &str) -> Item {
         Item::of_answer(&self.get(pk, sk).expect(200))
     }
 
-    pub(crate) fn put(&self, pk: &str, sk: &str, token: Option<&str>, value: impl AsRef<[u8]>) -> Response {
+    pub fn put(&self, pk: &str, sk: &str, token: Option<&str>, value: impl AsRef<[u8]>) -> Response {
         self.call(self.put_request(pk, sk, token, value))
     }
 
-    pub(crate) fn put_request(
-        &self,
-        pk: &str,
-        sk: &str,
-        token: Option<&str>,
-        value: impl AsRef<[u8]>,
-    ) -> Request {
+    pub fn put_request(&self, pk: &str, sk: &str, token: Option<&str>, value: impl AsRef<[u8]>) -> Request {
         let request = self.request("PUT", Some(pk), &[("sort_key", sk)]).with_body(value.as_ref());
         with_token(request, token)
     }
 
     /// Writes, then reads the item back.
     #[track_caller]
-    pub(crate) fn write(&self, pk: &str, sk: &str, token: Option<&str>, value: impl AsRef<[u8]>) -> Item {
+    pub fn write(&self, pk: &str, sk: &str, token: Option<&str>, value: impl AsRef<[u8]>) -> Item {
         self.put(pk, sk, token, value).expect(204);
         self.read(pk, sk)
     }
 
-    pub(crate) fn delete(&self, pk: &str, sk: &str, token: Option<&str>) -> Response {
+    pub fn delete(&self, pk: &str, sk: &str, token: Option<&str>) -> Response {
         self.call(with_token(self.request("DELETE", Some(pk), &[("sort_key", sk)]), token))
     }
 
-    pub(crate) fn poll_request(&self, pk: &str, sk: &str, token: &str, timeout: &str) -> Request {
+    pub fn poll_request(&self, pk: &str, sk: &str, token: &str, timeout: &str) -> Request {
         let query = [("sort_key", sk), ("causality_token", token), ("timeout", timeout)];
         self.request("GET", Some(pk), &query)
     }
 
-    pub(crate) fn poll(&self, pk: &str, sk: &str, token: &str, timeout: &str) -> Response {
+    pub fn poll(&self, pk: &str, sk: &str, token: &str, timeout: &str) -> Response {
         self.call(self.poll_request(pk, sk, token, timeout))
     }
 
-    pub(crate) fn poll_range(&self, pk: &str, body: &Value) -> Response {
+    pub fn poll_range(&self, pk: &str, body: &Value) -> Response {
         self.call(self.poll_range_request(pk, body))
     }
 
-    pub(crate) fn poll_range_request(&self, pk: &str, body: &Value) -> Request {
+    pub fn poll_range_request(&self, pk: &str, body: &Value) -> Request {
         self.request("SEARCH", Some(pk), &[("poll_range", "")]).with_body(body.to_string())
     }
 
-    pub(crate) fn index(&self, query: &[(&str, &str)]) -> Response {
+    pub fn index(&self, query: &[(&str, &str)]) -> Response {
         self.call(self.request("GET", None, query))
     }
 
-    pub(crate) fn insert_batch(&self, items: &Value) -> Response {
+    pub fn insert_batch(&self, items: &Value) -> Response {
         self.call(self.request("POST", None, &[]).with_body(items.to_string()))
     }
 
-    pub(crate) fn search(&self, queries: &Value) -> Response {
+    pub fn search(&self, queries: &Value) -> Response {
         self.call(self.request("SEARCH", None, &[]).with_body(queries.to_string()))
     }
 
-    pub(crate) fn delete_batch(&self, queries: &Value) -> Response {
+    pub fn delete_batch(&self, queries: &Value) -> Response {
         self.call(self.request("POST", None, &[("delete", "")]).with_body(queries.to_string()))
     }
 
     /// The items that one ReadBatch query finds.
     #[track_caller]
-    pub(crate) fn list(&self, query: &Value) -> Vec<(String, Item)> {
+    pub fn list(&self, query: &Value) -> Vec<(String, Item)> {
         page_items(&self.search(&json!([query])).expect(200).json()[0])
     }
 
     /// Writes one value under each sort key, all in one batch.
     #[track_caller]
-    pub(crate) fn fill(&self, pk: &str, sort_keys: &[&str]) {
+    pub fn fill(&self, pk: &str, sort_keys: &[&str]) {
         let items: Vec<_> =
             sort_keys.iter().map(|sk| json!({ "pk": pk, "sk": sk, "v": base64(sk.as_bytes()) })).collect();
         self.insert_batch(&Value::Array(items)).expect(204);

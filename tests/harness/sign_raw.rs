@@ -1,12 +1,12 @@
 //! A signer for queries that are not valid UTF-8, which no library accepts.
 
-use super::{Credentials, Request};
+use crate::{Credentials, Request};
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::{Digest, Sha256};
 
 impl Credentials {
     /// Signs a request without a body whose path and query are canonical already, whatever bytes they stand for.
-    pub(crate) fn sign_raw(&self, request: Request) -> Request {
+    pub fn sign_raw(&self, request: Request) -> Request {
         let host = request.header("host").expect("requests are signed with their host").to_owned();
         // Take the timestamp from a request that the library signed.
         let dated = self.sign(Request::new("GET", "/", "").with("host", &host));

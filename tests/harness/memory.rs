@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 /// `RssAnon`, not `VmRSS`: LMDB reads through a memory map, whose pages count as `RssFile` as long as the kernel has
 /// no better use for them. They are the page cache under another name and go away under pressure; what the process
 /// itself allocates does not.
-pub(crate) fn anonymous_kib(pid: u32) -> u64 {
+pub fn anonymous_kib(pid: u32) -> u64 {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("the process runs");
     let line =
         status.lines().find_map(|line| line.strip_prefix("RssAnon:")).expect("the kernel counts RssAnon");
@@ -18,7 +18,7 @@ pub(crate) fn anonymous_kib(pid: u32) -> u64 {
 }
 
 /// Waits up to a minute until a process uses at most `kib_max`. Returns its memory at that point.
-pub(crate) fn settled_kib(pid: u32, kib_max: u64) -> u64 {
+pub fn settled_kib(pid: u32, kib_max: u64) -> u64 {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
         let kib = anonymous_kib(pid);
@@ -32,14 +32,14 @@ pub(crate) fn settled_kib(pid: u32, kib_max: u64) -> u64 {
 
 /// Samples the memory of a process every two milliseconds, and keeps the peak.
 #[derive(Debug)]
-pub(crate) struct Watch {
+pub struct Watch {
     kib: Arc<AtomicU64>,
     is_over: Arc<AtomicBool>,
     watcher: Option<JoinHandle<()>>,
 }
 
 impl Watch {
-    pub(crate) fn begin(pid: u32) -> Watch {
+    pub fn begin(pid: u32) -> Watch {
         let kib = Arc::new(AtomicU64::new(0));
         let is_over = Arc::new(AtomicBool::new(false));
         let watcher = std::thread::spawn({
@@ -55,7 +55,7 @@ impl Watch {
     }
 
     /// The peak so far.
-    pub(crate) fn peak_kib(&self) -> u64 {
+    pub fn peak_kib(&self) -> u64 {
         self.kib.load(Ordering::Relaxed)
     }
 }
@@ -72,19 +72,19 @@ impl Drop for Watch {
 
 /// A stream that watches the memory of the process at its other end: at each read, and in between.
 #[derive(Debug)]
-pub(crate) struct Peak<R> {
+pub struct Peak<R> {
     inner: R,
     pid: u32,
     watch: Watch,
 }
 
 impl<R: Read> Peak<R> {
-    pub(crate) fn new(inner: R, pid: u32) -> Peak<R> {
+    pub fn new(inner: R, pid: u32) -> Peak<R> {
         Peak { inner, pid, watch: Watch::begin(pid) }
     }
 
     /// The peak so far.
-    pub(crate) fn kib(&self) -> u64 {
+    pub fn kib(&self) -> u64 {
         self.watch.peak_kib()
     }
 }

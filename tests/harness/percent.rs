@@ -1,7 +1,7 @@
 use std::fmt::Write;
 
 /// Percent-encodes everything that is not unreserved (RFC 3986, section 2.3).
-pub(crate) fn encoded(text: &str) -> String {
+pub fn encoded(text: &str) -> String {
     text.bytes().fold(String::new(), |mut out, byte| {
         if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
             out.push(char::from(byte));
@@ -13,7 +13,7 @@ pub(crate) fn encoded(text: &str) -> String {
 }
 
 /// The query string of these parameters.
-pub(crate) fn query_of(parameters: &[(&str, &str)]) -> String {
+pub fn query_of(parameters: &[(&str, &str)]) -> String {
     let pairs: Vec<_> =
         parameters.iter().map(|(name, value)| format!("{}={}", encoded(name), encoded(value))).collect();
     pairs.join("&")

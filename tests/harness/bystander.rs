@@ -1,6 +1,6 @@
 //! Measures what an attack costs another tenant: the p99 of its calls before and during the attack, as a ratio.
 
-use super::{Client, unique};
+use crate::{Client, unique};
 use std::sync::mpsc::{self, TryRecvError};
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ const PAUSE: Duration = Duration::from_millis(2);
 ///
 /// Every call must succeed. The ratio is not asserted, because other tests share the machine. What `attack` returns
 /// (its connections, for example) lives until the measurement ends.
-pub(crate) fn during<T>(name: &str, tenant: &Client, attack: impl FnOnce() -> T) -> T {
+pub fn during<T>(name: &str, tenant: &Client, attack: impl FnOnce() -> T) -> T {
     let (tenant, partition) = (tenant.clone(), unique("bystander"));
     let mut count = 0;
     let call = move || {
@@ -29,7 +29,7 @@ pub(crate) fn during<T>(name: &str, tenant: &Client, attack: impl FnOnce() -> T)
 }
 
 /// Like [`during`], for any `call` that panics when it fails.
-pub(crate) fn calling_during<T>(name: &str, mut call: impl FnMut() + Send, attack: impl FnOnce() -> T) -> T {
+pub fn calling_during<T>(name: &str, mut call: impl FnMut() + Send, attack: impl FnOnce() -> T) -> T {
     let before = p99(&mut call, || false);
     let (outcome, during) = std::thread::scope(|scope| {
         // A panic of the attack also drops the sender, and so ends the measurement.

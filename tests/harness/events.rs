@@ -1,37 +1,37 @@
 //! A client of server-sent events that keeps a copy of what it watches, as an application would.
 
-use super::{Client, Connection, Request, Response};
+use crate::{Client, Connection, Request, Response};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read};
 use std::net::TcpStream;
 
 /// The values of each item that has one, by partition key and sort key.
-pub(crate) type Contents = BTreeMap<(String, String), Value>;
+pub type Contents = BTreeMap<(String, String), Value>;
 
 /// One open stream, and what the client knows from it and from the streams before it.
-pub(crate) struct Follower {
+pub struct Follower {
     reader: BufReader<TcpStream>,
     unparsed: Vec<u8>,
-    pub(crate) head: Response,
-    pub(crate) copy: Contents,
-    pub(crate) last_id: Option<String>,
+    pub head: Response,
+    pub copy: Contents,
+    pub last_id: Option<String>,
     /// The events of this stream so far: `reset *`, `reset pk`, `item pk/sk`, `ready`, `error code`.
-    pub(crate) events: Vec<String>,
+    pub events: Vec<String>,
 }
 
 impl Client {
     /// An unsigned watch with these further parameters.
-    pub(crate) fn watch_request(&self, query: &[(&str, &str)]) -> Request {
+    pub fn watch_request(&self, query: &[(&str, &str)]) -> Request {
         self.request("GET", None, &[&[("watch", "")], query].concat())
     }
 
-    pub(crate) fn watch(&self, query: &[(&str, &str)]) -> Follower {
+    pub fn watch(&self, query: &[(&str, &str)]) -> Follower {
         Follower::open(Connection::open(self.addr).unwrap(), &self.sign(self.watch_request(query)))
     }
 
     /// What reads return of the whole bucket.
-    pub(crate) fn contents(&self) -> Contents {
+    pub fn contents(&self) -> Contents {
         let index = self.index(&[]).expect(200).json();
         let partitions = index["partitionKeys"].as_array().unwrap().iter();
         let queries: Vec<Value> = partitions.map(|row| json!({ "partitionKey": row["pk"] })).collect();
@@ -46,12 +46,12 @@ impl Client {
 }
 
 impl Follower {
-    pub(crate) fn open(connection: Connection, signed: &Request) -> Follower {
+    pub fn open(connection: Connection, signed: &Request) -> Follower {
         Follower::try_open(connection, signed).expect("the watch is accepted")
     }
 
     /// `None` if the request is refused.
-    pub(crate) fn try_open(mut connection: Connection, signed: &Request) -> Option<Follower> {
+    pub fn try_open(mut connection: Connection, signed: &Request) -> Option<Follower> {
         connection.send(&signed.to_bytes()).unwrap();
         let mut reader = connection.into_reader();
         let head = Response::read(&mut reader, true).ok().filter(|head| head.status == 200)?;
@@ -60,12 +60,7 @@ impl Follower {
     }
 
     /// Disconnects, runs `meanwhile`, and resumes through `client`.
-    pub(crate) fn resume(
-        self,
-        client: &Client,
-        query: &[(&str, &str)],
-        meanwhile: impl FnOnce(),
-    ) -> Follower {
+    pub fn resume(self, client: &Client, query: &[(&str, &str)], meanwhile: impl FnOnce()) -> Follower {
         let Follower { reader, copy, last_id, .. } = self;
         drop(reader);
         meanwhile();
@@ -76,7 +71,7 @@ impl Follower {
 
     /// Reads up to this event, and returns the events of that stretch.
     #[track_caller]
-    pub(crate) fn until(&mut self, event: &str) -> Vec<String> {
+    pub fn until(&mut self, event: &str) -> Vec<String> {
         let first = self.events.len();
         while self.events[first..].last().is_none_or(|last| last != event) {
             assert!(self.next_event().is_some(), "the stream ended without {event}: {:?}", self.events);
@@ -86,7 +81,7 @@ impl Follower {
 
     /// Reads until the copy equals `contents`.
     #[track_caller]
-    pub(crate) fn until_equal(&mut self, contents: &Contents) {
+    pub fn until_equal(&mut self, contents: &Contents) {
         while self.copy != *contents {
             assert!(
                 self.next_event().is_some(),
@@ -98,7 +93,7 @@ impl Follower {
     }
 
     /// Applies the next event and returns its data; `None` at the end of the stream, or after two minutes of comments.
-    pub(crate) fn next_event(&mut self) -> Option<Value> {
+    pub fn next_event(&mut self) -> Option<Value> {
         let (mut name, mut data, mut id, mut comments) = (String::new(), None, None, 0);
         while comments < 8 {
             let line = self.line()?;

@@ -1,6 +1,6 @@
 //! A client of the RPC port that can send anything, with or without TLS.
 
-use crate::harness::node::free_address;
+use crate::node::free_address;
 use ed25519_dalek::SigningKey;
 use hmac::{Hmac, KeyInit, Mac};
 use rustls::client::AlwaysResolvesClientRawPublicKeys;
@@ -24,14 +24,14 @@ const PRIVATE_KEY_PREFIX: &str = "302e020100300506032b657004220420";
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A connection without TLS.
-pub(crate) fn connect(addr: SocketAddr) -> TcpStream {
+pub fn connect(addr: SocketAddr) -> TcpStream {
     let tcp = TcpStream::connect(addr).expect("the port is open");
     tcp.set_read_timeout(Some(TIMEOUT)).expect("it is a socket");
     tcp
 }
 
 /// Whether the node closes the connection. Anything that it sends first is ignored.
-pub(crate) fn is_let_go(stream: &mut impl Read) -> bool {
+pub fn is_let_go(stream: &mut impl Read) -> bool {
     let mut said = [0; 4096];
     loop {
         match stream.read(&mut said) {
@@ -45,18 +45,18 @@ pub(crate) fn is_let_go(stream: &mut impl Read) -> bool {
 }
 
 /// A TLS session with a node.
-pub(crate) struct Stranger {
-    pub(crate) stream: StreamOwned<ClientConnection, TcpStream>,
+pub struct Stranger {
+    pub stream: StreamOwned<ClientConnection, TcpStream>,
 }
 
 impl Stranger {
     /// Connects with a key derived from a number.
-    pub(crate) fn connect(addr: SocketAddr, number: u8) -> Stranger {
+    pub fn connect(addr: SocketAddr, number: u8) -> Stranger {
         Stranger::try_connect(addr, number).expect("nodes speak TLS with anybody")
     }
 
     /// Connects to a node that may be down.
-    pub(crate) fn try_connect(addr: SocketAddr, number: u8) -> io::Result<Stranger> {
+    pub fn try_connect(addr: SocketAddr, number: u8) -> io::Result<Stranger> {
         let seed = [number; 32];
         let der = |prefix: &str, key: &[u8]| [&hex::decode(prefix).expect("hex digits")[..], key].concat();
         let shown = der(PUBLIC_KEY_PREFIX, SigningKey::from_bytes(&seed).verifying_key().as_bytes());
@@ -80,7 +80,7 @@ impl Stranger {
     }
 
     /// Sends the hello of a node that knows the secret.
-    pub(crate) fn greet(&mut self, secret: &[u8; 32], cluster: Option<[u8; 32]>) {
+    pub fn greet(&mut self, secret: &[u8; 32], cluster: Option<[u8; 32]>) {
         let label = b"EXPORTER-troupe-rpc-secret";
         let session = self.stream.conn.export_keying_material([0; 32], label, None).expect("a session");
         let mut proof = Hmac::<Sha256>::new_from_slice(secret).expect("a key of any length");
@@ -101,18 +101,18 @@ impl Stranger {
     }
 
     /// Sends a frame with this content.
-    pub(crate) fn say(&mut self, message: &[u8]) {
+    pub fn say(&mut self, message: &[u8]) {
         let length = u32::try_from(message.len() + 1).expect("a short frame");
         self.write(&[&length.to_be_bytes()[..], &[6], message].concat());
     }
 
     /// Sends these bytes. The node may have disconnected already.
-    pub(crate) fn write(&mut self, bytes: &[u8]) {
+    pub fn write(&mut self, bytes: &[u8]) {
         let _ = self.stream.write_all(bytes).and_then(|()| self.stream.flush());
     }
 
     /// The content of the next frame; `None` once the connection has ended.
-    pub(crate) fn hear(&mut self) -> Option<Vec<u8>> {
+    pub fn hear(&mut self) -> Option<Vec<u8>> {
         let mut prefix = [0; 5];
         self.stream.read_exact(&mut prefix).ok()?;
         let length = u32::from_be_bytes(prefix[..4].try_into().ok()?) as usize;
