@@ -4,13 +4,13 @@
 packages() {
     local name
     provide libfaketime nginx caddy haproxy prometheus systemd nodejs node-aws4 || true
-    for name in kubernetes grafana strangers openapi; do
+    for name in kubernetes grafana signers openapi; do
         provide_python "$name" || true
     done
     provide_conda traefik || true
     provide chromium node-typescript || true
-    provide_python browser || true
-    provide_python clients || true
+    provide_python console || true
+    provide_python python_js || true
     provide_conda deno || true
 }
 

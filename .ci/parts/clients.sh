@@ -9,20 +9,20 @@ clients() {
     PATH=$built/debug:$PATH
     export PYTHONDONTWRITEBYTECODE=1
     # In a copy, so that the tests can import only what is installed.
-    cp -r --parents client/{python,javascript}/tests tests/{clients,vectors} "$scratch"
+    cp -r --parents client/{python,javascript}/tests tests/{python_js,vectors} "$scratch"
     cd "$scratch"
     start_node "$scratch/dev" troupe dev
     eval "$(grep '^export ' "$node_output")"
     python_client
     javascript_client
     stop_node
-    [ ${#suites[@]} -eq 0 ] || python3 tests/clients/cluster.py "$built/debug/troupe" "${suites[@]}"
+    [ ${#suites[@]} -eq 0 ] || python3 tests/python_js/cluster.py "$built/debug/troupe" "${suites[@]}"
 }
 
 # Part of `clients`: adds to its $suites.
 python_client() {
     local page source=$root/client/python
-    if ! provide_python clients; then
+    if ! provide_python python_js; then
         skip "the Python client" "pip cannot install httptools, hatchling, mypy and ruff here"
         return
     fi
@@ -63,12 +63,12 @@ javascript_client() {
     else
         skip "the JavaScript client in Deno" "micromamba is missing or cannot install it"
     fi
-    if provide chromium && provide_python browser; then
+    if provide chromium && provide_python console; then
         cp -r "$root/examples/notes" notes
         (cd notes && rm -rf node_modules package-lock.json && npm install --silent --offline "$tarball")
-        "$python" tests/clients/notes.py notes
+        "$python" tests/python_js/notes.py notes
         blocks docs/reference/k2v-api.md js >event_source.js
-        suites+=("$python $tests/in_browser.py" "$python tests/clients/event_source.py event_source.js")
+        suites+=("$python $tests/in_browser.py" "$python tests/python_js/event_source.py event_source.js")
     else
         skip "the JavaScript client in a browser, and examples/notes" "Chromium or Playwright cannot be installed here"
     fi
@@ -79,7 +79,7 @@ console() {
     build
     export TROUPE_TEST_PROGRAM=$built/debug/troupe PYTHONDONTWRITEBYTECODE=1
     python3 -m unittest discover --start-directory tests/console --pattern test_http.py
-    if ! provide chromium curl || ! provide_python browser; then
+    if ! provide chromium curl || ! provide_python console; then
         skip "the console in a browser" "Chromium or Playwright cannot be installed here"
         return
     fi

@@ -43,15 +43,15 @@ first_command() {
 }
 
 # Stock signers of other languages, and the page that shows how to use them.
-strangers() {
-    local folder=$scratch/strangers scripts=$root/tests/strangers
+signers() {
+    local folder=$scratch/signers scripts=$root/tests/signers
     build
     start_node "$folder" "$built/debug/troupe" dev
     eval "$(grep '^export ' "$node_output")"
     cd "$folder"
     try_examples docs/how-to/clients.md
     try_examples docs/how-to/clients.md rust run_rust docs/how-to/clients.md
-    if provide_python strangers; then
+    if provide_python signers; then
         "$python" -B "$scripts/with_botocore.py"
         "$python" -B "$scripts/with_requests_aws4auth.py"
         try_examples docs/how-to/clients.md python "$python"

@@ -6,7 +6,7 @@ use k2v_client::{
     BatchDelete, BatchInsert, Bucket, Error, Items, K2vClient, KeyRange, Resolver, Union, Value, compat,
 };
 use std::time::Duration;
-use troupe_harness::{Item, Node, shared_node, unique};
+use troupe_harness::{Node, shared_node, unique};
 
 /// A bucket of the node, for a client with this region and secret.
 fn bucket_seen_with(node: &Node, region: &str, secret: &str) -> Bucket {

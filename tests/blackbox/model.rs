@@ -7,7 +7,7 @@ use contract::{Listing, Model};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
-use troupe_harness::{Client, Item, page_items, rounds, shared_node};
+use troupe_harness::{Client, Item, base64, page_items, rounds, shared_node};
 
 const PARTITIONS: [&str; 5] = ["a", "a/b", "b", "é", "z"];
 const SORT_KEYS: [&str; 10] = ["1", "10", "11", "2", "21", "a", "aa", "ab", "b", "é"];

@@ -4,7 +4,7 @@
 use crate::membership::wait_until_settled;
 use serde_json::Value;
 use std::collections::BTreeSet;
-use troupe_harness::{Cluster, Item, wait_until};
+use troupe_harness::{Cluster, wait_until};
 
 fn partitions() -> impl Iterator<Item = String> {
     (0..40).map(|number| format!("pk-{number}"))

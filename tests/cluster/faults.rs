@@ -5,7 +5,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
-use troupe_harness::Cluster;
+use troupe_harness::{Cluster, rounds};
 
 pub(crate) const WRITERS: usize = 8;
 

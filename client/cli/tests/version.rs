@@ -1,4 +1,4 @@
-//! The tests against a node are in `tests/client`. Cargo builds the program for them because this test needs it.
+//! The tests against a node are in `tests/rust_client`. Cargo builds the program for them because this test needs it.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-// Runs the behaviours in Node.js or Deno. tests/clients/cluster.py provides the cluster.
+// Runs the behaviours in Node.js or Deno. tests/python_js/cluster.py provides the cluster.
 
 import { readFileSync } from 'node:fs'
 import { env } from 'node:process'
@@ -9,7 +9,7 @@ const credentials = { accessKeyId: env.AWS_ACCESS_KEY_ID, secretAccessKey: env.A
 const tests = suite({
   options: { bucket: env.K2V_BUCKET, endpoints: env.K2V_ENDPOINT.split(','), credentials },
   control: env.TROUPE_TEST_CONTROL,
-  naughtyKeys: JSON.parse(readFileSync(new URL('../../../tests/clients/naughty-keys.json', import.meta.url), 'utf8')),
+  naughtyKeys: JSON.parse(readFileSync(new URL('../../../tests/python_js/naughty-keys.json', import.meta.url), 'utf8')),
   isBrowser: false,
 })
 for (const [name, run] of tests) test(name, run)

@@ -1,6 +1,6 @@
 """The behaviours of docs/reference/client-behaviours.md, for both clients, before and after a node is killed.
 
-tests/clients/cluster.py provides the cluster. `unittest` runs the classes in the order of their names.
+tests/python_js/cluster.py provides the cluster. `unittest` runs the classes in the order of their names.
 """
 
 import asyncio
@@ -31,7 +31,7 @@ T = TypeVar("T")
 
 ENDPOINTS = os.environ["K2V_ENDPOINT"].split(",")
 KEY = Credentials(os.environ["AWS_ACCESS_KEY_ID"], os.environ["AWS_SECRET_ACCESS_KEY"])
-NAUGHTY_KEYS: list[str] = json.loads((Path(__file__).parents[3] / "tests/clients/naughty-keys.json").read_bytes())
+NAUGHTY_KEYS: list[str] = json.loads((Path(__file__).parents[3] / "tests/python_js/naughty-keys.json").read_bytes())
 RACERS = 4
 
 PLAIN = request.build_opener(request.ProxyHandler({}))

@@ -6,7 +6,7 @@ const PAGE: &str = "docs/reference/client-behaviours.md";
 
 /// Each client's suite, and what precedes the name of a test in it.
 const SUITES: &[(&str, &str)] = &[
-    ("tests/client/behaviours.rs", "fn "),
+    ("tests/rust_client/behaviours.rs", "fn "),
     ("client/python/tests/test_behaviours.py", "def test_"),
     ("client/javascript/tests/behaviours.js", "async "),
 ];

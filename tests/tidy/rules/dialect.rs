@@ -60,5 +60,5 @@ fn longer_words_and_recorded_data_are_not_dialect() {
     use crate::check;
     check(rule, "docs/x.md", "We recommend an amendment. The log says something.", 0);
     check(rule, "src/main.rs", "struct MemoryStore; enum Kind { Memory } // struct Held", 0);
-    check(rule, "tests/client/recorded/calls.jsonl", "whoever", 0);
+    check(rule, "tests/rust_client/recorded/calls.jsonl", "whoever", 0);
 }

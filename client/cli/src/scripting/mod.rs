@@ -1,5 +1,5 @@
 //! The commands for scripts. Their names, options and output must not change: `list` follows Garage's public guide, and
-//! the others match the older `k2v-cli`. `tests/client/recorded` holds its output and replays it.
+//! the others match the older `k2v-cli`. `tests/rust_client/recorded` holds its output and replays it.
 
 pub(crate) mod delete;
 pub(crate) mod delete_range;

@@ -6,7 +6,7 @@ use crate::program::{Program, Ran};
 use deviations::{DEVIATIONS, Deviation};
 use serde::Deserialize;
 use std::collections::BTreeMap;
-use troupe_harness::{Home, Node, run};
+use troupe_harness::{Home, Node};
 
 /// A call as `recorded/README.md` describes it.
 #[derive(Debug, Deserialize)]

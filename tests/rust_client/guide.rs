@@ -1,7 +1,7 @@
 //! The public guide's client, word for word.
 
 use crate::program::Program;
-use troupe_harness::{Node, run};
+use troupe_harness::Node;
 
 /// Verbatim from the guide.
 const COMMANDS: &str = r#"

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 use troupe_harness::admin::{OWNER, READ, WRITE};
-use troupe_harness::{Node, run, shared_node, unique};
+use troupe_harness::{Node, shared_node, unique};
 
 /// The exit code and output of a run.
 #[derive(Debug)]
