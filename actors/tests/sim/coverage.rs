@@ -62,7 +62,7 @@ fn a_simulator_that_loses_a_fault_fails_the_coverage_check() {
     let situation = Situation::CrashDuringHandOver;
     let reaches = |seed, shape: &Shape| {
         let mut coverage = Coverage::new(CLUSTER);
-        coverage.add(seed, &(CLUSTER.run)(seed, None, shape, false).reached);
+        coverage.add(seed, &CLUSTER.run(seed, None, shape, false).reached);
         !coverage.check().is_err_and(|missed| missed.contains(&situation))
     };
     let seed = (0..100).find(|seed| reaches(*seed, &Shape::whole())).expect("some seed reaches it");

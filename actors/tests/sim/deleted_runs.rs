@@ -25,7 +25,7 @@ fn listings_that_omit_tombstones_keep_every_promise_of_a_cluster() {
 #[test]
 fn a_value_that_is_left_in_a_run_is_caught() {
     let caught = (Mutation::ValueLeftInDeletedRun, &[pages::WHOLE, pages::LIMIT][..]);
-    assert_eq!(catch(NODE, caught, 46, MUTATION_SEEDS_MAX, &shape()), None);
+    assert_eq!(catch(NODE, caught, 0, MUTATION_SEEDS_MAX, &shape()), None);
 }
 
 #[test]

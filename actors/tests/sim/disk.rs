@@ -10,15 +10,15 @@ use crate::invariants::{Violation, recovered};
 use crate::journal::{DiskJournal, Records};
 use crate::keyspace::ItemIndex;
 use crate::ledger::Ledger;
-use crate::node::stored_item;
 use crate::oracle::{Histories, WriteId};
 use crate::random::Random;
 use crate::space::Space;
 use crate::tree::DiskTree;
 use std::ops::Bound;
 use std::sync::{Arc, Mutex};
+use troupe_actors::causality::Item;
+use troupe_actors::ids::ItemKey;
 use troupe_actors::incarnation::IncarnationRecord;
-use troupe_actors::mutation::{Mutation, is_on};
 use troupe_actors::store::epoch::{CloseEvidence, CloseWitness, FileIdentity};
 use troupe_actors::store::journal::{JournalError, JournalHeader};
 pub(crate) use troupe_actors::store::journalled::Durability;
@@ -27,7 +27,7 @@ use troupe_actors::store::memory::{Image, MemorySnapshot, MemoryTree};
 use troupe_actors::store::partition::PartitionDelta;
 use troupe_actors::store::rows::{Keyspace, RowChange, RowView};
 use troupe_actors::store::tree::Tree;
-use troupe_actors::store::{CommitError, Epoch, Store, Write};
+use troupe_actors::store::{CommitError, Epoch, Snapshot, Store, StoredItem, Write};
 use troupe_actors::transport;
 
 /// The number of copies that are kept.
@@ -379,9 +379,9 @@ impl Disk {
         self.fuse.disarm();
     }
 
-    /// The first transaction of a store that has the mutation: items without their counters.
-    pub(crate) fn without_counters(writes: &[&Write]) -> Vec<Write> {
-        let strip = |write: &&Write| match (*write).clone() {
+    /// The first transaction of a store that updates counters separately: the items without their counters.
+    pub(crate) fn without_counters(writes: &[Write]) -> Vec<Write> {
+        let strip = |write: &Write| match write.clone() {
             Write::PutItem { partition, sort_key, row, replaces_out_of_line, schedule, grows, .. } => {
                 let delta = PartitionDelta::default();
                 Write::PutItem { partition, sort_key, row, delta, replaces_out_of_line, schedule, grows }
@@ -397,10 +397,16 @@ impl Disk {
         };
         writes.iter().map(strip).collect()
     }
+}
 
-    pub(crate) fn has_separate_counters() -> bool {
-        is_on(Mutation::CountersOutsideTheTransaction)
-    }
+pub(crate) fn stored_item(disk: &Disk, key: &ItemKey) -> Option<Item<'static>> {
+    Some(stored_row(disk, key)?.item)
+}
+
+pub(crate) fn stored_row(disk: &Disk, key: &ItemKey) -> Option<StoredItem<'static>> {
+    let snapshot = disk.store.snapshot().ok()?;
+    let StoredItem { changed, item } = snapshot.stored_item(key).ok()??;
+    Some(StoredItem { changed, item: item.into_owned() })
 }
 
 /// Removes one to three consecutive item rows from a tree.

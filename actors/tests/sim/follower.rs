@@ -18,7 +18,7 @@ pub(crate) struct Follower {
     /// Items that a restore rolled back. The follower's copy of such an item may differ until the next write to it.
     pub(crate) excused: [bool; ITEM_COUNT],
     pub(crate) repeats: u32,
-    /// The node's counts of commits and starts at the last answer.
+    /// The node's last commit and its number of starts at the last answer.
     pub(crate) answered_at: (u64, u64),
 }
 
@@ -37,24 +37,12 @@ impl Follower {
         }
     }
 
-    /// Drops the marker and the copy, because the node has collected tombstones that the follower did not see.
+    /// Drops the marker and the copy, because the marker cannot be used any more.
     pub(crate) fn begin_again(&mut self) {
         (self.marker, self.view, self.seen) = (None, Default::default(), Default::default());
     }
 
-    pub(crate) fn seen(&self, at: ItemIndex) -> Writes {
-        self.seen[at.0]
-    }
-
     pub(crate) fn view(&self, at: ItemIndex) -> &Writes {
         &self.view[at.0]
-    }
-
-    pub(crate) fn is_excused(&self, at: ItemIndex) -> bool {
-        self.excused[at.0]
-    }
-
-    pub(crate) fn excuse(&mut self, at: ItemIndex, is_excused: bool) {
-        self.excused[at.0] = is_excused;
     }
 }

@@ -82,10 +82,6 @@ impl<P> Lane<P> {
         (self.committing, self.is_decided) = (group, false);
     }
 
-    pub(crate) fn committing(&self) -> &[Batch<P>] {
-        &self.committing
-    }
-
     pub(crate) fn takes(&mut self) -> Vec<Batch<P>> {
         std::mem::take(&mut self.committing)
     }

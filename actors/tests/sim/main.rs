@@ -1,4 +1,4 @@
-//! The simulator: the cores of one node or of a cluster, under a seeded scheduler with virtual time. Disks lose writes, roll back
+//! The simulator: the cores of a cluster of one or more nodes, under a seeded scheduler with virtual time. Disks lose writes, roll back
 //! and vanish, and an oracle checks every answer that a client receives. `docs/design/simulator.md` describes it.
 //!
 //! The same seed gives the same run, to the last message. A failure prints its seed and the command that replays it (`replay.rs`).
@@ -8,81 +8,51 @@
 #[path = "../effort/mod.rs"]
 mod effort;
 
-mod client;
 mod cluster;
-mod control;
 mod coverage;
 mod deleted_runs;
 mod disk;
-mod ending;
 mod expiry;
-mod faults;
 mod follower;
 mod fuse;
-mod gateway;
 mod invariants;
 mod journal;
 mod keyspace;
-mod lane;
 mod ledger;
 mod limits;
 mod local_shards;
 mod mailbox;
 mod minimise;
 mod mutations;
-mod node;
 mod oracle;
-mod polls;
 mod random;
 mod replay;
-mod returning;
 mod scheduler;
 mod shape;
 mod simulation;
 mod space;
-mod streams;
 mod token;
-mod tombstones;
 mod trace;
 mod tree;
-mod upkeep;
-mod world;
 
 use coverage::Coverage;
 use effort::tried;
 use minimise::minimise;
 use mutations::{
-    OF_A_CLUSTER, OF_CONDITIONAL_WRITES, RARE_IN_A_CLUSTER, RARE_IN_A_NODE, RARE_IN_CONDITIONAL_WRITES,
-    SLOW_IN_A_CLUSTER, SLOW_IN_CONDITIONAL_WRITES, breaks, shape_of_rare,
+    OF_A_CLUSTER, OF_A_NODE, OF_CONDITIONAL_WRITES, RARE_IN_A_CLUSTER, RARE_IN_CONDITIONAL_WRITES,
+    SLOW_IN_A_CLUSTER, SLOW_IN_A_NODE, SLOW_IN_CONDITIONAL_WRITES, shape_of_rare,
 };
 use shape::Shape;
-use simulation::{CLUSTER, CONDITIONAL, NODE, Simulation};
+use simulation::{CLUSTER, CONDITIONAL, NODE, Outcome, Simulation};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use troupe_actors::clock::{monotonic_now, wall_now};
 use troupe_actors::mutation::Mutation;
-use world::Outcome;
 
 /// The number of fixed seeds in a whole and in a short test run. A run of a cluster takes longer than a run of one node.
 const FIXED_SEEDS: [u64; 2] = [1_000, 50];
 const FIXED_SEEDS_OF_A_CLUSTER: [u64; 2] = [200, 10];
 const FIXED_SEEDS_OF_CONDITIONAL_WRITES: [u64; 2] = [100, 6];
-
-/// Seeds of one node that found a bug.
-const KEPT_SEEDS: [u64; 4] = [
-    // A failed tree was written to once more before the process ended. Its sums were then wrong, and the next start
-    // treated the shard as damaged.
-    2_329_083_987_829_596_575,
-    // A follower polled before anything was stored, and still received the first write. Later the disk was lost, and a
-    // deletion was written and collected. The follower's marker held no time, so it was not refused.
-    4_239_242_642_928_208_423,
-    // A restore brought back values whose tombstone was collected before a follower began. The oracle expected the
-    // follower to receive that deletion.
-    183_043_483_158_490_821,
-    // A group too large for the journal reached the tree in a transaction that then failed. The simulated tree showed
-    // it to a reader, which LMDB never does.
-    15_151_691_212_762_617_556,
-];
 
 /// Seeds of clusters that found a bug.
 const KEPT_SEEDS_OF_A_CLUSTER: [u64; 16] = [
@@ -150,9 +120,9 @@ const LINES_SHOWN: usize = 80;
 
 /// Runs one seed, and panics with the end of its trace if it breaks an invariant.
 fn check(simulation: Simulation, seed: u64, shape: &Shape) -> Outcome {
-    let outcome = (simulation.run)(seed, None, shape, false);
+    let outcome = simulation.run(seed, None, shape, false);
     if let Some(violation) = &outcome.violation {
-        let text = (simulation.run)(seed, None, shape, true).trace.into_text();
+        let text = simulation.run(seed, None, shape, true).trace.into_text();
         let lines: Vec<&str> = text.lines().collect();
         let tail = lines[lines.len().saturating_sub(LINES_SHOWN)..].join("\n");
         panic!(
@@ -192,7 +162,7 @@ fn check_fixed_seeds(simulation: Simulation, [whole, part]: [u64; 2]) {
     let (mut coverage, mut hashes) = (Coverage::new(simulation), BTreeSet::new());
     for seed in 0..seeds {
         let outcome = check(simulation, seed, &shape);
-        let again = (simulation.run)(seed, None, &shape, seed < tried(RECORDED_SEEDS[0], RECORDED_SEEDS[1]));
+        let again = simulation.run(seed, None, &shape, seed < tried(RECORDED_SEEDS[0], RECORDED_SEEDS[1]));
         assert_eq!(outcome.trace.hash(), again.trace.hash(), "seed {seed} gave two different runs");
         assert!(hashes.insert(outcome.trace.hash()), "seed {seed} gave the same run as an earlier seed");
         coverage.add(seed, &outcome.reached);
@@ -205,7 +175,6 @@ fn check_fixed_seeds(simulation: Simulation, [whole, part]: [u64; 2]) {
 
 #[test]
 fn the_seeds_that_found_a_bug_keep_every_promise() {
-    KEPT_SEEDS.iter().for_each(|seed| _ = check(NODE, *seed, &Shape::whole()));
     KEPT_SEEDS_OF_A_CLUSTER.iter().for_each(|seed| _ = check(CLUSTER, *seed, &Shape::of_kept_runs()));
     KEPT_SEEDS_OF_ANY_FACTOR.iter().for_each(|seed| _ = check(CLUSTER, *seed, &Shape::whole()));
 }
@@ -243,13 +212,7 @@ fn try_fresh_seeds(simulation: Simulation) {
 
 #[test]
 fn every_mutation_is_caught() {
-    let of_a_node = Mutation::ALL.iter().map(|mutation| (*mutation, breaks(*mutation)));
-    check_all_caught(
-        NODE,
-        &of_a_node.filter(|(_, broken)| !broken.is_empty()).collect::<Vec<_>>(),
-        RARE_IN_A_NODE,
-        &[],
-    );
+    check_all_caught(NODE, OF_A_NODE, &[], SLOW_IN_A_NODE);
 }
 
 #[test]
@@ -307,7 +270,7 @@ fn catch(
     // The mutation may also break invariants other than the expected ones.
     let mut others = BTreeMap::new();
     for seed in first..first + seeds_max {
-        let Some(violation) = (simulation.run)(seed, Some(mutation), shape, false).violation else {
+        let Some(violation) = simulation.run(seed, Some(mutation), shape, false).violation else {
             continue;
         };
         if broken.contains(&violation.invariant) {
@@ -327,6 +290,6 @@ fn a_run_that_breaks_an_invariant_is_shrunk_to_a_short_one() {
     let mutation = Some(Mutation::PageCursorOffByOne);
     let found = minimise(NODE, 0, mutation).expect("the seed breaks an invariant");
     assert!(found.shape.requests_max <= 20 && found.shape.without.len() >= 5, "{found:?}");
-    let violation = (NODE.run)(found.seed, mutation, &found.shape, false).violation;
+    let violation = NODE.run(found.seed, mutation, &found.shape, false).violation;
     assert_eq!(violation.map(|violation| violation.invariant), Some(found.invariant));
 }

@@ -20,7 +20,7 @@ pub(crate) struct Failing {
 /// The smallest run found that breaks the same invariant; `None` if the seed breaks none.
 pub(crate) fn minimise(simulation: Simulation, seed: u64, mutation: Option<Mutation>) -> Option<Failing> {
     let whole = Shape::whole();
-    let invariant = (simulation.run)(seed, mutation, &whole, false).violation?.invariant;
+    let invariant = simulation.run(seed, mutation, &whole, false).violation?.invariant;
     let mut best = Failing { seed, shape: whole, invariant };
     for part in simulation.parts {
         let mut shape = best.shape.clone();
@@ -44,7 +44,7 @@ fn smaller(
     mutation: Option<Mutation>,
 ) -> Option<Failing> {
     let breaks_it = |seed: &u64| {
-        let violation = (simulation.run)(*seed, mutation, shape, false).violation;
+        let violation = simulation.run(*seed, mutation, shape, false).violation;
         violation.is_some_and(|violation| violation.invariant == best.invariant)
     };
     let [whole, part] = SEEDS_PER_SHAPE;

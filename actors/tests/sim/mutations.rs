@@ -2,175 +2,80 @@
 
 use crate::cluster::invariants as of_a_cluster;
 use crate::invariants::{
-    control, counters, digests, dots, pages, polls, ranges, readable, recovered, refused, rest, snapshots,
-    tokens,
+    control, counters, digests, dots, pages, polls, ranges, recovered, refused, rest, snapshots, tokens,
 };
 use crate::shape::{Part, Shape};
 use troupe_actors::mutation::Mutation;
 
-/// The invariants of one node of which the mutation must break one. Empty if another test covers the mutation.
-pub(crate) fn breaks(mutation: Mutation) -> &'static [&'static str] {
-    match mutation {
-        Mutation::ActorIdReusedAfterDataLoss
-        | Mutation::UnknownDotOfMineTaken
-        | Mutation::WitnessAlwaysTrue
-        | Mutation::EndEpochSkipped => {
-            &[dots::ONCE, dots::ALIVE, readable::READABLE, tokens::EXACT, rest::SOUND]
-        }
-        Mutation::WatermarkIgnored | Mutation::WatermarkNotAhead => {
-            &[dots::ONCE, dots::ALIVE, readable::READABLE, tokens::EXACT, ranges::FINAL, polls::CURRENT]
-        }
-        Mutation::OverlayIgnored => &[readable::READABLE, dots::ALIVE, counters::EXACT, digests::EXACT],
-        Mutation::OverlayKeptAfterRefusal => {
-            &[readable::READABLE, refused::HONEST, counters::EXACT, digests::EXACT]
-        }
-        Mutation::NotifyBeforeCommit | Mutation::SignalDuringReadIgnored => {
-            &[polls::AWAKE, polls::CURRENT, ranges::FINAL]
-        }
-        Mutation::SubscribeAfterRead => &[polls::AWAKE, polls::CURRENT, ranges::FINAL, rest::FORGOTTEN],
-        Mutation::CollectedDeletionNotReported => &[polls::CURRENT, ranges::FINAL],
-        Mutation::RingFloorNotRaised | Mutation::MarkerOfWhatWasMinted => &[polls::CURRENT, ranges::FINAL],
-        Mutation::PageCursorOffByOne | Mutation::IndexCursorOffByOne => &[pages::ONCE],
-        Mutation::LimitBeforeFilter => &[pages::LIMIT],
-        Mutation::PublishBeforePersist | Mutation::RefusedChangeMade => &[control::DURABLE, control::MADE],
-        Mutation::NewTombstoneTakesReserve | Mutation::DeletionCountsAsGrowth => &[rest::DELETABLE],
-        Mutation::CountersOutsideTheTransaction => &[counters::EXACT, digests::EXACT],
-        Mutation::DigestsBehindTheCommits => &[digests::EXACT],
-        Mutation::BatchSplitOverTransactions => &[recovered::KEPT, recovered::OPENED, counters::EXACT],
-        Mutation::TokenOfAnotherItemAccepted => &[tokens::BOUND],
-        Mutation::AcknowledgedBeforeTheSync | Mutation::ReplayStopsOneRecordEarly => &[recovered::KEPT],
-        Mutation::JournalReusedBeforeTheCheckpoint => &[recovered::KEPT, recovered::OPENED],
-        Mutation::OldTableHidesNewerTree => &[snapshots::MOMENT],
-        Mutation::SecondCoordinatorAfterSilence
-        | Mutation::ReplayTrustsThePageCache
-        | Mutation::ClockRaisedBeforeTheRound
-        | Mutation::ClockRaisedToTheEndOfTheRound
-        | Mutation::ClocklessRowsTakenForEqual
-        | Mutation::ContextTakenForState
-        | Mutation::FullReplicaTakenForEqual
-        | Mutation::UnknownTombstoneDropped
-        | Mutation::ShardDroppedBeforeRetirement
-        | Mutation::MergeWithoutTheClock
-        | Mutation::ItemFromOneReplica
-        | Mutation::AnsweredWithoutTheRepair
-        | Mutation::ReturnedBeforeTheNextVersionHoldsIt
-        | Mutation::RepairedOnAReadQuorum
-        | Mutation::FewerReplicasReadWithoutComparing
-        | Mutation::IndexFromOneReplica
-        | Mutation::PageMergedBeyondItsEnd
-        | Mutation::OmittedTombstonesNotCompared
-        | Mutation::DifferencesFetchedFromALaterSnapshot
-        | Mutation::ShortPageContinued
-        | Mutation::PageReturnedBeforeTheRepair
-        | Mutation::PageNotSentToTheNextVersion
-        | Mutation::FilterBeforeMerge
-        | Mutation::LostReplicaNotReadAgain
-        | Mutation::PollWaitsAtUnreadReplicas
-        | Mutation::MarkerOfAnotherReplica
-        | Mutation::MarkerOfReplicasNotRead
-        | Mutation::ChangesReturnedBeforeTheRepair
-        | Mutation::MarkerAheadLowered
-        | Mutation::MarkerFromBeforeRestoreAccepted
-        | Mutation::QuietMarkerNotRenewed
-        | Mutation::MarkerAgedByItsPositions
-        | Mutation::NewLogsTakenForOld
-        | Mutation::PositionSentBeforeItsItems
-        | Mutation::ListingNotResumed
-        | Mutation::LogPassedWithoutItsReplica
-        | Mutation::UnreachableLogForgotten
-        | Mutation::ReadyBeforeTheResumedPartitions
-        | Mutation::RepairAwaitedAtEveryReplica
-        | Mutation::RepairWithoutAStandIn
-        | Mutation::ReadsMovedBeforeEveryReplicaSynced
-        | Mutation::WritesLeaveAVersionBeforeItsReaders
-        | Mutation::ShardDroppedBeforeTheVersionRetired
-        | Mutation::LayoutAckBeforeOlderWritesEnded
-        | Mutation::UndecidedNodeVotes
-        | Mutation::LostNodeVotes
-        | Mutation::LaterCommitIgnored
-        | Mutation::RunOfACopyIgnored
-        | Mutation::LossForgottenByRestart
-        | Mutation::AskingSinceTheLastStart
-        | Mutation::CommitsReportedBeforeDurable
-        | Mutation::NewIncarnationNotAnnounced
-        | Mutation::QuorumCountedOverVersionsTogether
-        | Mutation::AckOfAnEarlierIncarnationCounted
-        | Mutation::RecoveringReplicaVotes
-        | Mutation::ReceivingReplicaCoordinates
-        | Mutation::ReceivedUnderTheSameActor
-        | Mutation::IncompleteReplicaClosesActors
-        | Mutation::ClosedOverWhatIsUnderWay
-        | Mutation::ClockOfWhatWasMinted
-        | Mutation::StrippedByAClockNotStored
-        | Mutation::DroppedWithoutTheClock
-        | Mutation::StateSentStripped
-        | Mutation::MergeSentAsDelta
-        | Mutation::OwnClockLeftOutOfMerges
-        | Mutation::MergeReplaces
-        | Mutation::MergeAcknowledgedBeforeTheCommit
-        | Mutation::DecreeWithoutMajority
-        | Mutation::AcceptedDecreeNotReported
-        | Mutation::AcceptorAnswersBeforePersist
-        | Mutation::ChangeAcknowledgedWithoutMajority
-        | Mutation::BallotUsedAgain
-        | Mutation::IdentityNotRenewed
-        | Mutation::RecoveringAcceptorPromises
-        | Mutation::AcceptedBelowThePromise
-        | Mutation::OpenProposalIgnored
-        | Mutation::BallotKeptOverAnOpenProposal
-        | Mutation::ConditionCheckedAtTheLeaderOnly
-        | Mutation::MajorityOfTheNewestVersionOnly
-        | Mutation::AnsweredBeforeTheStore
-        | Mutation::RefusedWithoutTheRepair
-        | Mutation::RecoveringReplicaAccepts
-        | Mutation::RegisterNotCopied
-        | Mutation::RegisterCoveredByOneRound
-        | Mutation::SoleReplicaIgnoresTheProposal
-        | Mutation::SoleReplicaKeepsItsPromise
-        | Mutation::SentProposalWithdrawn
-        | Mutation::ProposalKnownByItsBallot
-        | Mutation::EvaluatedOnRowsBeforeTheFinish
-        | Mutation::LineageIgnored
-        | Mutation::OutbidLeaderGivesUp
-        | Mutation::UnseenProposalTakenForVoid
-        | Mutation::AbandonedRequestEvaluated
-        | Mutation::StalledLeaderStays
-        | Mutation::TakeDeletesWithoutComparing
-        | Mutation::RecoveryWithoutANewBallot
-        | Mutation::NodeWithoutRoleObeyed
-        | Mutation::SecretsSentToNodeWithoutRole
-        | Mutation::EveryStampTaken
-        | Mutation::NewcomersJudgedByOneVoter
-        | Mutation::NewcomerSkippedWhileItServes
-        | Mutation::HiddenByOwnClock
-        | Mutation::TtlFromOwnClock
-        | Mutation::DeletedByOwnClock
-        | Mutation::ClockJumpTrusted
-        | Mutation::ClockTrustedAtStart
-        | Mutation::ClockJumpForgottenAtRestart
-        | Mutation::LeaseOutlivesAJump
-        | Mutation::ExpiredSiblingKept
-        | Mutation::HiddenValueSuperseded
-        | Mutation::ExpiredValueListed
-        | Mutation::DueValuesCounted
-        | Mutation::ScheduleRowKept
-        | Mutation::MissingRowsVouchedFor
-        | Mutation::ValueLeftInDeletedRun
-        | Mutation::OmittedTombstoneTakenForNoRow
-        | Mutation::RecoveringNodeConfirms => &[],
-    }
-}
+/// The invariants that break when an actor mints a dot a second time.
+const MINTED: &[&str] = &[dots::ONCE, dots::ALIVE, of_a_cluster::held::EXACT, tokens::EXACT, rest::SOUND];
 
-/// Mutations that take hundreds of runs of one node to catch, each with a seed that catches it. The search begins at
-/// that seed.
-pub(crate) const RARE_IN_A_NODE: &[(Mutation, u64)] = &[
-    (Mutation::EndEpochSkipped, 1_283),
-    (Mutation::SignalDuringReadIgnored, 721),
-    (Mutation::WitnessAlwaysTrue, 13_396),
-    (Mutation::UnknownDotOfMineTaken, 6_438),
+/// The same when a shard resumes below the dots or the markers that it gave out.
+const RESUMED: &[&str] =
+    &[dots::ONCE, dots::ALIVE, of_a_cluster::held::EXACT, tokens::EXACT, ranges::FINAL, polls::CURRENT];
+
+/// Mutations that a single node catches, each with the invariants of which it must break one.
+pub(crate) const OF_A_NODE: &[(Mutation, &[&str])] = &[
+    (Mutation::ActorIdReusedAfterDataLoss, MINTED),
+    (Mutation::UnknownDotOfMineTaken, MINTED),
+    (Mutation::WitnessAlwaysTrue, MINTED),
+    (Mutation::EndEpochSkipped, MINTED),
+    (Mutation::WatermarkIgnored, RESUMED),
+    (Mutation::WatermarkNotAhead, RESUMED),
+    (Mutation::OverlayIgnored, &[of_a_cluster::held::EXACT, dots::ALIVE, counters::EXACT, digests::EXACT]),
+    (
+        Mutation::OverlayKeptAfterRefusal,
+        &[
+            of_a_cluster::held::EXACT,
+            of_a_cluster::readable::WRITTEN,
+            refused::HONEST,
+            counters::EXACT,
+            digests::EXACT,
+        ],
+    ),
+    (Mutation::NotifyBeforeCommit, &[polls::AWAKE, polls::CURRENT, ranges::FINAL]),
+    (Mutation::SignalDuringReadIgnored, &[polls::AWAKE, polls::CURRENT, ranges::FINAL]),
+    (Mutation::SubscribeAfterRead, &[polls::AWAKE, polls::CURRENT, ranges::FINAL, rest::FORGOTTEN]),
+    (Mutation::CollectedDeletionNotReported, &[polls::CURRENT, ranges::FINAL]),
+    (Mutation::RingFloorNotRaised, &[polls::CURRENT, ranges::FINAL]),
+    (Mutation::MarkerOfWhatWasMinted, &[polls::CURRENT, ranges::FINAL]),
+    (Mutation::PageCursorOffByOne, &[pages::ONCE]),
+    (Mutation::IndexCursorOffByOne, &[pages::ONCE]),
+    (Mutation::LimitBeforeFilter, &[pages::LIMIT]),
+    (Mutation::PublishBeforePersist, &[control::DURABLE, control::MADE]),
+    (Mutation::RefusedChangeMade, &[control::DURABLE, control::MADE]),
+    (Mutation::NewTombstoneTakesReserve, &[rest::DELETABLE]),
+    (Mutation::DeletionCountsAsGrowth, &[rest::DELETABLE]),
+    (Mutation::CountersOutsideTheTransaction, &[counters::EXACT, digests::EXACT]),
+    (Mutation::DigestsBehindTheCommits, &[digests::EXACT]),
+    (Mutation::BatchSplitOverTransactions, &[recovered::KEPT, recovered::OPENED, counters::EXACT]),
+    (Mutation::TokenOfAnotherItemAccepted, &[tokens::BOUND]),
+    (Mutation::AcknowledgedBeforeTheSync, &[recovered::KEPT]),
+    (Mutation::ReplayStopsOneRecordEarly, &[recovered::KEPT]),
+    (Mutation::JournalReusedBeforeTheCheckpoint, &[recovered::KEPT, recovered::OPENED]),
+    (Mutation::OldTableHidesNewerTree, &[snapshots::MOMENT]),
 ];
 
-/// The same for a cluster.
+/// Those of them that take more than a few runs to catch, each with a seed that catches it. The search begins at that
+/// seed.
+pub(crate) const SLOW_IN_A_NODE: &[(Mutation, u64)] = &[
+    (Mutation::UnknownDotOfMineTaken, 21),
+    (Mutation::WitnessAlwaysTrue, 21),
+    (Mutation::EndEpochSkipped, 33),
+    (Mutation::WatermarkIgnored, 47),
+    (Mutation::WatermarkNotAhead, 33),
+    (Mutation::SignalDuringReadIgnored, 67),
+    (Mutation::SubscribeAfterRead, 133),
+    (Mutation::CollectedDeletionNotReported, 57),
+    (Mutation::RingFloorNotRaised, 11),
+    (Mutation::LimitBeforeFilter, 18),
+    (Mutation::PublishBeforePersist, 10),
+    (Mutation::RefusedChangeMade, 11),
+    (Mutation::CountersOutsideTheTransaction, 17),
+    (Mutation::AcknowledgedBeforeTheSync, 30),
+];
+
+/// Mutations that take hundreds of runs of a cluster to catch, each with a seed that catches it.
 pub(crate) const RARE_IN_A_CLUSTER: &[(Mutation, u64)] = &[
     (Mutation::AckOfAnEarlierIncarnationCounted, 3_368),
     (Mutation::RecoveringReplicaVotes, 440),

@@ -42,7 +42,7 @@ fn replay_one_run() {
     let (simulation, mut seed, mut shape) = (options.simulation, options.seed, options.shape);
     if let Some(seeds_max) = options.seeds_max {
         let breaks_one =
-            |seed: &u64| (simulation.run)(*seed, options.mutation, &shape, false).violation.is_some();
+            |seed: &u64| simulation.run(*seed, options.mutation, &shape, false).violation.is_some();
         match (seed..seed.saturating_add(seeds_max)).find(breaks_one) {
             Some(found) => seed = found,
             None => return println!("none of {seeds_max} seeds from {seed} breaks an invariant"),
@@ -54,7 +54,7 @@ fn replay_one_run() {
             None => println!("seed {seed} breaks no invariant: there is nothing to shrink"),
         }
     }
-    let outcome = (simulation.run)(seed, options.mutation, &shape, true);
+    let outcome = simulation.run(seed, options.mutation, &shape, true);
     let hash = outcome.trace.hash();
     if given.is_some() {
         println!("{}\n", outcome.trace.into_text());

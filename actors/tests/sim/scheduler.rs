@@ -3,21 +3,6 @@
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BinaryHeap};
 
-/// A channel keeps its messages in order, as between two actors. Messages without a channel may overtake each other.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Channel {
-    /// From a shard to the lane.
-    ShardToLane(usize),
-    /// From the lane back to a shard.
-    LaneToShard(usize),
-    /// From the control plane to the lane.
-    ControlToLane,
-    /// From the lane back to the control plane.
-    LaneToControl,
-    /// From one poll to its shard.
-    PollToShard(u64),
-}
-
 struct Delivery<M> {
     at_us: u64,
     /// Breaks ties in the order of sending.
@@ -25,8 +10,8 @@ struct Delivery<M> {
     message: M,
 }
 
-/// The queue of all messages in flight.
-pub(crate) struct Scheduler<M, C = Channel> {
+/// The queue of all messages in flight. A channel `C` keeps its messages in order. Others may overtake each other.
+pub(crate) struct Scheduler<M, C> {
     now_us: u64,
     sent: u64,
     queue: BinaryHeap<Delivery<M>>,

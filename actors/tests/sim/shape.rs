@@ -12,7 +12,6 @@ pub(crate) enum Part {
     Stops,
     FullDisks,
     BrokenDisks,
-    Restores,
     Clocks,
     SlowMessages,
     Batches,
@@ -47,7 +46,7 @@ impl Part {
         Part::Stops,
         Part::FullDisks,
         Part::BrokenDisks,
-        Part::Restores,
+        Part::Rollbacks,
         Part::Clocks,
         Part::SlowMessages,
         Part::Batches,
@@ -113,6 +112,12 @@ impl Shape {
     /// How many tombstones make a deleted run. No partition has as many items as a real store needs.
     pub(crate) fn deleted_run_rows_min(&self, seed: u64) -> usize {
         if self.has_deleted_runs { 1 + (seed % 2) as usize } else { DELETED_RUN_ROWS_MIN }
+    }
+
+    /// This shape in a simulation that has only these parts.
+    pub(crate) fn within(&self, parts: &[Part]) -> Shape {
+        let all = Part::OF_A_NODE.iter().chain(Part::OF_A_CLUSTER).copied();
+        Shape { without: all.filter(|part| !parts.contains(part) || !self.has(*part)).collect(), ..*self }
     }
 
     pub(crate) fn has(&self, part: Part) -> bool {

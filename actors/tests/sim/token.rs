@@ -1,9 +1,7 @@
 //! Causality tokens: the writes that they cover at a client, and how a node opens them.
 
-use crate::invariants::{Violation, tokens};
 use crate::keyspace::ItemIndex;
 use crate::oracle::{Oracle, WriteId, Writes};
-use crate::world::World;
 use std::sync::LazyLock;
 use troupe_actors::causality::{Context, Item, TokenKey};
 
@@ -48,29 +46,5 @@ impl SentToken {
     pub(crate) fn open(&self, item: ItemIndex) -> Option<Context> {
         let key = item.key();
         TOKEN_KEY.open_token(key.partition, key.sort_key.as_str(), &self.text).ok()
-    }
-}
-
-impl World {
-    /// The context of each write; `None` if a token is refused, and all writes with it.
-    pub(crate) fn open_tokens(
-        &self,
-        writes: &[(WriteId, Option<SentToken>)],
-    ) -> Result<Option<Vec<(WriteId, Context)>>, Violation> {
-        let mut opened = Vec::new();
-        for (id, token) in writes {
-            let context = match token {
-                Some(token) => self.open_token(self.oracle.tried(*id).item, token)?,
-                None => Some(Context::empty()),
-            };
-            opened.push(context.map(|context| (*id, context)));
-        }
-        Ok(opened.into_iter().collect())
-    }
-
-    fn open_token(&self, item: ItemIndex, token: &SentToken) -> Result<Option<Context>, Violation> {
-        let context = token.open(item);
-        tokens::check_bound(item, token.issued_for, context.is_some())?;
-        Ok(context)
     }
 }

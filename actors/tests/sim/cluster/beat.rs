@@ -55,6 +55,9 @@ impl Cluster {
         self.check_links(node)?;
         self.data_loss_ticks(node)?;
         self.control_ticks(node)?;
+        if self.is_alone() && self.layout.newest == 0 {
+            self.is_founded()?;
+        }
         if self.conditions.are_on() && !self.is_settling() && self.random.percent(2) {
             self.finish_open_proposals(node)?;
         }

@@ -3,10 +3,12 @@
 use super::client::ClientRequest;
 use super::invariants::{agreed, context, converged, held, readable};
 use super::world::Cluster;
-use crate::invariants::{Violation, rest};
+use crate::disk::stored_item;
+use crate::invariants::{Violation, require, rest, tokens};
 use crate::keyspace::{ItemIndex, PARTITION_COUNT, SHARDS};
 use crate::oracle::{WriteId, Writes};
 use crate::shape::Part;
+use crate::token::{SentToken, Token};
 
 /// Anti-entropy periods, each long enough to compare every pair of replicas. The first limit is for recovering all
 /// nodes and retiring all layout versions but one. The periods afterwards let former replicas remove their rows, and
@@ -37,17 +39,32 @@ impl Cluster {
         rest::check_taken(&self.oracle, &last)?;
         self.read_everything()?;
         self.check_polls()?;
+        if self.is_alone() {
+            return self.delete_on_a_full_disk();
+        }
         if self.has_newcomers() { self.newcomers_die() } else { self.check_membership() }
     }
 
     /// Checks a node's disk against the oracle.
     pub(super) fn check_replica(&self, node: usize) -> Result<(), Violation> {
+        ItemIndex::all().try_for_each(|at| self.check_item(node, at))?;
+        held::check_index(&self.oracle, &self.machines[node].disk)
+    }
+
+    /// Checks an item on a node's disk, and the context that leaves the node with it: towards its peers or, from a single
+    /// node, in a token.
+    pub(super) fn check_item(&self, node: usize, at: ItemIndex) -> Result<(), Violation> {
         let disk = &self.machines[node].disk;
-        for at in ItemIndex::all() {
-            held::check(&self.oracle, disk, at)?;
-            context::check(self, node, at)?;
+        let (item, history) = (stored_item(disk, at.key()).unwrap_or_default(), disk.held.of(at));
+        held::check_item(&self.oracle, &disk.held, at, &item)?;
+        if !self.is_alone() {
+            return context::check(self, node, at);
         }
-        held::check_index(&self.oracle, disk)
+        require(held::EXACT, item.is_empty() == history.live().is_empty(), || {
+            format!("{at:?} exists, or does not: {item:?}")
+        })?;
+        let token = Token::of(&item, &self.oracle, &history.known);
+        tokens::check(&self.oracle, at, &token, &history.known, &history.live())
     }
 
     /// Runs anti-entropy until the replicas must have converged.
@@ -123,20 +140,25 @@ impl Cluster {
         Ok(())
     }
 
-    /// Writes once more to each shard, through a random node.
+    /// Writes once more to each shard: a deletion or, at a single node, a value.
     pub(super) fn write_once_more(&mut self) -> Result<Vec<WriteId>, Violation> {
         let mut ids = Vec::new();
         for partition in [0, PARTITION_COUNT - 1] {
             let Some(item) = ItemIndex::all().find(|item| item.partition() == partition) else { continue };
-            let token = self.clients[0].newest_token(item);
-            let seen = token.as_ref().map_or(Writes::default(), |token| token.seen);
-            let id = self.oracle.try_write(item, true, seen);
-            let token = token.map(|token| crate::token::SentToken::new(item, &token));
-            let node = self.any_with_role();
-            self.asks(node, 0, ClientRequest::Write(vec![(id, token)]))?;
-            self.come_to_rest()?;
-            ids.push(id);
+            ids.push(self.overwrite(item, !self.is_alone())?);
         }
         Ok(ids)
+    }
+
+    /// Writes over what the first client has last read of an item, through a random node.
+    pub(super) fn overwrite(&mut self, item: ItemIndex, is_delete: bool) -> Result<WriteId, Violation> {
+        let token = self.clients[0].newest_token(item);
+        let seen = token.as_ref().map_or(Writes::default(), |token| token.seen);
+        let id = self.oracle.try_write(item, is_delete, seen);
+        let token = token.map(|token| SentToken::new(item, &token));
+        let node = self.any_with_role();
+        self.asks(node, 0, ClientRequest::Write(vec![(id, token)]))?;
+        self.come_to_rest()?;
+        Ok(id)
     }
 }

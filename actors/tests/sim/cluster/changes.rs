@@ -6,7 +6,7 @@ mod repair;
 
 use self::read::{hash_page, items_read};
 use super::change_reports::{ChangesAnswer, ChangesRequest};
-use super::client::Reply;
+use super::client::{Reply, RequestNumber};
 use super::frame::{Ask, Then};
 use super::invariants::readable;
 use super::lane::Change;
@@ -15,7 +15,6 @@ use super::world::Cluster;
 use crate::invariants::Violation;
 use crate::keyspace::{ItemIndex, PARTITIONS, SHARDS, shard_of};
 use crate::oracle::{Histories, Writes};
-use crate::world::RequestNumber;
 use std::sync::Arc;
 use troupe_actors::causality::SeenMarker;
 use troupe_actors::ids::{ItemKey, NodeId, SortKey};

@@ -2,6 +2,7 @@
 
 use super::polls::PollTarget;
 use super::ranges::Range;
+use super::sole_reads::{Listing, PAGE_WRITES_MAX};
 use super::world::{Cluster, Message};
 use crate::follower::Follower;
 use crate::invariants::Violation;
@@ -10,15 +11,21 @@ use crate::oracle::{WriteId, Writes};
 use crate::random::Random;
 use crate::shape::{Part, Shape};
 use crate::token::{SentToken, Token};
-use crate::world::RequestNumber;
 use troupe_actors::causality::SeenMarker;
+use troupe_actors::replication::range_read::core::ItemFilter;
 use troupe_actors::store::range::KeyRange;
+
+/// Identifies a client's request.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct RequestNumber(pub(crate) u64);
 
 /// A request.
 pub(crate) enum ClientRequest {
     Write(Vec<(WriteId, Option<SentToken>)>),
     Read(ItemIndex),
     Range(Range),
+    /// A request that a single node answers page by page.
+    Listing(Range, Listing),
     Poll(PollTarget),
 }
 
@@ -106,6 +113,8 @@ impl Workload {
 pub(crate) struct Client {
     tokens: Vec<(ItemIndex, Token)>,
     waits_for: Option<RequestNumber>,
+    /// Whether it waits for a single node to start.
+    is_paused: bool,
     /// Its copy of a range, if it follows one.
     pub(super) follower: Option<Follower>,
 }
@@ -124,6 +133,10 @@ impl Client {
         self.waits_for.is_some()
     }
 
+    pub(super) fn tokens(&self) -> impl Iterator<Item = &(ItemIndex, Token)> {
+        self.tokens.iter()
+    }
+
     pub(super) fn newest_token(&self, item: ItemIndex) -> Option<Token> {
         self.tokens_of(item).last().map(|token| (*token).clone())
     }
@@ -135,6 +148,11 @@ impl Client {
 
 impl Cluster {
     pub(super) fn client_acts(&mut self, at: usize) -> Result<(), Violation> {
+        // Otherwise the clients of a single node would spend most of their requests while it is down.
+        if self.is_alone() && self.machines[0].process.as_ref().is_none_or(|process| process.is_stopping) {
+            self.clients[at].is_paused = true;
+            return Ok(());
+        }
         if let Some(wish) = self.follow(at) {
             if !self.shape.has(Part::Followers) {
                 return Ok(());
@@ -149,9 +167,10 @@ impl Cluster {
         let range_percent = if self.shape.has_deleted_runs { 50 } else { 25 };
         let is_range = self.random.percent(range_percent) && self.shape.has(Part::Ranges);
         let polls = self.random.percent(10) && self.shape.has(Part::ItemPollers);
-        let polled = polls.then(|| self.clients[at].tokens.last().cloned()).flatten();
+        let polled = polls.then(|| self.polled_token(at)).flatten();
         let wish = match (polled, is_read) {
             (Some((at, token)), _) => ClientRequest::Poll(PollTarget::Item { at, token }),
+            (None, true) if is_range && self.is_alone() => self.any_listing(),
             (None, true) if is_range => ClientRequest::Range(self.any_range()),
             (None, true) => ClientRequest::Read(self.any_item()),
             (None, false) => self.any_writes(at),
@@ -164,6 +183,16 @@ impl Cluster {
             self.settle();
         }
         Ok(())
+    }
+
+    /// Wakes the clients that have waited for a single node to start.
+    pub(super) fn clients_resume(&mut self) {
+        for at in 0..self.clients.len() {
+            if std::mem::take(&mut self.clients[at].is_paused) {
+                let delay_us = self.random.between(0, 5_000);
+                self.scheduler.send(delay_us, Message::ClientActs(at));
+            }
+        }
     }
 
     /// A client sends a request to a node.
@@ -215,6 +244,32 @@ impl Cluster {
             _ => self.random.pick(&tokens),
         };
         Some((item, token.clone()))
+    }
+
+    /// The client's newest token or, at a single node, sometimes a stale one.
+    fn polled_token(&mut self, client: usize) -> Option<(ItemIndex, Token)> {
+        let tokens = &self.clients[client].tokens;
+        let newest = tokens.last()?;
+        Some(
+            if self.is_alone() && self.random.percent(30) { self.random.pick(tokens) } else { newest }
+                .clone(),
+        )
+    }
+
+    fn any_listing(&mut self) -> ClientRequest {
+        let mut of = self.any_range();
+        of.limit = of.limit.map(|_| self.random.between(0, 3));
+        let may_delete = self.shape.has(Part::RangeDeletions) && self.oracle.has_capacity(PAGE_WRITES_MAX);
+        let listing = match self.random.below(15) {
+            0..4 => Listing::Partitions,
+            4..7 if may_delete => Listing::Deletion,
+            _ => Listing::Items(ItemFilter {
+                with_tombstones: self.random.percent(30),
+                conflicts_only: self.random.percent(20),
+                unseen: None,
+            }),
+        };
+        ClientRequest::Listing(of, listing)
     }
 
     fn any_range(&mut self) -> Range {

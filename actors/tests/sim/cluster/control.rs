@@ -13,7 +13,7 @@ use troupe_actors::control::{
     ControlCore, ControlSnapshot, ControlStatus, Effect, Envelope, Event, PublishedLayouts, RequestId, Row,
 };
 use troupe_actors::ids::NodeId;
-use troupe_actors::layout::{Incarnation, Layout, LayoutParameters, LayoutVersion};
+use troupe_actors::layout::{Incarnation, LayoutParameters, LayoutVersion};
 use troupe_actors::store::lane::{Batch, BatchId, Fence, Owner, PersistError};
 use troupe_actors::store::{Snapshot, Write};
 
@@ -43,12 +43,6 @@ impl Control {
     pub(super) fn snapshot(&self) -> Option<&Arc<ControlSnapshot>> {
         self.snapshot.as_ref()
     }
-
-    pub(super) fn layout(&self) -> Layout {
-        let snapshot =
-            self.snapshot.as_ref().expect("a control plane that starts publishes a snapshot at once");
-        snapshot.layout.clone()
-    }
 }
 
 impl Cluster {
@@ -61,7 +55,7 @@ impl Cluster {
     pub(super) fn control_starts(&mut self, node: usize) -> Result<(), Violation> {
         let (token_key, store) = (self.random.seed(), self.machines[node].disk.environment());
         let incarnation = Incarnation(store.id);
-        self.control_steps(node, Event::Start { token_key, incarnation, has_peers: true })
+        self.control_steps(node, Event::Start { token_key, incarnation, has_peers: !self.is_alone() })
     }
 
     /// A node's uptime as its control plane counts it. It runs fast while the cluster is busy, and slowly while it is
@@ -157,6 +151,9 @@ impl Cluster {
 
     fn control_publishes(&mut self, node: usize, snapshot: Arc<ControlSnapshot>) -> Result<(), Violation> {
         agreed::check_versions(&mut self.versions, &snapshot.layout_history)?;
+        if self.is_alone() {
+            control::check_published(&snapshot, &self.control_rows(node)?)?;
+        }
         let returned = snapshot.layout.clone();
         let Some(process) = &mut self.machines[node].process else { return Ok(()) };
         let control = &mut process.control;

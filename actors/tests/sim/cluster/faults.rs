@@ -1,9 +1,10 @@
 //! Faults of a cluster, and the restarts that follow them.
 
 use super::data_loss::Loss;
+use super::machine::Inside;
 use super::world::{Cluster, Message};
 use crate::disk::{Copy, Fate};
-use crate::invariants::{Violation, refused};
+use crate::invariants::Violation;
 use crate::keyspace::ItemIndex;
 use crate::shape::Part;
 use std::collections::BTreeSet;
@@ -37,6 +38,9 @@ impl Cluster {
             0..3 if self.shape.has(Part::Crashes) => self.crash(node)?,
             3 if self.shape.has(Part::Stops) => self.stop(node),
             4..6 if self.shape.has(Part::Cuts) => self.cut(node),
+            // A single node has no links and keeps its layout.
+            4 | 5 if self.is_alone() && self.shape.has(Part::Stops) => self.stop(node),
+            6 if self.is_alone() && self.shape.has(Part::FullDisks) => self.fill_disk(node),
             7 | 10 => {
                 self.network.heal();
                 self.links_change();
@@ -69,7 +73,7 @@ impl Cluster {
         self.note("node {} is cut off: {?inwards|outwards|both ways}", &[node as u64, kind as u64]);
     }
 
-    fn set_clock(&mut self, node: usize) {
+    pub(super) fn set_clock(&mut self, node: usize) {
         let machine = &mut self.machines[node];
         machine.skew_ms = match self.random.percent(50) {
             true => self.random.between(1_000_000, 1_100_000),
@@ -87,7 +91,8 @@ impl Cluster {
             coverage::reach_if(Situation::CrashDuringHandOver, || self.layout.oldest < self.layout.newest);
             let is_power_cut = self.random.percent(50) && self.shape.has(Part::PowerCuts);
             if is_power_cut {
-                self.machines[node].disk.cut_power(&mut self.random);
+                let lost = self.machines[node].disk.cut_power(&mut self.random);
+                coverage::reach_if(Situation::PowerCutLosesSectors, || lost > 0);
             }
             self.note(
                 "node {}: {?the process dies|the power fails}",
@@ -98,8 +103,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Stops an idle node, which closes its environment cleanly.
-    fn stop(&mut self, node: usize) {
+    /// Stops an idle node, which closes its environment cleanly. A single node that is busy finishes its writes first.
+    pub(super) fn stop(&mut self, node: usize) {
         let is_idle = self.is_running(node)
             && self.machines[node].process.as_ref().is_some_and(|process| {
                 process.lane.is_idle() && process.in_flight.is_empty() && process.writing.is_empty()
@@ -110,6 +115,11 @@ impl Cluster {
             self.machines[node].disk.copy();
             self.note("node {} has stopped", &[node as u64]);
             self.ends(node);
+        } else if self.is_alone()
+            && let Some(process) = &mut self.machines[node].process
+        {
+            process.is_stopping = true;
+            self.inside(node, 1_000, Inside::Stop);
         }
     }
 
@@ -136,6 +146,9 @@ impl Cluster {
         if self.machines[node].process.is_some() || self.newcomers.is_dead(node) {
             return Ok(());
         }
+        if self.is_alone() {
+            return self.start_alone(node);
+        }
         let (fresh, which) = (Epoch(self.random.next()), self.random.below(16));
         let fate = match self.fate(node, which) {
             Fate::Kept if fresh.0.is_multiple_of(ROW_LOSS_STARTS) && self.may_lose_rows(node) => {
@@ -147,10 +160,7 @@ impl Cluster {
         let (had, held) = (disk.environment(), disk.held);
         let opened = disk.reopen(fate, which, fresh)?;
         let has = disk.environment();
-        for id in opened.last {
-            refused::check_commit(&self.oracle, id)?;
-            self.oracle.stored(id);
-        }
+        opened.last.into_iter().try_for_each(|id| self.write_is_stored(id))?;
         if fate == Fate::RowsLost {
             self.note("node {} comes back with a disk that lost rows", &[node as u64]);
             self.machines[node].loss = Some(Loss { held, known_at: BTreeSet::new() });

@@ -1,19 +1,25 @@
 //! Clients that follow a range through random nodes. They must receive the final state of every item.
 
-use super::client::ClientRequest;
+use super::client::{ClientRequest, RequestNumber};
 use super::invariants::{followed, readable};
 use super::polls::PollTarget;
 use super::world::Cluster;
-use crate::invariants::Violation;
+use crate::invariants::{Violation, rest};
 use crate::keyspace::ItemIndex;
 use crate::oracle::Writes;
-use crate::world::RequestNumber;
 use troupe_actors::causality::SeenMarker;
+use troupe_actors::shard::ShardCore;
+use troupe_actors::store::range::KeyRange;
 
 impl Cluster {
     /// A follower's next request. `None` if the client is not a follower.
     pub(super) fn follow(&mut self, client: usize) -> Option<ClientRequest> {
-        let follower = self.clients[client].follower.as_ref()?;
+        let narrows = self.is_alone() && self.random.percent(5);
+        let follower = self.clients[client].follower.as_mut()?;
+        if narrows {
+            // The marker stays valid for the narrower range.
+            follower.range = KeyRange::prefix("a");
+        }
         Some(ClientRequest::Poll(PollTarget::Range {
             partition: follower.partition,
             range: follower.range.clone(),
@@ -32,6 +38,13 @@ impl Cluster {
             follower.view[at.0] = live;
         }
         follower.marker = Some(marker);
+    }
+
+    /// Sets whether the followers' copies of an item may differ from it.
+    pub(super) fn excuse_followers(&mut self, at: ItemIndex, is_excused: bool) {
+        for follower in self.clients.iter_mut().filter_map(|client| client.follower.as_mut()) {
+            follower.excused[at.0] = is_excused;
+        }
     }
 
     /// Checks that these changes give a follower every write that was promised when the read began.
@@ -71,13 +84,21 @@ impl Cluster {
         for client in self.clients.iter().filter(|client| client.follower.is_some()) {
             followed::check_waits(client.waits())?;
         }
-        for machine in &self.machines {
-            for poll in machine.process.iter().flat_map(|process| process.polls.values()) {
+        for process in self.machines.iter().filter_map(|machine| machine.process.as_ref()) {
+            if self.is_alone() {
+                rest::check_pollers(
+                    process.shards.iter().map(ShardCore::poller_count).sum(),
+                    process.polls.len(),
+                )?;
+            }
+            for poll in process.polls.values() {
                 match &poll.wants {
                     PollTarget::Item { at, token } => followed::check_asleep(self, *at, &token.seen)?,
                     PollTarget::Range { partition, range, .. } => {
                         let Some(follower) = &self.clients[poll.client].follower else { continue };
-                        for at in ItemIndex::all().filter(|at| at.is_in(*partition, range)) {
+                        for at in ItemIndex::all()
+                            .filter(|at| at.is_in(*partition, range) && !follower.excused[at.0])
+                        {
                             followed::check_view(self, at, follower.view(at))?;
                         }
                     }

@@ -2,6 +2,7 @@
 
 use super::change_reports::{ChangesAnswer, ChangesRequest};
 use super::changes::ChangesStep;
+use super::client::RequestNumber;
 use super::entropy::EntropySender;
 use super::leaders::{Place, RegisterCaller, Reply};
 use super::machine::Inside;
@@ -12,7 +13,6 @@ use crate::invariants::Violation;
 use crate::keyspace::ItemIndex;
 use crate::oracle::{History, WriteId};
 use crate::shape::Part;
-use crate::world::RequestNumber;
 use bytes::Bytes;
 use troupe_actors::antientropy::AskId;
 use troupe_actors::causality::Context;

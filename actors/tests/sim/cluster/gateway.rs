@@ -1,6 +1,6 @@
 //! The gateway of a node: it opens tokens, finds a coordinator for writes and a replica for reads, and answers clients.
 
-use super::client::{ClientRequest, Reply};
+use super::client::{ClientRequest, Reply, RequestNumber};
 use super::frame::{Ask, Then};
 use super::invariants::agreed;
 use super::machine::Inside;
@@ -10,7 +10,6 @@ use crate::invariants::{Violation, refused, tokens};
 use crate::keyspace::SHARDS;
 use crate::oracle::{Fate, WriteId};
 use crate::token::SentToken;
-use crate::world::RequestNumber;
 use troupe_actors::causality::Context;
 use troupe_actors::layout::Layout;
 use troupe_actors::replication::write::core::{Coordination, Effect, WriteAttempt, candidates};
@@ -58,6 +57,10 @@ impl Cluster {
                 }
             },
             ClientRequest::Range(of) => self.range_begins(node, client, request, of),
+            ClientRequest::Listing(of, listing) => {
+                self.listing_begins(node, client, request, of, listing);
+                Ok(())
+            }
             ClientRequest::Read(at) => self.read_begins(node, Asker::Client(client), request, at),
             ClientRequest::Poll(wants) => self.poll_begins(node, client, request, wants),
         }
@@ -89,7 +92,7 @@ impl Cluster {
         Ok(opened.into_iter().collect())
     }
 
-    fn write(
+    pub(super) fn write(
         &mut self,
         node: usize,
         client: usize,
@@ -210,6 +213,8 @@ impl Cluster {
         if is_over {
             process.requests.remove(&request);
         }
+        // The deletion of a range reads its next page if this one was deleted.
+        let deletion = process.streams.remove(&request).filter(|_| fate == Fate::Acknowledged);
         self.note(
             "node {}, request {}: a part is {?unknown|acknowledged|refused}",
             &[node as u64, request.0, fate as u64],
@@ -223,7 +228,9 @@ impl Cluster {
                 self.promises.keep(self.oracle.tried(*id).item, *id);
             }
         }
-        if is_over {
+        if let Some(deletion) = deletion {
+            self.open_stream(node, request, deletion);
+        } else if is_over {
             self.reply(client, request, Reply::Written);
         }
         Ok(())
@@ -244,6 +251,8 @@ impl Cluster {
         lost.extend(polls.map(|(request, poll)| (poll.client, request)));
         let ranges = std::mem::take(&mut process.ranges).into_iter();
         lost.extend(ranges.map(|(request, ranging)| (ranging.client, request)));
+        let streams = std::mem::take(&mut process.streams).into_iter();
+        lost.extend(streams.map(|(request, stream)| (stream.client, request)));
         for (client, request) in lost {
             self.reply(client, request, Reply::ConnectionLost);
         }

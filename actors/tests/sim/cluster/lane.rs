@@ -5,13 +5,13 @@ use super::invariants::{context, held};
 use super::machine::Inside;
 use super::shards::InFlight;
 use super::world::{Channel, Cluster};
-use crate::invariants::{Violation, refused};
+use crate::disk::{Disk, stored_item};
+use crate::invariants::{Violation, refused, snapshots};
 use crate::keyspace::ItemIndex;
-use crate::node::stored_item;
 use crate::oracle::{Histories, History, Oracle, WriteId};
 use crate::shape::Part;
 use std::collections::BTreeSet;
-use troupe_actors::store::journalled::CheckpointStep;
+use troupe_actors::mutation::{Mutation, is_on};
 use troupe_actors::store::lane::Batch;
 use troupe_actors::store::lane::BatchId;
 use troupe_actors::store::lane::core::{Effect, Event};
@@ -151,7 +151,7 @@ impl Cluster {
         if breaks {
             self.machines[node].disk.fail_soon(&mut self.random, FAILING_OPERATIONS_MAX);
         }
-        let outcome = self.commit(node, &group);
+        let outcome = self.commit(node, &group)?;
         self.machines[node].disk.fail_no_more();
         self.note(
             "node {}: a commit of {} batches is {?not on disk|on disk}",
@@ -168,7 +168,8 @@ impl Cluster {
         Ok(())
     }
 
-    fn commit(&mut self, node: usize, group: &[Batch<Stored>]) -> Result<(), CommitError> {
+    /// Commits a group. On a single node, a reader sometimes takes a snapshot while the commit and a checkpoint run.
+    fn commit(&mut self, node: usize, group: &[Batch<Stored>]) -> Result<Result<(), CommitError>, Violation> {
         let changes = || group.iter().flat_map(|batch| &batch.payload.changes);
         let mut held = self.machines[node].disk.held;
         for change in changes() {
@@ -179,7 +180,15 @@ impl Cluster {
         }
         let ids: Vec<WriteId> = changes().filter_map(Change::minted).collect();
         let writes: Vec<&Write> = group.iter().flat_map(|batch| &batch.payload.writes).collect();
-        self.machines[node].disk.commit(held, &ids, &writes)
+        if !self.is_alone() || !self.random.percent(10) {
+            return Ok(self.machines[node].disk.commit(held, &ids, &writes));
+        }
+        let steps = (0..self.random.below(6)).map(|_| self.random.between(1, 8) as usize).collect();
+        let disk = &mut self.machines[node].disk;
+        let (before, writes) = (disk.held, writes.into_iter().cloned().collect());
+        let (outcome, snapshot) = disk.commit_under_a_reader(held, &ids, writes, steps);
+        snapshots::check(&self.oracle, &before, &disk.held, &snapshot)?;
+        Ok(outcome)
     }
 
     fn stored(&mut self, node: usize, group: &[Batch<Stored>]) -> Result<(), Violation> {
@@ -195,27 +204,33 @@ impl Cluster {
         for change in group.iter().flat_map(|batch| &batch.payload.changes) {
             touched.insert(change.item(&self.oracle));
             if let Some(id) = change.minted() {
-                refused::check_commit(&self.oracle, id)?;
-                self.oracle.stored(id);
+                self.write_is_stored(id)?;
             }
         }
-        self.plan_checkpoint(node);
+        self.plan_upkeep(node);
         self.copy_now_and_then(node);
         for at in touched {
             self.accept_disk_state(node, at)?;
-            held::check(&self.oracle, &self.machines[node].disk, at)?;
-            context::check(self, node, at)?;
+            self.check_item(node, at)?;
         }
         held::check_index(&self.oracle, &self.machines[node].disk)
     }
 
+    /// Records that a disk stored the write. The followers of its item must receive the item again.
+    pub(super) fn write_is_stored(&mut self, id: WriteId) -> Result<(), Violation> {
+        refused::check_commit(&self.oracle, id)?;
+        self.oracle.stored(id);
+        self.excuse_followers(self.oracle.tried(id).item, false);
+        Ok(())
+    }
+
     /// For tombstones that some replica collected and for writes that arrived too late, the oracle accepts what the
-    /// disk holds.
+    /// disk holds. A single node has no such excuse.
     pub(super) fn accept_disk_state(&mut self, node: usize, at: ItemIndex) -> Result<(), Violation> {
-        let mut unsure = context::late(self, node, at);
+        let (mut unsure, is_alone) = (context::late(self, node, at), self.is_alone());
         unsure.extend(&self.oracle.buried);
         let disk = &mut self.machines[node].disk;
-        if !disk.held.of(at).known.both(&unsure).is_empty() {
+        if !is_alone && !disk.held.of(at).known.both(&unsure).is_empty() {
             let item = stored_item(disk, at.key()).unwrap_or_default();
             disk.held.accept_as_live(at, &unsure, &returned(&self.oracle, at, &item)?);
         }
@@ -241,12 +256,18 @@ impl Cluster {
         if process.lane.is_decided() {
             return Ok(());
         }
-        let group = process.lane.takes();
+        let mut group = process.lane.takes();
         if group.is_empty() {
             return Ok(());
         }
+        if is_on(Mutation::CountersOutsideTheTransaction) {
+            // The process dies before the second transaction.
+            for Batch { payload, .. } in &mut group {
+                payload.writes = Disk::without_counters(&payload.writes);
+            }
+        }
         self.machines[node].disk.fail_soon(&mut self.random, FAILING_OPERATIONS_MAX);
-        if self.commit(node, &group).is_ok() {
+        if self.commit(node, &group)?.is_ok() {
             self.note("node {}: a commit is on disk, and its shard is never notified", &[node as u64]);
             self.stored(node, &group)?;
         }
@@ -258,29 +279,6 @@ impl Cluster {
         let group = process.lane.takes();
         self.lane_steps(node, Event::Committed { group, outcome });
         self.wake_lane(node);
-    }
-
-    /// Schedules a checkpoint, because the tables and the journal hold new rows.
-    pub(super) fn plan_checkpoint(&mut self, node: usize) {
-        if !std::mem::replace(&mut self.machines[node].checkpoint_is_planned, true) {
-            let delay_us = self.random.between(1, 30_000);
-            self.inside(node, delay_us, Inside::Checkpoint);
-        }
-    }
-
-    pub(super) fn checkpoint_step(&mut self, node: usize) {
-        let rows_max = self.random.between(1, 8) as usize;
-        let machine = &mut self.machines[node];
-        machine.checkpoint_is_planned = false;
-        match machine.disk.checkpoint_step(rows_max) {
-            Ok(CheckpointStep::Partial | CheckpointStep::Finished) => self.plan_checkpoint(node),
-            // The next commit schedules another attempt.
-            Ok(CheckpointStep::Idle) | Err(CommitError::MapFull | CommitError::DiskFull) => {}
-            Err(CommitError::Broken(_)) => {
-                let delay_us = self.hop_us();
-                self.inside(node, delay_us, Inside::Exit);
-            }
-        }
     }
 
     /// The history that a shard builds on: the stored one, and its batches in flight.

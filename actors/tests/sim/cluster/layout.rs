@@ -55,8 +55,8 @@ pub(super) fn is_promised(layout: &Layout, shard: ShardIndex, out: &BTreeSet<Nod
 impl Cluster {
     /// A node's present layout. An operation that is planned by it holds it until the operation ends.
     pub(super) fn layout_of(&self, node: usize) -> Layout {
-        let process = self.machines[node].process.as_ref();
-        process.map_or_else(|| self.no_layout.clone(), |process| process.control.layout())
+        let snapshot = self.machines[node].process.as_ref().and_then(|process| process.control.snapshot());
+        snapshot.map_or(&self.no_layout, |snapshot| &snapshot.layout).clone()
     }
 
     pub(super) fn is_holder(&self, node: usize, shard: usize) -> bool {

@@ -3,6 +3,7 @@
 use super::beat::Beat;
 use super::change_reports::ChangesRequest;
 use super::changes::{ChangesStep, OpenChangesRead};
+use super::client::RequestNumber;
 use super::control::Control;
 use super::data_loss::{DataLossCheck, DataLossStep, Loss};
 use super::entropy::{Entropy, ShardInput};
@@ -16,6 +17,8 @@ use super::polls::Poll;
 use super::ranges::{OpenRangeRead, PageAsk, PageNumber};
 use super::read::{ReadKind, Reading};
 use super::shards::{InFlight, Origin, Writing};
+use super::sole_reads::Stream;
+use super::upkeep::Upkeep;
 use super::watch::Watching;
 use super::world::Cluster;
 use crate::disk::{Disk, Durability};
@@ -25,8 +28,8 @@ use crate::limits::{JOURNAL_BYTES, SHARD_LIMITS};
 use crate::mailbox::Lane;
 use crate::oracle::WriteId;
 use crate::random::Random;
-use crate::world::RequestNumber;
-use std::collections::BTreeMap;
+use crate::shape::{Part, Shape};
+use std::collections::{BTreeMap, BTreeSet};
 use troupe_actors::antientropy;
 use troupe_actors::causality::Context;
 use troupe_actors::clock::WallMs;
@@ -36,9 +39,6 @@ use troupe_actors::shard::{Event, Register, RequestId, ShardCore};
 use troupe_actors::store::lane::{Batch, BatchId, Fence, PersistError};
 use troupe_actors::store::{CommitError, Epoch, Snapshot, Store};
 
-/// The smallest and the largest cluster.
-const NODES: [u64; 2] = [3, 7];
-
 pub(crate) struct Machine {
     pub(super) id: NodeId,
     pub(super) disk: Disk,
@@ -47,7 +47,8 @@ pub(crate) struct Machine {
     pub(super) waiting: Option<Waiting>,
     /// The number of its present process, counted from 1.
     pub(super) boot: u64,
-    pub(super) checkpoint_is_planned: bool,
+    /// The background work that is scheduled.
+    pub(super) planned: BTreeSet<Upkeep>,
     /// While it is down: whether its control plane had spread all of its changes to the other nodes.
     pub(super) has_spread_all: bool,
     /// The data that it lost and has not recovered yet.
@@ -83,11 +84,15 @@ pub(crate) struct Process {
     pub(super) watching: Watching,
     /// Open reads of range polls.
     pub(super) changes: BTreeMap<RequestNumber, OpenChangesRead>,
+    /// Open reads of a single node, page by page.
+    pub(super) streams: BTreeMap<RequestNumber, Stream>,
     pub(super) entropy: Entropy,
     pub(super) data_loss: DataLossCheck,
     pub(super) member: Member,
     pub(super) control: Control,
     pub(super) beat: Beat,
+    /// Whether it takes no more requests, and stops when the open ones have ended.
+    pub(super) is_stopping: bool,
 }
 
 /// A message between the parts of one node.
@@ -112,6 +117,10 @@ pub(crate) enum Inside {
     ReadChangesLocally { place: ChangesStep, question: Box<ChangesRequest> },
     /// The answers to a range poll take longer than usual.
     ChangesAreLate { read_id: RequestNumber },
+    /// The shard of a single node reports what changed in the range of a poll.
+    ReportChanges { request: RequestNumber },
+    /// A single node reads the next page of an answer.
+    Page { request: RequestNumber },
     /// The lane gets a batch.
     Persist(Batch<Stored>),
     /// The lane processes its mailbox.
@@ -128,8 +137,8 @@ pub(crate) enum Inside {
     Tick(usize),
     /// The deadline of a request has passed.
     Deadline(CallNumber),
-    /// A step of a checkpoint.
-    Checkpoint,
+    /// A step of the background work.
+    Upkeep(Upkeep),
     /// A tick for anti-entropy.
     EntropyTick,
     /// A message from anti-entropy to a shard.
@@ -146,24 +155,23 @@ pub(crate) enum Inside {
     DataLoss(DataLossStep),
     /// The process exits because its environment failed.
     Exit,
+    /// A process that was asked to stop does so, if it is idle by now.
+    Stop,
 }
 
 impl Machine {
-    /// The machines of a cluster, each with an empty disk.
-    pub(super) fn several(random: &mut Random, deleted_run_rows_min: usize) -> Vec<Machine> {
-        let count = random.between(NODES[0], NODES[1]);
-        (0..count).map(|number| Machine::new(number as u8, random, deleted_run_rows_min)).collect()
-    }
-
-    fn new(number: u8, random: &mut Random, deleted_run_rows_min: usize) -> Machine {
+    /// A machine with an empty disk.
+    pub(super) fn new(number: u8, random: &mut Random, shape: &Shape, seed: u64) -> Machine {
         let capacity = *random.pick(&JOURNAL_BYTES);
+        let is_relaxed = shape.has(Part::RelaxedJournals) && random.percent(25);
+        let durability = if is_relaxed { Durability::Relaxed } else { Durability::Commit };
         Machine {
             id: NodeId([number + 1; 32]),
-            disk: Disk::new(Epoch(random.next()), Durability::Commit, capacity, deleted_run_rows_min),
+            disk: Disk::new(Epoch(random.next()), durability, capacity, shape.deleted_run_rows_min(seed)),
             process: None,
             waiting: None,
             boot: 0,
-            checkpoint_is_planned: false,
+            planned: BTreeSet::new(),
             has_spread_all: false,
             loss: None,
             ended_in_doubt: false,
@@ -192,7 +200,7 @@ impl Cluster {
         let machine = &mut self.machines[node];
         let control = Control::load(machine.id, self.copies.configured(), &rows, self.busy_us)?;
         machine.boot += 1;
-        machine.checkpoint_is_planned = false;
+        machine.planned.clear();
         let (mut shards, mut held) = (Vec::new(), Vec::new());
         for shard in SHARDS.iter() {
             let meta = machine.disk.store.snapshot().and_then(|snapshot| snapshot.shard_meta(*shard));
@@ -232,17 +240,19 @@ impl Cluster {
             polls: BTreeMap::new(),
             watching: Watching::default(),
             changes: BTreeMap::new(),
+            streams: BTreeMap::new(),
             entropy: Entropy::new(machine.id, machine.boot, self.entropy_limits, held),
             data_loss,
             member,
             control,
             beat: Beat::default(),
+            is_stopping: false,
         });
         let boot = machine.boot;
         self.note("node {} starts, boot {}", &[node as u64, boot]);
         self.lose_unstored_clock(node);
         self.control_starts(node)?;
-        self.plan_checkpoint(node);
+        self.plan_upkeep(node);
         self.plan_tick(node);
         self.plan_beat(node);
         self.member_starts(node);
@@ -277,6 +287,8 @@ impl Cluster {
                 self.changes_come(node, place, input)
             }
             Inside::ChangesAreLate { read_id } => self.changes_are_late(node, read_id),
+            Inside::ReportChanges { request } => self.sole_changes_begin(node, request),
+            Inside::Page { request } => self.page(node, request),
             Inside::Persist(batch) => {
                 self.lane_gets(node, batch);
                 Ok(())
@@ -294,10 +306,7 @@ impl Cluster {
             Inside::ControlPersisted(outcome) => self.control_persisted(node, outcome),
             Inside::Tick(shard) => self.shard_steps(node, shard, Event::Tick, Vec::new()),
             Inside::Deadline(call) => self.goes_on(node, call, None),
-            Inside::Checkpoint => {
-                self.checkpoint_step(node);
-                Ok(())
-            }
+            Inside::Upkeep(upkeep) => self.upkeep(node, upkeep),
             Inside::EntropyTick => self.entropy_ticks(node),
             Inside::EntropyToShard { shard, input } => self.shard_receives(node, shard, *input),
             Inside::EntropyCompletion(event) => self.entropy_steps(node, *event, None, None),
@@ -306,6 +315,10 @@ impl Cluster {
             Inside::CheckLinks => self.check_links(node),
             Inside::DataLoss(later) => self.remembers(node, later),
             Inside::Exit => self.crash(node),
+            Inside::Stop => {
+                self.stop(node);
+                Ok(())
+            }
         }
     }
 }

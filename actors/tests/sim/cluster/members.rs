@@ -84,7 +84,9 @@ impl Cluster {
     }
 
     pub(super) fn member_starts(&mut self, node: usize) {
-        self.members.plan_tick(node, self.machines[node].boot);
+        if !self.is_alone() {
+            self.members.plan_tick(node, self.machines[node].boot);
+        }
     }
 
     fn is_alive(&self, node: usize, boot: u64) -> bool {

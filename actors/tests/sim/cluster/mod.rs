@@ -1,4 +1,4 @@
-//! Whole clusters: several nodes, each made of the production cores, in one thread under one seed.
+//! Whole clusters: one node or several, each made of the production cores, in one thread under one seed.
 //!
 //! ```text
 //!  clients ──▶ gateway of any node ──▶ coordinator ──▶ lane, disk
@@ -12,6 +12,10 @@
 //!
 //! The oracle checks every replica against plain sets: the writes that an item knows, and those that are overwritten.
 //! It also checks every answer, through any node, against what clients were promised (`promises.rs`).
+//!
+//! A cluster of one has no peer that could hide a mistake or repair a loss. So the oracle knows every answer exactly
+//! (`sole_reads.rs`), and the disk may go back to any earlier state (`restores.rs`). What only such a run does draws no
+//! random number in the others.
 
 mod beat;
 mod calm;
@@ -43,10 +47,13 @@ mod promises;
 mod ranges;
 mod read;
 mod removal;
+mod restores;
 mod row_check;
 mod sent_histories;
 mod shards;
+mod sole_reads;
+mod upkeep;
 mod watch;
 mod world;
 
-pub(crate) use world::{run, run_with_conditions};
+pub(crate) use world::run;

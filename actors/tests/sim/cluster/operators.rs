@@ -3,11 +3,12 @@
 
 use super::invariants::agreed::{self, Promise};
 use super::world::Cluster;
-use crate::invariants::Violation;
+use crate::invariants::{Violation, control};
+use crate::random::Random;
 use crate::shape::Part;
 use std::collections::BTreeMap;
-use troupe_actors::control::{Command, ControlError, Event, KeyId, RequestId, SecretKey};
-use troupe_actors::ids::NodeId;
+use troupe_actors::control::{Command, ControlError, Event, KeyId, Permissions, RequestId, SecretKey};
+use troupe_actors::ids::{BucketId, NodeId};
 use troupe_actors::layout::{NodeRole, ParameterChanges, StagedRole};
 
 /// How many layout versions may be live before operators wait.
@@ -22,7 +23,7 @@ const CHANGES_MAX: u32 = 8;
 /// The operators' open commands, and the promises that they received.
 #[derive(Default)]
 pub(crate) struct Operators {
-    asked: BTreeMap<u64, (usize, Option<Promise>)>,
+    asked: BTreeMap<u64, (usize, Command, Option<Promise>)>,
     asked_ever: u64,
     keys: u8,
     layout_changes: u32,
@@ -44,7 +45,7 @@ impl Cluster {
         self.operators.is_spreading = true;
         let request = self.operators.asked_ever;
         self.trace.explain(|| format!("node {node}, operator's request {request}: {command:?}"));
-        self.operators.asked.insert(request, (node, promise));
+        self.operators.asked.insert(request, (node, command.clone(), promise));
         self.control_steps(node, Event::Command { request: RequestId(request), command })
     }
 
@@ -60,12 +61,11 @@ impl Cluster {
             &[node as u64, request, u64::from(result.is_ok())],
         );
         self.trace.explain(|| format!("{result:?}"));
-        let promise = self.operators.asked.remove(&request).and_then(|(_, promise)| promise);
-        if let (Some(promise), Ok(())) = (promise, result) {
-            let promise = Promise { since_us: self.busy_us, ..promise };
-            self.operators.promises.push(promise);
-        }
-        Ok(())
+        let (Some((_, command, promise)), Ok(())) = (self.operators.asked.remove(&request), result) else {
+            return Ok(());
+        };
+        self.operators.promises.extend(promise.map(|promise| Promise { since_us: self.busy_us, ..promise }));
+        if self.is_alone() { control::check_made(&command, &self.control_rows(node)?) } else { Ok(()) }
     }
 
     /// Whether every node has a role and serves clients. Until then an operator keeps applying the first layout.
@@ -150,11 +150,17 @@ impl Cluster {
         Ok(())
     }
 
-    /// An operator creates or revokes an access key.
+    /// An operator creates or revokes an access key. At a single node, operators also change buckets and permissions.
     pub(super) fn keys_change(&mut self) -> Result<(), Violation> {
         let node = self.random.below(self.machines.len());
         if !self.is_running(node) || !self.shape.has(Part::Operators) {
             return Ok(());
+        }
+        if self.is_alone() {
+            return (0..self.random.between(1, 4)).try_for_each(|_| {
+                let command = any_command(&mut self.random);
+                self.command(node, command, None)
+            });
         }
         let made = self.operators.promises.iter().filter(|promise| promise.is_there);
         let made: Vec<KeyId> =
@@ -168,19 +174,13 @@ impl Cluster {
         let Some(number) = self.operators.keys.checked_add(1) else { return Ok(()) };
         self.operators.keys = number;
         let key = KeyId([number; 12]);
-        let command = Command::CreateKey {
-            id: key,
-            secret: SecretKey::from_random([number; 32]),
-            name: "key".parse().expect("a short name"),
-            expires_ms: None,
-            may_create_buckets: false,
-        };
+        let command = create_key(key);
         self.command(node, command, Some(Promise { key, is_there: true, since_us: 0 }))
     }
 
     /// Drops the open commands of a node that died.
     pub(super) fn lose_operators(&mut self, node: usize) {
-        self.operators.asked.retain(|_, (asked, _)| *asked != node);
+        self.operators.asked.retain(|_, (asked, ..)| *asked != node);
     }
 
     /// Whether every node has all of the operators' changes. Until then a lost disk may hold the only copy of an
@@ -198,5 +198,30 @@ impl Cluster {
     pub(super) fn kept_promises(&self) -> impl Iterator<Item = &Promise> {
         let promises = self.operators.promises.iter();
         promises.filter(|promise| !promise.is_there || !self.operators.revoked.contains(&promise.key))
+    }
+}
+
+/// Draws one of a few changes to a few buckets and keys. Most of them are valid.
+fn any_command(random: &mut Random) -> Command {
+    let key = KeyId([random.below(3) as u8; 12]);
+    let id = BucketId([random.below(3) as u8; 32]);
+    let permissions = Permissions { read: random.percent(70), write: random.percent(70), owner: false };
+    match random.below(10) {
+        0..2 => Command::CreateBucket { id, global_alias: None, local_alias: None },
+        2 => Command::DeleteBucket { id, closed: None },
+        3..5 => create_key(key),
+        5 => Command::DeleteKey { id: key },
+        6..8 => Command::Deny { key, id, permissions },
+        _ => Command::Allow { key, id, permissions },
+    }
+}
+
+fn create_key(id: KeyId) -> Command {
+    Command::CreateKey {
+        id,
+        secret: SecretKey::from_random([id.0[0]; 32]),
+        name: "key".parse().expect("a short name"),
+        expires_ms: None,
+        may_create_buckets: false,
     }
 }

@@ -1,7 +1,7 @@
 //! The simulated shell of a poll. The production core decides when to subscribe, read and wait. It gets one event at a
 //! time, as in the gateway.
 
-use super::client::Reply;
+use super::client::{Reply, RequestNumber};
 use super::machine::Inside;
 use super::watch::Watch;
 use super::world::Cluster;
@@ -9,7 +9,6 @@ use crate::invariants::{Violation, polls};
 use crate::keyspace::{ItemIndex, PARTITIONS, SHARDS, shard_of};
 use crate::oracle::Writes;
 use crate::token::Token;
-use crate::world::RequestNumber;
 use troupe_actors::causality::SeenMarker;
 use troupe_actors::coverage::{self, Situation};
 use troupe_actors::replication::poll::core::{Effect, Event, PollCore};
@@ -121,7 +120,15 @@ impl Cluster {
         let shard = self.poll_of(node, request).map(|poll| poll.wants.shard());
         let layout = self.layout_of(node);
         let readers = shard.map(|shard| &layout.read_set(SHARDS[shard]).nodes);
-        let Some(poll) = self.poll_of(node, request).filter(|poll| poll.waits) else { return Ok(()) };
+        let is_alone = self.is_alone();
+        let Some(poll) = self.poll_of(node, request) else { return Ok(()) };
+        if !poll.waits {
+            // The core also takes a signal while it reads. A single node delivers it then.
+            if is_alone && poll.watch.take_signal() {
+                poll.core.step(Event::Signalled);
+            }
+            return Ok(());
+        }
         coverage::reach_if(Situation::ReadsMoveUnderWaitingPoll, || readers != Some(&poll.watch.readers));
         let event = if poll.watch.is_lost() || readers != Some(&poll.watch.readers) {
             Event::Lost
@@ -152,6 +159,10 @@ impl Cluster {
         if self.is_settling() {
             return Ok(());
         }
+        if self.is_alone() && self.random.percent(10) {
+            // The client hangs up.
+            return self.poll_ends(node, request, Reply::NotModified);
+        }
         if let Some(poll) = self.poll_of(node, request) {
             poll.is_out_of_time = true;
         }
@@ -165,6 +176,11 @@ impl Cluster {
         let read_id = RequestNumber(self.requests_made);
         match wants {
             PollTarget::Item { at, .. } => self.read_begins(node, Asker::Poll(request), read_id, at),
+            PollTarget::Range { .. } if self.is_alone() => {
+                let delay_us = self.hop_us();
+                self.inside(node, delay_us, Inside::ReportChanges { request });
+                Ok(())
+            }
             PollTarget::Range { partition, range, marker } => {
                 self.changes_begin(node, request, read_id, partition, range, marker)
             }
@@ -215,8 +231,9 @@ impl Cluster {
         reply: Reply,
     ) -> Result<(), Violation> {
         self.watch_ends(node, request);
-        let process = self.machines[node].process.as_mut();
-        if let Some(poll) = process.and_then(|process| process.polls.remove(&request)) {
+        let Some(process) = &mut self.machines[node].process else { return Ok(()) };
+        process.streams.remove(&request);
+        if let Some(poll) = process.polls.remove(&request) {
             self.note("node {}: poll {} is answered", &[node as u64, request.0]);
             self.reply(poll.client, request, reply);
         }

@@ -17,6 +17,11 @@ impl Promises {
         self.0[at.0].insert(id);
     }
 
+    /// A single node lost data: from now on, clients may rely only on what it still holds.
+    pub(crate) fn reset(&mut self, at: ItemIndex, live: Writes) {
+        self.0[at.0] = live;
+    }
+
     pub(crate) fn keep_all(&mut self, at: ItemIndex, ids: &Writes) {
         self.0[at.0].extend(ids);
     }

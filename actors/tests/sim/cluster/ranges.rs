@@ -1,6 +1,6 @@
 //! Reads of a range of a partition, page by page. Each page is merged from a read quorum.
 
-use super::client::Reply;
+use super::client::{Reply, RequestNumber};
 use super::frame::{Ask, PeerAnswer, Then};
 use super::invariants::{pages, readable};
 use super::machine::Inside;
@@ -8,7 +8,6 @@ use super::world::Cluster;
 use crate::invariants::Violation;
 use crate::keyspace::{ItemIndex, PARTITIONS, SHARDS, shard_of};
 use crate::oracle::Writes;
-use crate::world::RequestNumber;
 use std::borrow::Cow;
 use troupe_actors::causality::Item;
 use troupe_actors::ids::{ItemKey, NodeId, SortKey};

@@ -1,6 +1,6 @@
 //! Reads of one item at a quorum of its replicas.
 
-use super::client::Reply;
+use super::client::{Reply, RequestNumber};
 use super::frame::{Ask, PeerAnswer, Then};
 use super::invariants::{held, readable};
 use super::layout::is_promised;
@@ -8,12 +8,11 @@ use super::machine::Inside;
 use super::polls::Asker;
 use super::shards::Origin;
 use super::world::Cluster;
+use crate::disk::stored_item;
 use crate::invariants::{Violation, tokens};
 use crate::keyspace::{ItemIndex, PARTITIONS, SHARDS};
-use crate::node::stored_item;
 use crate::oracle::{History, Writes};
 use crate::token::Token;
-use crate::world::RequestNumber;
 use std::collections::BTreeSet;
 use troupe_actors::causality::{Context, Item};
 use troupe_actors::coverage::{self, Situation};

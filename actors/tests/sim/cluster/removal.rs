@@ -3,15 +3,17 @@
 use super::lane::Change;
 use super::shards::Origin;
 use super::world::Cluster;
+use crate::disk::{DiskStore, stored_row};
 use crate::invariants::Violation;
 use crate::keyspace::{ItemIndex, SHARDS};
+use crate::limits::SHARD_LIMITS;
 use crate::local_shards::LocalShards;
-use crate::node::stored_row;
-use crate::tombstones::sweep;
+use troupe_actors::antientropy::tombstones::Sweep;
 use troupe_actors::antientropy::{Event, ShardTask, rows_of};
+use troupe_actors::clock::WallMs;
 use troupe_actors::ids::{ItemKey, Partition, SortKey};
-use troupe_actors::shard::{self, Removal};
-use troupe_actors::store::Position;
+use troupe_actors::shard::{self, Removal, ShardCore};
+use troupe_actors::store::{Position, StoreError};
 
 impl Cluster {
     /// Removes the next rows of a dropped shard, or finishes its removal.
@@ -87,5 +89,28 @@ impl Cluster {
             }
         }
         Ok(())
+    }
+}
+
+/// Scans a shard. Returns the rows to remove now, and the position up to which the next pass may remove rows.
+fn sweep(
+    store: &DiskStore,
+    shards: &[ShardCore],
+    shard: usize,
+    now: WallMs,
+) -> Result<(Vec<(Partition, SortKey)>, Position), Violation> {
+    let broken =
+        |error: StoreError| Violation { invariant: "a store in memory can be read", what: error.to_string() };
+    let upto = Position(now.0.saturating_sub(SHARD_LIMITS.tombstone_delay_ms));
+    let seen = LocalShards { store, shards, votes: &[] };
+    let mut sweep = Sweep::new(&seen, SHARDS[shard], upto).map_err(broken)?;
+    let (mut rows, mut next) = (Vec::new(), Position(0));
+    loop {
+        let found = sweep.next_page(&seen).map_err(broken)?;
+        rows.extend(found.rows);
+        next = next.max(found.next);
+        if found.is_last {
+            return Ok((rows, next));
+        }
     }
 }

@@ -1,17 +1,17 @@
 //! The simulated shells of a node's shards: writes, merges, and their effects.
 
 use super::changes::ChangesStep;
+use super::client::RequestNumber;
 use super::frame::{Ask, CallNumber, PeerAnswer, Then};
 use super::invariants::acknowledged;
 use super::lane::{Change, Stored};
 use super::leaders::{Place, RegisterCaller, Waiting};
 use super::machine::Inside;
 use super::world::{Channel, Cluster};
-use crate::invariants::{Violation, dots, refused};
+use crate::disk::{stored_item, stored_row};
+use crate::invariants::{Violation, dots, refused, require};
 use crate::keyspace::{ItemIndex, PARTITIONS, SHARDS};
-use crate::node::{removed, stored_item, stored_row};
 use crate::oracle::{History, WriteId};
-use crate::world::{RequestNumber, outcome_number};
 use troupe_actors::antientropy::{self, MergeId};
 use troupe_actors::causality::{Context, Item, Value};
 use troupe_actors::coverage::{self, Situation};
@@ -253,7 +253,10 @@ impl Cluster {
                         self.call(node, self.node_of(peer), ask, Then::Merged { shard, batch });
                     }
                 }
-                Effect::ScheduleTick => self.inside(node, 1000 * PEER_TICK_MS, Inside::Tick(shard)),
+                Effect::ScheduleTick => {
+                    require("a single node waits for no other replica", !self.is_alone(), String::new)?;
+                    self.inside(node, 1000 * PEER_TICK_MS, Inside::Tick(shard));
+                }
                 Effect::Answer { request, outcome } => self.shard_answers(node, shard, request, outcome)?,
                 Effect::Wake { poll } => self.wakes(node, poll),
             }
@@ -371,5 +374,30 @@ impl Cluster {
                 Ok(())
             }
         }
+    }
+}
+
+/// The items whose rows a batch removes.
+fn removed(writes: &[Write]) -> Vec<ItemKey> {
+    let key = |write: &Write| match write {
+        Write::RemoveItem { partition, sort_key, .. } => {
+            Some(ItemKey { partition: partition.hash, sort_key: sort_key.clone() })
+        }
+        Write::PutItem { .. }
+        | Write::PutShardMeta { .. }
+        | Write::PutRegister { .. }
+        | Write::PutControl { .. }
+        | Write::Recount { .. } => None,
+    };
+    writes.iter().filter_map(key).collect()
+}
+
+/// The outcome of a batch, as a number for the trace.
+fn outcome_number(outcome: &Result<(), PersistError>) -> u64 {
+    match outcome {
+        Ok(()) => 0,
+        Err(PersistError::Full(_)) => 1,
+        Err(PersistError::Fenced) => 2,
+        Err(PersistError::Broken(_) | PersistError::Stopping) => 3,
     }
 }

@@ -1,7 +1,7 @@
 //! Subscriptions of polls, at a read quorum of replicas. All polls of a node that watch the same thing share one
 //! subscription. Signals are lost only with their link, and subscribers are notified of that.
 
-use super::client::Reply;
+use super::client::{Reply, RequestNumber};
 use super::frame::{Ask, CallNumber, PeerAnswer, Tell, Then};
 use super::machine::Inside;
 use super::world::Cluster;
@@ -9,7 +9,6 @@ use crate::invariants::Violation;
 use crate::keyspace::SHARDS;
 use crate::local_shards::number_of;
 use crate::shape::Part;
-use crate::world::RequestNumber;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use troupe_actors::coverage::{self, Situation};

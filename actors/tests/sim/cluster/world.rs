@@ -1,6 +1,6 @@
 //! One run of a cluster: its machines, the messages between them, and its clients, all driven by one seed.
 
-use super::client::{Client, Reply, Workload};
+use super::client::{Client, Reply, RequestNumber, Workload};
 use super::conditions::Conditions;
 use super::control::Versions;
 use super::copies::Copies;
@@ -20,15 +20,13 @@ use crate::oracle::Oracle;
 use crate::random::Random;
 use crate::scheduler::Scheduler;
 use crate::shape::{Part, Shape};
+use crate::simulation::Simulation;
 use crate::trace::Trace;
-use crate::world::{Outcome, RequestNumber};
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use troupe_actors::antientropy::EntropyLimits;
 use troupe_actors::clock::WallMs;
-use troupe_actors::coverage;
 use troupe_actors::layout::Layout;
-use troupe_actors::mutation::{Mutation, turn_on};
 use troupe_actors::replication::range_read::cursor::PageLimits;
 
 /// A scheduled event.
@@ -85,7 +83,7 @@ pub(crate) struct Cluster {
     pub(super) layout: View,
     /// Some node knows that all versions below this one have retired.
     pub(super) oldest_anywhere: u64,
-    /// The layout of a node that is down.
+    /// The layout of a node that is down, or has published none yet.
     pub(super) no_layout: Layout,
     pub(super) versions: Versions,
     pub(super) operators: Operators,
@@ -101,40 +99,26 @@ pub(crate) struct Cluster {
     pub(super) collection_us: u64,
 }
 
-/// Runs one seed to its end.
-pub(crate) fn run(seed: u64, mutation: Option<Mutation>, shape: &Shape, is_recorded: bool) -> Outcome {
-    run_cluster(seed, mutation, shape, is_recorded, Conditions::default())
-}
-
-/// Like [`run`], with clients that also make conditional writes.
-pub(crate) fn run_with_conditions(
+/// Runs one seed to its end, or to the first invariant that it breaks.
+pub(crate) fn run(
+    simulation: Simulation,
     seed: u64,
-    mutation: Option<Mutation>,
     shape: &Shape,
-    is_recorded: bool,
-) -> Outcome {
-    run_cluster(seed, mutation, shape, is_recorded, Conditions::of_seed(seed))
-}
-
-fn run_cluster(
-    seed: u64,
-    mutation: Option<Mutation>,
-    shape: &Shape,
-    is_recorded: bool,
-    conditions: Conditions,
-) -> Outcome {
-    turn_on(mutation);
+    trace: Trace,
+) -> (Trace, Option<Violation>) {
     let mut random = Random::new(seed);
     let requests_left = (random.between(20, 150) as u32).min(shape.requests_max);
-    let machines = Machine::several(&mut random, shape.deleted_run_rows_min(seed));
+    let count = random.between(simulation.nodes[0], simulation.nodes[1]) as u8;
+    let machines: Vec<Machine> =
+        (0..count).map(|number| Machine::new(number, &mut random, shape, seed)).collect();
     let usual = if random.percent(10) { random.between(1, 2) as u8 } else { 3 };
-    let copies = Copies::new(seed, machines.len(), usual, shape);
+    let copies = Copies::new(seed, machines.len(), usual.min(count), shape);
     let mut cluster = Cluster {
         scheduler: Scheduler::new(),
-        trace: Trace::new(is_recorded),
+        trace,
         oracle: Oracle::default(),
         promises: Promises::default(),
-        conditions,
+        conditions: if simulation.has_conditions { Conditions::of_seed(seed) } else { Conditions::default() },
         network: Network::new(&mut random),
         members: Members::new(seed),
         hangs: Hangs::new(seed),
@@ -163,8 +147,7 @@ fn run_cluster(
         Ok(outcome) => outcome.err(),
         Err(panic) => Some(rest::panicked(&*panic)),
     };
-    turn_on(None);
-    Outcome { trace: cluster.trace, violation, reached: coverage::take_counts() }
+    (cluster.trace, violation)
 }
 
 impl Cluster {
@@ -228,6 +211,11 @@ impl Cluster {
     /// Whether clients have sent their last request, so that faults end and the run can come to rest.
     pub(super) fn is_settling(&self) -> bool {
         self.requests_left == 0
+    }
+
+    /// Whether this is a cluster of one.
+    pub(crate) fn is_alone(&self) -> bool {
+        self.machines.len() == 1
     }
 
     /// A node's wall clock.

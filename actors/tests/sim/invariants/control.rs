@@ -69,6 +69,8 @@ fn holds(snapshot: &ControlSnapshot, command: &Command) -> bool {
         Command::Deny { key, id, permissions: asked } => {
             permissions(*key, id).is_none_or(|given| !any_of(given, *asked))
         }
+        // The layout is checked when it is published.
+        Command::StageLayout { .. } | Command::ApplyLayout { .. } => true,
         other => panic!("no operator of the simulation asks for {other:?}"),
     }
 }

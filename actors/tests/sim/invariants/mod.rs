@@ -1,14 +1,12 @@
-//! The invariants of one node, one property per file.
+//! The invariants that concern one disk or one answer, one property per file.
 
 pub(crate) mod control;
 pub(crate) mod counters;
 pub(crate) mod digests;
 pub(crate) mod dots;
-pub(crate) mod durable;
 pub(crate) mod pages;
 pub(crate) mod polls;
 pub(crate) mod ranges;
-pub(crate) mod readable;
 pub(crate) mod recovered;
 pub(crate) mod refused;
 pub(crate) mod rest;

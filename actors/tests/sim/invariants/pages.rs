@@ -35,10 +35,6 @@ impl PageCheck {
         PageCheck { range, filter, limit, partition, returned: Vec::new(), always: None }
     }
 
-    pub(crate) fn range(&self) -> &KeyRange {
-        &self.range
-    }
-
     /// Checks the keys of a page.
     pub(crate) fn page<'k>(&mut self, keys: impl Iterator<Item = &'k str>) -> Result<(), Violation> {
         for key in keys {

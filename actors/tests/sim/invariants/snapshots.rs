@@ -1,4 +1,5 @@
-use super::{Violation, counters, readable};
+use super::{Violation, counters};
+use crate::cluster::invariants::held;
 use crate::keyspace::ItemIndex;
 use crate::oracle::{Histories, Oracle};
 use troupe_actors::store::Snapshot;
@@ -19,11 +20,11 @@ pub(crate) fn check(
     })
 }
 
-fn is_of(oracle: &Oracle, held: &Histories, snapshot: &impl Snapshot) -> Result<(), Violation> {
+fn is_of(oracle: &Oracle, moment: &Histories, snapshot: &impl Snapshot) -> Result<(), Violation> {
     for at in ItemIndex::all() {
         let item = snapshot.item(at.key());
         let item = item.map_err(|error| Violation { invariant: MOMENT, what: error.to_string() })?;
-        readable::check(oracle, held, at, &item.unwrap_or_default())?;
+        held::check_item(oracle, moment, at, &item.unwrap_or_default())?;
     }
-    counters::check(oracle, held, snapshot)
+    counters::check(oracle, moment, snapshot)
 }

@@ -2,12 +2,12 @@
 
 use super::ChangesStep;
 use crate::cluster::change_reports::ChangesAnswer;
+use crate::cluster::client::RequestNumber;
 use crate::cluster::frame::{Ask, Then};
 use crate::cluster::shards::Origin;
 use crate::cluster::world::Cluster;
 use crate::invariants::Violation;
 use crate::keyspace::{ItemIndex, PARTITIONS, shard_of};
-use crate::world::RequestNumber;
 use troupe_actors::causality::{Context, Item};
 use troupe_actors::ids::{ItemKey, SortKey};
 use troupe_actors::replication::range_poll::core::ReplicaRepair;

@@ -1,7 +1,7 @@
 use crate::cluster::world::Cluster;
+use crate::disk::stored_item;
 use crate::invariants::Violation;
 use crate::keyspace::{ItemIndex, SHARDS};
-use crate::node::stored_item;
 use crate::oracle::{Fate, WriteId, Writes};
 use troupe_actors::antientropy::ShardTask;
 use troupe_actors::causality::{CLOSED, Context};
@@ -12,9 +12,9 @@ pub(crate) const WHOLE: &str = "a replica at rest knows everything that it took 
 /// The context that a replica sends for an item: that of its state, filled with its shard clock.
 fn claims(cluster: &Cluster, node: usize, at: ItemIndex) -> Option<Context> {
     let machine = &cluster.machines[node];
-    // A replica that is being removed sends nothing.
+    // A replica sends nothing if it has no peer, or is being removed.
     let held = machine.process.as_ref()?.entropy.core.task(SHARDS[at.shard()]);
-    if held == ShardTask::Remove {
+    if cluster.is_alone() || held == ShardTask::Remove {
         return None;
     }
     let core = &machine.process.as_ref()?.shards[at.shard()];

@@ -1,8 +1,8 @@
 use crate::cluster::world::Cluster;
+use crate::disk::{stored_item, stored_row};
 use crate::invariants::Violation;
 use crate::keyspace::{ItemIndex, SHARDS};
 use crate::limits::SHARD_LIMITS;
-use crate::node::{stored_item, stored_row};
 use troupe_actors::antientropy::ShardTask;
 use troupe_actors::shard::may_collect;
 use troupe_actors::store::{Position, StoredItem};
