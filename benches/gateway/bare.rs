@@ -1,21 +1,22 @@
 //! The yardstick: an actix-web server that does nothing but answer.
 
-use crate::server::{Process, Server, until};
+use crate::server::{PATIENCE, Server};
 use actix_web::web::{Bytes, Payload};
 use actix_web::{App, HttpRequest, HttpResponse, HttpServer};
 use futures_util::StreamExt;
 use std::path::Path;
 use std::process::Command;
+use troupe_harness::{Process, wait_within};
 
 /// Starts this program again as the bare server, with as many workers as the node has.
 pub(crate) fn start(folder: &Path) -> Server {
     let port_file = folder.join("bare-port");
     let program = std::env::current_exe().expect("this program has a path");
-    let process = Process::start(Command::new(program).arg("--bare-server").arg(&port_file));
-    let address = until("the bare server listens", || {
+    let process = Process::spawn(Command::new(program).arg("--bare-server").arg(&port_file));
+    let address = wait_within(PATIENCE, "the bare server listens", || {
         std::fs::read_to_string(&port_file).map_err(|error| error.to_string())
     });
-    Server { address: address.parse().expect("the file holds an address"), processes: vec![process] }
+    Server::of(address.parse().expect("the file holds an address"), vec![process])
 }
 
 /// Serves until it is killed; writes its address to `port_file` once it listens.

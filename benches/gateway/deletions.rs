@@ -1,9 +1,10 @@
 //! `limit=1` at the head of a queue with many deleted items, beside the same request for an empty partition.
 
-use crate::load::{Load, Measured, Order, head_of, median};
+use crate::load::{Load, Measured, Order, median};
 use crate::node::Node;
 use crate::workload::{BATCH, Key, Operation, VALUE};
 use crate::{Options, k2v};
+use serde_json::json;
 
 /// The name for `--only`.
 pub(crate) const NAME: &str = "deletions";
@@ -14,13 +15,11 @@ pub(crate) fn print(options: &Options, node: &Node) {
     let key = |number: usize| Key { partition: "queue".to_owned(), sort: format!("{number:012}") };
     let batch = |first: usize| Operation::Batch((first..=deleted).take(BATCH).map(key).collect());
     k2v::store(node, (0..=deleted).step_by(BATCH).map(batch));
-    let range = format!(r#"{{"partitionKey":"queue","end":"{}"}}"#, key(deleted).sort);
-    let head = head_of(address, &k2v::Client::new(node).on_bucket("POST", "delete=", &range));
-    assert!(head.starts_with("HTTP/1.1 200"), "the deletion was answered: {head}");
+    node.client().delete_batch(&json!([{ "partitionKey": "queue", "end": key(deleted).sort }])).expect(200);
 
     let measure = |partition: &str, is_reverse: bool, body_bytes_min: usize| {
         let search = format!(r#"{{"partitionKey":"{partition}","limit":1,"reverse":{is_reverse}}}"#);
-        let request = k2v::Client::new(node).on_bucket("SEARCH", "", &search);
+        let request = k2v::Client::new(node).on_bucket("SEARCH", &search);
         Load { body_bytes_min, ..options.load() }.run(address, vec![request], Order::Repeated)
     };
     println!("| `limit=1` | one item, {deleted} deleted | an empty partition | share | p50 ms | p99 ms |");

@@ -2,13 +2,14 @@
 
 use crate::load::ask;
 use crate::response::Protocol;
-use crate::server::{Process, Server, free_address, until};
+use crate::server::{PATIENCE, Server};
 use crate::workload::{BATCH, Key, Operation, VALUE};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
+use troupe_harness::{Process, free_address, wait_within};
 
 pub(crate) const PACKAGE: &str = "etcd-server";
 pub(crate) const PROGRAM: &str = "etcd";
@@ -22,7 +23,7 @@ pub(crate) fn start(members: usize, folder: &Path) -> Server {
     let peers: Vec<_> =
         addresses.iter().enumerate().map(|(at, (_, peer))| format!("member{at}=http://{peer}")).collect();
     let member = |(at, (client, peer)): (usize, &(SocketAddr, SocketAddr))| {
-        Process::start(Command::new(PROGRAM).args([
+        Process::spawn(Command::new(PROGRAM).args([
             format!("--name=member{at}"),
             format!("--data-dir={}", folder.join(format!("member{at}")).display()),
             format!("--listen-client-urls=http://{client}"),
@@ -36,11 +37,11 @@ pub(crate) fn start(members: usize, folder: &Path) -> Server {
         ]))
     };
     let processes = addresses.iter().enumerate().map(member).collect();
-    let address = until("etcd has a leader", || {
+    let address = wait_within(PATIENCE, "etcd has a leader", || {
         let mut clients = addresses.iter().map(|(client, _)| *client);
         clients.find(|client| is_leader(*client)).ok_or_else(|| "no member leads".to_owned())
     });
-    Server { address, processes }
+    Server::of(address, processes)
 }
 
 /// A key is the partition key, a slash and the sort key. A batch is a transaction.

@@ -1,12 +1,13 @@
 //! What stored items take of a single node's memory and disk, before and after a compaction.
 
 use crate::node::{self, Node};
-use crate::server::{Process, until};
+use crate::server::PATIENCE;
 use crate::workload::{BATCH, Key, Operation, VALUE, scrambled};
 use crate::{Options, k2v};
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use troupe_harness::{Home, wait_within};
 
 /// The name for `--only`.
 pub(crate) const NAME: &str = "footprint";
@@ -21,19 +22,20 @@ type SortKey = fn(usize) -> String;
 const KEY_ORDERS: [(&str, SortKey); 2] =
     [("growing", |n| format!("{n:016}")), ("random", |n| scrambled(0, n))];
 
-/// Fills a new node below `folder` for each build and order of keys, and prints a table.
-pub(crate) fn print(options: &Options, folder: &Path) {
+/// Fills a new node for each build and order of keys, and prints a table.
+pub(crate) fn print(options: &Options) {
     let values = (options.items.get() * VALUE.len()) as f64;
     let builds = std::iter::once(("Troupe", &options.program))
         .chain(options.against.iter().map(|program| (crate::OTHER_BUILD, program)));
     let mut stores = Vec::new();
     for (build, program) in builds {
         for (order, sort_key) in KEY_ORDERS {
-            let folder = folder.join(format!("footprint{}", stores.len()));
-            let node = node::start(program, &folder);
+            let home = Home::for_build(program);
+            let folder = home.path().join("node");
+            let node = node::start(home);
             k2v::store(&node, batches(options.items.get(), sort_key));
             let busy_bytes = node.server.anonymous_bytes();
-            stores.push((format!("{build}, {order} keys"), program, folder, node, busy_bytes));
+            stores.push((format!("{build}, {order} keys"), folder, node, busy_bytes));
         }
     }
     std::thread::sleep(options.rest());
@@ -44,12 +46,12 @@ pub(crate) fn print(options: &Options, folder: &Path) {
     );
     println!("|---|---|---|---|---|---|");
     let size = |bytes: f64| format!("{:.0} MiB, {:.2} ×", bytes / MIB, bytes / values);
-    for (name, program, folder, node, busy_bytes) in stores {
+    for (name, folder, node, busy_bytes) in stores {
         node.server.await_quiet(options.rest_seconds);
         let memory = [busy_bytes, node.server.anonymous_bytes()].map(size).join(" | ");
         let data_bytes = || disk_bytes(&folder, &|file| !file.ends_with("journal"));
         let (steady, journal_bytes) = (data_bytes(), disk_bytes(&folder, &|file| file.ends_with("journal")));
-        let compacted = compact(program, &folder, node).map(|_restarted| size(data_bytes()));
+        let compacted = compact(node).map(|_restarted| size(data_bytes()));
         let compacted = compacted.unwrap_or_else(|error| format!("failed: {error}"));
         println!("| {name} | {memory} | {} | {compacted} | {:.0} MiB |", size(steady), journal_bytes / MIB);
     }
@@ -67,19 +69,19 @@ fn batches(items: usize, sort_key: SortKey) -> impl Iterator<Item = Operation> {
 }
 
 /// Compacts the store and restarts the node, which then uses the new file. Fails if the build has no compaction.
-fn compact(program: &Path, folder: &Path, node: Node) -> Result<Node, String> {
-    let config = folder.join("troupe.toml");
-    let command = |arguments: &[&str]| {
-        node::command(program, &config, arguments).map_err(|error| error.lines().take(1).collect::<String>())
+fn compact(node: Node) -> Result<Node, String> {
+    let node = node.started.expect("the benchmark started it");
+    let command = |arguments: &[&str]| match node.cli.try_run(arguments) {
+        ran if ran.is_success() => Ok(ran.text()),
+        ran => Err(ran.err.lines().take(1).collect::<String>()),
     };
     command(&["worker", "set", "repair-bytes-per-second", "10GiB"])?;
     command(&["repair", "compact"])?;
-    until("the compaction has ended", || {
+    wait_within(PATIENCE, "the compaction has ended", || {
         let workers = command(&["worker", "list"])?;
         if workers.contains("compact: ") { Err(workers) } else { Ok(()) }
     });
-    node.server.processes.into_iter().for_each(Process::terminate);
-    Ok(node::start(program, folder))
+    Ok(node::start(node.stop()))
 }
 
 /// The blocks of the files below `folder` that `counts`.

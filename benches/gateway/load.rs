@@ -1,6 +1,6 @@
 //! A load generator that costs little: one thread, ready-made requests, one request in flight per connection.
 
-use crate::response::{Protocol, header};
+use crate::response::Protocol;
 use std::cell::{Cell, RefCell};
 use std::io;
 use std::net::SocketAddr;
@@ -105,17 +105,6 @@ pub(crate) fn ask(address: SocketAddr, protocol: Protocol, request: &[u8]) -> io
             }
         }
     })
-}
-
-/// The head of the response to one HTTP request.
-pub(crate) fn head_of(address: SocketAddr, request: &[u8]) -> String {
-    ask(address, Protocol::Http, request).expect("the server answers").0
-}
-
-/// A header of the response to one HTTP request.
-pub(crate) fn header_of(address: SocketAddr, request: &[u8], name: &str) -> String {
-    let head = head_of(address, request);
-    header(&head, name).unwrap_or_else(|| panic!("the response has no {name}: {head}")).to_owned()
 }
 
 /// The median, or NaN if there are no values.

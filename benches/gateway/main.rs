@@ -6,7 +6,6 @@
 //! `-- --help` says what else it measures.
 
 mod bare;
-mod cluster;
 mod contestant;
 mod debian;
 mod deletions;
@@ -21,7 +20,6 @@ mod polls;
 mod redis;
 mod response;
 mod server;
-mod sign;
 mod table;
 mod workload;
 
@@ -35,6 +33,7 @@ use server::Server;
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use troupe_harness::Home;
 use workload::{BATCH, CONNECTIONS, Workload};
 
 /// The name of `--against` in the tables.
@@ -163,34 +162,34 @@ fn main() {
     compare(&options, folder.path());
     let includes = |name| options.includes(name) && (options.is_single() || options.only.is_some());
     if includes(polls::NAME) {
-        polls::print(&options, folder.path());
+        polls::print(&options);
     }
     if includes(footprint::NAME) {
-        footprint::print(&options, folder.path());
+        footprint::print(&options);
     }
 }
 
 /// Starts all contestants, and prints the tables that they share.
 fn compare(options: &Options, folder: &Path) {
-    let start = |program: &Path, name: &str| match options.cluster {
-        Some(nodes) => cluster::start(program, nodes.get(), &folder.join(name)),
-        None => node::start(program, &folder.join(name)),
+    let start = |program: &Path| match options.cluster {
+        Some(nodes) => node::start_cluster(program, nodes.get()),
+        None => node::start(Home::for_build(program)),
     };
-    let own = if options.is_running { node::running() } else { start(&options.program, "own") };
+    let own = if options.is_running { node::running() } else { start(&options.program) };
     if !options.is_running {
         println!("An empty folder serves after {:.0} ms.\n", own.ready_after.as_secs_f64() * 1000.0);
     }
     let mut nodes: Vec<(&str, Node)> = Vec::new();
-    nodes.extend(options.against.iter().map(|program| (OTHER_BUILD, start(program, "other"))));
+    nodes.extend(options.against.iter().map(|program| (OTHER_BUILD, start(program))));
     if let Some(items) = options.stored {
         for node in std::iter::once(&own).chain(nodes.iter().map(|(_, node)| node)) {
             k2v::store(node, (0..items.div_ceil(BATCH)).map(|n| workload::filling(options.partitions, n)));
             node.server.await_quiet(options.rest_seconds);
         }
-        nodes.push(("empty store", start(&options.program, "empty")));
+        nodes.push(("empty store", start(&options.program)));
     }
     if nodes.is_empty() && !options.has_others && !options.is_single() {
-        nodes.push(("single node", node::start(&options.program, &folder.join("single"))));
+        nodes.push(("single node", node::start(Home::for_build(&options.program))));
     }
     let others = if options.has_others { start_others(options, folder) } else { Vec::new() };
     let bare = bare::start(folder);

@@ -4,8 +4,8 @@ use crate::workload::Workload;
 use crate::{Options, k2v, node};
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
-use std::path::Path;
 use std::time::Duration;
+use troupe_harness::Home;
 
 /// The name for `--only`.
 pub(crate) const NAME: &str = "poll";
@@ -15,9 +15,9 @@ const POLLS: usize = 1000;
 const ACCEPTED: Duration = Duration::from_secs(2);
 
 /// Prints the memory of one waiting poll, its connection included.
-pub(crate) fn print(options: &Options, folder: &Path) {
+pub(crate) fn print(options: &Options) {
     // A node that served nothing else has no freed memory to wait in.
-    let node = node::start(&options.program, &folder.join("polls"));
+    let node = node::start(Home::for_build(&options.program));
     k2v::store(&node, Workload::Read.stored(1).into_iter());
     let request = k2v::Client::new(&node).poll(&Workload::Read.stored_key(0, 0));
     let before = node.server.anonymous_bytes();

@@ -2,10 +2,11 @@
 
 use crate::load::ask;
 use crate::response::Protocol;
-use crate::server::{Process, Server, free_address, until};
+use crate::server::{PATIENCE, Server};
 use crate::workload::{BATCH, Key, Operation, VALUE};
 use std::path::Path;
 use std::process::{Command, Stdio};
+use troupe_harness::{Process, free_address, wait_within};
 
 pub(crate) const PACKAGE: &str = "redis-server";
 pub(crate) const PROGRAM: &str = "redis-server";
@@ -14,7 +15,7 @@ pub(crate) const PROGRAM: &str = "redis-server";
 pub(crate) fn start(folder: &Path) -> Server {
     std::fs::create_dir_all(folder).expect("the folder can be made");
     let address = free_address();
-    let process = Process::start(
+    let process = Process::spawn(
         Command::new(PROGRAM)
             .args(["--bind", &address.ip().to_string(), "--port", &address.port().to_string()])
             .args(["--appendonly", "yes", "--appendfsync", "always"])
@@ -23,8 +24,10 @@ pub(crate) fn start(folder: &Path) -> Server {
             .stdout(Stdio::null()),
     );
     let ping = command("PING", []);
-    until("Redis answers", || ask(address, Protocol::Resp, &ping).map_err(|error| error.to_string()));
-    Server { address, processes: vec![process] }
+    wait_within(PATIENCE, "Redis answers", || {
+        ask(address, Protocol::Resp, &ping).map_err(|error| error.to_string())
+    });
+    Server::of(address, vec![process])
 }
 
 /// Items are plain keys, which have no order. Only those that ranges read are members of a sorted set.

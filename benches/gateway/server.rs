@@ -1,14 +1,14 @@
 //! The processes of a server that is measured, and what Linux knows about their processor time and memory.
 
-use rustix::process::{Pid, Signal, kill_process};
 use std::collections::BTreeMap;
 use std::fs;
-use std::net::{SocketAddr, TcpListener};
-use std::process::{Child, Command};
-use std::time::{Duration, Instant};
+use std::net::SocketAddr;
+use std::time::Duration;
+use troupe_harness::Process;
+use troupe_harness::memory::anonymous_kib;
 
 /// The longest wait for a server to start or to finish a task.
-const PATIENCE: Duration = Duration::from_secs(120);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
 /// Longer than the pause between two steps of a checkpoint.
 const QUIET_WINDOW: Duration = Duration::from_millis(120);
 /// A server is quiet if it uses less than this share of a core.
@@ -19,10 +19,16 @@ pub(crate) struct Server {
     /// Where the load goes.
     pub(crate) address: SocketAddr,
     /// Empty if the benchmark did not start the server.
-    pub(crate) processes: Vec<Process>,
+    pub(crate) pids: Vec<u32>,
+    _processes: Vec<Process>,
 }
 
 impl Server {
+    /// The processes end when the server is dropped.
+    pub(crate) fn of(address: SocketAddr, processes: Vec<Process>) -> Server {
+        Server { address, pids: processes.iter().map(Process::id).collect(), _processes: processes }
+    }
+
     /// Runs `during`, and returns the processor time that the server used meanwhile.
     pub(crate) fn time<T>(&self, during: impl FnOnce() -> T) -> (T, ProcessorTime) {
         let before = self.clocks();
@@ -32,9 +38,10 @@ impl Server {
 
     /// Reads the clock of every thread.
     pub(crate) fn clocks(&self) -> Clocks {
-        let threads = self.processes.iter().flat_map(|process| {
-            fs::read_dir(format!("/proc/{}/task", process.0.id())).expect("Linux lists the threads")
-        });
+        let threads = self
+            .pids
+            .iter()
+            .flat_map(|pid| fs::read_dir(format!("/proc/{pid}/task")).expect("Linux lists the threads"));
         // A thread may end while it is read.
         let clocks = threads.flatten().filter_map(|thread| {
             let read = |file: &str| fs::read_to_string(thread.path().join(file)).ok();
@@ -68,36 +75,7 @@ impl Server {
 
     /// The mean `RssAnon` of the processes. It excludes mapped files, which belong to the kernel's page cache.
     pub(crate) fn anonymous_bytes(&self) -> f64 {
-        let kib = |process: &Process| -> f64 {
-            let status = fs::read_to_string(format!("/proc/{}/status", process.0.id())).expect("Linux");
-            let line = status.lines().find(|line| line.starts_with("RssAnon:")).expect("RssAnon");
-            line.split_whitespace().nth(1).and_then(|text| text.parse().ok()).expect("KiB")
-        };
-        self.processes.iter().map(kib).sum::<f64>() * 1024.0 / self.processes.len() as f64
-    }
-}
-
-/// A child process that is killed when it is dropped, also by a panic.
-pub(crate) struct Process(pub(crate) Child);
-
-impl Process {
-    pub(crate) fn start(command: &mut Command) -> Process {
-        Process(command.spawn().unwrap_or_else(|error| panic!("{command:?} does not start: {error}")))
-    }
-
-    /// Asks the process to stop, and waits until it has.
-    pub(crate) fn terminate(mut self) {
-        kill_process(Pid::from_child(&self.0), Signal::TERM).expect("the process is running");
-        let status = self.0.wait().expect("the process ends");
-        assert!(status.success(), "the process did not stop cleanly: {status}");
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        // An error means that the process has ended already.
-        _ = self.0.kill();
-        _ = self.0.wait();
+        self.pids.iter().map(|pid| anonymous_kib(*pid)).sum::<u64>() as f64 * 1024.0 / self.pids.len() as f64
     }
 }
 
@@ -127,22 +105,4 @@ impl ProcessorTime {
         shares.sort_by(|a, b| b.1.total_cmp(&a.1));
         shares.iter().map(|(name, percent)| format!("{name} {percent:.0} %")).collect::<Vec<_>>().join(", ")
     }
-}
-
-/// Repeats `attempt` until it succeeds. Panics with its last error after [`PATIENCE`].
-pub(crate) fn until<T>(what: &str, mut attempt: impl FnMut() -> Result<T, String>) -> T {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        match attempt() {
-            Ok(result) => return result,
-            Err(error) => assert!(Instant::now() < deadline, "not yet: {what}: {error}"),
-        }
-        std::thread::sleep(Duration::from_millis(50));
-    }
-}
-
-/// A loopback address with a port that is free at the moment.
-pub(crate) fn free_address() -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    listener.local_addr().expect("it is bound")
 }

@@ -1,9 +1,9 @@
 //! Machines whose address space is smaller than the default map.
 
-use crate::repairs::{repair, stop};
+use crate::repairs::repair;
 use crate::snapshots::{restore, take};
 use std::process::Command;
-use troupe_harness::{Home, Node, run, troupe};
+use troupe_harness::{Home, Node, dev_command, program, run};
 
 /// 512 GiB, as under a kernel with addresses of 39 bits.
 const LIMIT: &str = "ulimit -v 536870912";
@@ -13,19 +13,17 @@ fn the_default_map_shrinks_to_what_fits() {
     let node = Node::dev_under(Home::new(), LIMIT);
     node.client().put("pk", "sk", None, "value").expect(204);
     assert!(node.log().contains("`lmdb_map_size`"), "{}", node.log());
-    let metrics = node.admin().get("/metrics", &[]).expect(200);
-    assert!(metrics.text().contains(&format!("troupe_store_map_bytes {}\n", 128_u64 << 30)), "{metrics}");
+    assert_eq!(node.admin().gauge("store_map_bytes"), 128 << 30);
 }
 
 #[test]
 fn a_map_that_the_system_refuses_is_named_by_its_setting() {
     let home = Home::new();
-    let ports = "--k2v-addr 127.0.0.1:0 --admin-addr 127.0.0.1:0 --rpc-addr 127.0.0.1:0";
     let mut shell = Command::new("sh");
-    shell.args(["-c", &format!("{LIMIT}; exec \"$0\" dev --dir \"$1\" {ports}")]);
-    shell.arg(troupe().get_program()).arg(home.path().join("node")).env("TROUPE_LMDB_MAP_SIZE", "524287MiB");
-    let output = run(shell);
-    assert!(String::from_utf8_lossy(&output.stderr).contains("lower `lmdb_map_size`"), "{output:?}");
+    shell.args(["-c", &format!("{LIMIT}; exec \"$0\" \"$@\"")]).arg(program());
+    shell.env("TROUPE_LMDB_MAP_SIZE", "524287MiB");
+    let ran = run(dev_command(shell, &home, "127.0.0.1:0"));
+    assert!(ran.err.contains("lower `lmdb_map_size`"), "{ran:?}");
 }
 
 #[test]
@@ -42,7 +40,7 @@ fn a_map_that_fits_only_once_leaves_room_for_copies_that_grow() {
         let read = |key: &str| node.client().get_accepting("pk", key, "application/octet-stream").expect(200);
         items().all(|(key, value)| read(&key).body == value)
     };
-    let node = Node::dev_in(stop(node), &[]);
+    let node = Node::dev_in(node.stop(), &[]);
     assert!(node.log().contains("the compacted file took the place"), "{}", node.log());
     assert!(holds_all(&node));
     let home = node.kill();

@@ -3,7 +3,7 @@
 use serde_json::json;
 use troupe_harness::admin::{READ, WRITE};
 use troupe_harness::percent::encoded;
-use troupe_harness::{check_error, page_items, shared_node, unique};
+use troupe_harness::{RawSigner, check_error, page_items, shared_node, unique};
 
 /// Keys that normalisers, decoders and encoders have stumbled over.
 const TRICKY: [&str; 20] = [
@@ -118,7 +118,7 @@ fn text_that_is_not_utf_8_is_refused() {
         (format!("/{bucket}/%ed%a0%80"), "sort_key=sk"),
         (format!("/{bucket}"), "prefix=%80"),
     ] {
-        let request = client.credentials.sign_raw(client.raw("GET", &path, query));
+        let request = RawSigner::new(&client.credentials).sign(client.raw("GET", &path, query));
         check_error(&client.exchange(&request), 400, "InvalidUtf8String");
     }
 }

@@ -1,16 +1,13 @@
 //! Configuration errors are found before anything starts, and are reported with their location.
 
-use troupe_harness::{Credentials, Home, Node, check_error, free_address, run, troupe};
+use troupe_harness::{
+    Cli, Config, Credentials, Home, KEY, Node, PROVISIONED, check_error, dev_command, run, troupe,
+};
 
 #[track_caller]
 fn check_refused(text: &str, expected: &[&str]) {
     let home = Home::new();
-    let file = home.write("troupe.toml", text);
-    let mut command = troupe();
-    command.arg("-c").arg(&file).arg("server");
-    let output = run(command);
-    assert!(!output.status.success());
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
+    let said = Cli::new(home.write("troupe.toml", text)).fail(&["server"]).err;
     for part in expected {
         assert!(said.contains(part), "{part:?} is not in: {said}");
     }
@@ -29,54 +26,25 @@ fn a_mistake_is_named_with_its_file_its_line_and_what_was_meant() {
 
 #[test]
 fn a_file_that_is_not_there_is_named() {
-    let mut command = troupe();
-    command.args(["-c", "/nowhere/troupe.toml", "server"]);
-    let output = run(command);
-    assert!(!output.status.success());
-    assert!(String::from_utf8_lossy(&output.stderr).contains("/nowhere/troupe.toml"));
+    let said = Cli::new("/nowhere/troupe.toml".into()).fail(&["server"]).err;
+    assert!(said.contains("/nowhere/troupe.toml"), "{said}");
 }
 
 #[test]
 fn an_address_that_is_taken_is_named() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = taken.local_addr().unwrap();
-    let home = Home::new();
-    let mut command = troupe();
-    command.args(["dev", "--dir"]).arg(home.path().join("node"));
-    command.args([
-        "--k2v-addr",
-        &addr.to_string(),
-        "--admin-addr",
-        "127.0.0.1:0",
-        "--rpc-addr",
-        "127.0.0.1:0",
-    ]);
-    let output = run(command);
-    assert!(!output.status.success());
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(said.contains(&addr.to_string()), "{said}");
+    let ran = run(dev_command(troupe(), &Home::new(), &addr.to_string()));
+    assert!(!ran.is_success() && ran.err.contains(&addr.to_string()), "{ran:?}");
 }
 
 #[test]
 fn the_region_of_the_s3_section_is_the_one_to_sign_for() {
-    let (home, addr) = (Home::new(), free_address());
-    let config = format!(
-        "metadata_dir = \"{}\"\nreplication_factor = 1\nrpc_bind_addr = \"{}\"\n[s3_api]\ns3_region = \"elsewhere\"\n[k2v_api]\napi_bind_addr = \"{addr}\"\n",
-        home.path().join("meta").display(),
-        free_address(),
-    );
-    let credentials = Credentials {
-        key_id: "GK31c2f218a2e44f485b94239e".to_owned(),
-        secret: "b892c0665f0ada8a4755dae98baa3b133590e11dae3bcc1f9d769d67f16c3835".to_owned(),
-        region: "elsewhere".to_owned(),
-    };
-    let key = format!("{}:{}", credentials.key_id, credentials.secret);
-    let arguments = ["--single-node", "--default-bucket", "bucket", "--default-key", &key];
-    let node = Node::server(home, &config, addr, &arguments, credentials.clone(), "bucket");
-    let client = node.client();
-    client.put("pk", "sk", None, "x").expect(204);
-    let garage = Credentials { region: "garage".to_owned(), ..credentials };
-    let answer = client.with_key(&garage).get("pk", "sk");
+    let config = Config::new(1).with("[s3_api]\ns3_region = \"elsewhere\"");
+    let node = Node::server(Home::new(), &config, PROVISIONED);
+    let elsewhere = Credentials { region: "elsewhere".to_owned(), ..Credentials::of(KEY) };
+    node.client().with_key(&elsewhere).put("pk", "sk", None, "x").expect(204);
+    let answer = node.client().get("pk", "sk");
     let message = check_error(&answer, 400, "AuthorizationHeaderMalformed");
     assert!(message.contains("elsewhere"), "{message}");
     assert_eq!(answer.json()["region"], "elsewhere");

@@ -3,8 +3,7 @@
 use crate::index::in_own_bucket;
 use serde_json::json;
 use std::time::{Duration, SystemTime};
-use troupe_harness::sign::Signing;
-use troupe_harness::{Response, check_error, shared_node, unique};
+use troupe_harness::{Response, Signing, check_error, shared_node, unique};
 
 fn preflight(
     client: &troupe_harness::Client,

@@ -1,18 +1,14 @@
 //! Values with a time of expiry. `tests/cluster/expiry.rs` has the tests with wrong clocks.
 
 use serde_json::{Value, json};
-use std::time::{SystemTime, UNIX_EPOCH};
 use troupe_harness::answers::sort_keys_of;
 use troupe_harness::{
-    Client, Home, Item, Node, Response, base64, check_error, page_items, shared_node, unique, wait_until,
+    Client, Home, Item, Node, Response, base64, check_error, now_s, page_items, shared_node, unique,
+    wait_for_status, wait_until,
 };
 
 /// The first second of the year 3000.
 const FAR: u64 = 32_503_680_000;
-
-fn now_s() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs()
-}
 
 fn put(client: &Client, pk: &str, sk: &str, expiry: (&str, &str), value: &str) -> Response {
     client.call(client.request("PUT", Some(pk), &[("sort_key", sk), expiry]).with_body(value))
@@ -170,10 +166,7 @@ fn an_expired_value_frees_its_quota_and_is_collected() {
         .expect(200);
     let large = "x".repeat(10_000);
     put(&client, "pk", "first", ("ttl", "1"), &large).expect(204);
-    wait_until("the tombstone is collected", || match client.get("pk", "first") {
-        answer if answer.status == 404 => Ok(()),
-        answer => Err(answer.status.to_string()),
-    });
+    wait_for_status("the tombstone is collected", 404, || client.get("pk", "first"));
     client.put("pk", "second", None, &large).expect(204);
     check_error(&client.put("pk", "third", None, &large), 403, "QuotaExceeded");
 }

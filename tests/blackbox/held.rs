@@ -4,8 +4,7 @@
 use serde_json::json;
 use troupe_harness::admin::{READ, WRITE, wait_for_pollers, wait_until_pollers};
 use troupe_harness::memory::{Watch, anonymous_kib, settled_kib};
-use troupe_harness::sign::Signing;
-use troupe_harness::{Client, Connection, Node, Request, base64};
+use troupe_harness::{Client, Connection, Node, Request, Signing, base64};
 
 /// How much more memory than before the process may keep a minute after an attack.
 const KEPT_KIB_MAX: u64 = 64 << 10;
@@ -63,12 +62,6 @@ fn get_octets(client: &Client, sk: &str) -> Request {
     client.credentials.sign(request.with("accept", "application/octet-stream"))
 }
 
-fn open(client: &Client, request: &Request) -> Connection {
-    let mut connection = Connection::open(client.addr).unwrap();
-    connection.send(&request.to_bytes()).unwrap();
-    connection
-}
-
 #[test]
 fn unread_responses_stay_within_their_budget_and_others_are_served() {
     let node = node_of_large_values();
@@ -77,9 +70,9 @@ fn unread_responses_stay_within_their_budget_and_others_are_served() {
     put(&neighbour, "own", 8 * MIB);
     check_bounded(&node, 300, || {
         let get = get_octets(&client, "large");
-        let mut first = open(&client, &get);
+        let mut first = Connection::sending(client.addr, &get);
         assert!(!first.is_closed_by_server(), "its answer begins");
-        let _unread: Vec<_> = (0..24).map(|_| open(&client, &get)).collect();
+        let _unread: Vec<_> = (0..24).map(|_| Connection::sending(client.addr, &get)).collect();
         let own = neighbour.exchange(&get_octets(&neighbour, "own")).expect(200);
         assert_eq!(own.body.len(), 8 * MIB);
         client.get("pk", "warm").expect(200);
@@ -87,7 +80,7 @@ fn unread_responses_stay_within_their_budget_and_others_are_served() {
     // Clients that read their response get it, one after the other.
     let get = get_octets(&client, "large");
     std::thread::scope(|scope| {
-        for mut reader in (0..6).map(|_| open(&client, &get)) {
+        for mut reader in (0..6).map(|_| Connection::sending(client.addr, &get)) {
             scope.spawn(move || assert_eq!(reader.receive().unwrap().expect(200).body.len(), 32 * MIB));
         }
     });
@@ -152,7 +145,7 @@ fn a_poll_that_waits_holds_nothing_of_its_body() {
     check_bounded(&node, 300, || {
         let mut polls = Vec::new();
         for count in 1..=8 {
-            polls.push(open(&client, &poll));
+            polls.push(Connection::sending(client.addr, &poll));
             wait_for_pollers(&node, count);
         }
         assert!(settled_kib(node.pid(), 128 << 10) <= 128 << 10, "eight polls hold what they sent");

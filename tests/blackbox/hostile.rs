@@ -5,8 +5,9 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 use troupe_harness::memory::anonymous_kib;
-use troupe_harness::sign::Signing;
-use troupe_harness::{Connection, Node, Response, base64, check_error, rounds, shared_node, unique};
+use troupe_harness::{
+    Connection, Node, RawSigner, Response, Signing, base64, check_error, rounds, shared_node, unique,
+};
 
 /// How much more memory than before the allocator may keep after an attack.
 const KEPT_KIB_MAX: u64 = 48 << 10;
@@ -107,7 +108,7 @@ fn over_long_keys_and_bytes_that_are_no_text_are_refused_in_every_place() {
         let answer = client.call(client.request("POST", None, &[]).with_body(body));
         assert_eq!(answer.status, 400, "{answer}");
     }
-    let not_text = client.credentials.sign_raw(client.raw("GET", &path, "sort_key=%FF"));
+    let not_text = RawSigner::new(&client.credentials).sign(client.raw("GET", &path, "sort_key=%FF"));
     check_error(&client.exchange(&not_text), 400, "InvalidUtf8String");
 }
 

@@ -154,12 +154,12 @@ async fn a_node_that_stops_answers_what_waits_and_lets_its_clients_go() {
     assert_eq!(caller.call(caller.client.put_request("pk", "sk", None, "x")).await.status(), 204);
     let polls = caller.poll("sk", 3).await;
     wait_for_pollers(&secure, &signed, 3).await;
-    secure.process.terminate();
+    secure.node.process().terminate();
     for poll in polls {
         assert_eq!(poll.await.unwrap().status(), 304);
     }
     caller.driver.await.unwrap();
-    assert!(secure.process.wait().success(), "{}", secure.process.log());
+    assert!(secure.node.process().wait().success(), "{}", secure.node.log());
 }
 
 #[tokio::test]

@@ -93,10 +93,5 @@ fn nothing_acknowledged_is_lost_and_no_dot_is_minted_twice() {
 
 #[test]
 fn a_node_that_is_asked_to_end_under_load_keeps_every_promise_too() {
-    check_promises(rounds("STOPS", 10), |mut node| {
-        node.process().terminate();
-        let status = node.process().wait();
-        assert!(status.success(), "{status}: {}", node.log());
-        node.kill()
-    });
+    check_promises(rounds("STOPS", 10), Node::stop);
 }

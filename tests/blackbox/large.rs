@@ -8,8 +8,7 @@ use std::io::BufReader;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use troupe_harness::memory::{Peak, anonymous_kib};
-use troupe_harness::sign::Signing;
-use troupe_harness::{Client, Node, Response, base64, rounds};
+use troupe_harness::{Client, Node, Response, Signing, base64, rounds};
 
 const GROWTH_KIB_MAX: u64 = 32 << 10;
 const VALUE_BYTES: usize = 600;

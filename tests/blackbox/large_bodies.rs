@@ -2,8 +2,7 @@
 
 use std::fs;
 use std::path::Path;
-use troupe_harness::Node;
-use troupe_harness::sign::Signing;
+use troupe_harness::{Node, Signing};
 
 /// Enough ticks of processor time that their sampling does not matter.
 const TICKS_MIN: u64 = 50;

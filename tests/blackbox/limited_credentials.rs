@@ -1,12 +1,13 @@
 //! Conditions, takes, the tokens of writes and watches, tried with credentials that lack a part of what they need.
 
 use crate::prefixes::{ANN, Tenants};
-use crate::temporary_credentials::{delegate, now_s};
+use crate::temporary_credentials::delegate;
 use serde_json::json;
 use std::time::Duration;
 use troupe_harness::admin::{READ, WRITE};
-use troupe_harness::sign::Signing;
-use troupe_harness::{Client, Connection, Request, check_error, events::Follower, shared_node};
+use troupe_harness::{
+    Client, Connection, Request, Signing, check_error, events::Follower, now_s, shared_node,
+};
 
 const OWN: &str = "u/ann/a";
 const OTHER: &str = "u/bob/a";

@@ -12,11 +12,9 @@ fn refusal(home: &Home) -> String {
 
 #[test]
 fn a_store_that_is_gone_is_neither_made_anew_nor_mapped() {
-    let mut node = Node::dev();
+    let node = Node::dev();
     node.client().put("pk", "sk", None, "value").expect(204);
-    node.process().terminate();
-    assert!(node.process().wait().success(), "{}", node.log());
-    let home = node.kill();
+    let home = node.stop();
     let (store, aside) = (home.path().join("node/store"), home.path().join("aside"));
     let data = store.join("lane-0-of-1/data.mdb");
     let image = fs::read(&data).unwrap();

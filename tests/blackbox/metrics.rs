@@ -28,7 +28,7 @@ fn every_metric_that_the_dashboard_and_the_alerts_name_exists() {
     client.put("pk", "sk", None, "value").expect(204);
     client.get("pk", "sk").expect(200);
     client.get("pk", "nobody wrote this").expect(404);
-    let metrics = node.admin().get("/metrics", &[]).expect(200).text().to_owned();
+    let metrics = node.admin().metrics();
     let samples = metrics.lines().filter(|line| !line.starts_with('#'));
     let exist: BTreeSet<&str> = samples.filter_map(|line| line.split(['{', ' ']).next()).collect();
 
@@ -59,7 +59,7 @@ fn the_operators_guide_says_of_every_alert_what_to_do() {
 
 #[test]
 fn every_metric_is_described_in_the_operators_guide() {
-    let metrics = Node::dev().admin().get("/metrics", &[]).expect(200).text().to_owned();
+    let metrics = Node::dev().admin().metrics();
     let guide = file("docs/reference/metrics.md");
     let names = metrics.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next());
     let missing: Vec<&str> =

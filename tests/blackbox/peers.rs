@@ -2,12 +2,9 @@
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use troupe_harness::memory::{Watch, anonymous_kib};
-use troupe_harness::{Credentials, Home, Node, free_address, run, troupe};
-
-const SECRET: &str = "4425f5c26c5e11581d3223904324dcb5b5d5dfb14e5e7f35e38c595424f5f1e6";
+use troupe_harness::{Config, Credentials, Home, Node, RPC_SECRET, free_address, wait_within};
 
 /// A node and its RPC address.
 struct Member {
@@ -17,63 +14,39 @@ struct Member {
 
 /// Starts a node with these bootstrap peers.
 fn start(home: Home, rpc: SocketAddr, secret: &str, peers: &[String]) -> Member {
-    let k2v = free_address();
-    let config = format!(
-        "metadata_dir = \"{}\"\nreplication_factor = 3\nrpc_bind_addr = \"{rpc}\"\nrpc_secret = \"{secret}\"\n\
-         bootstrap_peers = {peers:?}\n[k2v_api]\napi_bind_addr = \"{k2v}\"\n",
-        home.path().join("node").display()
-    );
-    let credentials = Credentials {
-        key_id: "GK0123456789abcdef01234567".to_owned(),
-        secret: "ab".repeat(32),
-        region: "garage".to_owned(),
-    };
-    Member { node: Node::server(home, &config, k2v, &[], credentials, "photos"), rpc }
+    let config = Config::at(free_address(), rpc, 3).with_peers(secret, peers);
+    Member { node: Node::server(home, &config, &[]), rpc }
 }
 
 impl Member {
-    fn config(&self) -> PathBuf {
-        self.node.home.path().join("troupe.toml")
-    }
-
     /// Runs a command at this node. Returns whether it succeeded, and its output.
     fn says(&self, words: &[&str]) -> (bool, String) {
-        let mut command = troupe();
-        command.arg("-c").arg(self.config()).args(words);
-        let output = run(command);
-        let text = [output.stdout, output.stderr].concat();
-        (output.status.success(), String::from_utf8_lossy(&text).into_owned())
+        let ran = self.node.cli.try_run(words);
+        (ran.is_success(), ran.printed())
     }
 
     fn id(&self) -> String {
-        let (_, named) = self.says(&["node", "id", "-q"]);
-        named.split('@').next().expect("an id").to_owned()
+        self.node.cli.node_id()
     }
 
     /// Waits until `status` shows so many nodes as up.
     fn sees(&self, count: usize) {
-        let deadline = Instant::now() + Duration::from_secs(30);
-        loop {
+        wait_within(Duration::from_secs(30), &format!("{count} nodes are up"), || {
             let (_, status) = self.says(&["status"]);
             let up = status.lines().filter(|line| line.trim_end().ends_with(" up")).count();
-            if up == count {
-                return;
-            }
-            assert!(Instant::now() < deadline, "{count} nodes are expected:\n{status}\n{}", self.node.log());
-            // Polling is the only way for a command to see that a node came up.
-            std::thread::sleep(Duration::from_millis(100));
-        }
+            if up == count { Ok(()) } else { Err(format!("{status}\n{}", self.node.log())) }
+        });
     }
 }
 
 #[test]
 fn three_nodes_find_each_other_and_again_after_each_was_killed() {
     let addrs = [(); 3].map(|()| free_address());
-    let a = start(Home::new(), addrs[0], SECRET, &[]);
+    let a = start(Home::new(), addrs[0], RPC_SECRET, &[]);
     let named = format!("{}@{}", a.id(), addrs[0]);
-    let b = start(Home::new(), addrs[1], SECRET, &[named]);
+    let b = start(Home::new(), addrs[1], RPC_SECRET, &[named]);
     // The third node knows only an address, and nothing of the second node.
-    let c = start(Home::new(), addrs[2], SECRET, &[addrs[0].to_string()]);
+    let c = start(Home::new(), addrs[2], RPC_SECRET, &[addrs[0].to_string()]);
     for member in [&a, &b, &c] {
         member.sees(3);
     }
@@ -85,14 +58,14 @@ fn three_nodes_find_each_other_and_again_after_each_was_killed() {
         let [first, second, third] = members;
         let home = first.node.kill();
         second.sees(2);
-        members = [second, third, start(home, rpc, SECRET, &[])];
+        members = [second, third, start(home, rpc, RPC_SECRET, &[])];
         members.iter().for_each(|member| member.sees(3));
     }
 }
 
 #[test]
 fn nodes_with_different_secrets_do_not_connect_and_report_why() {
-    let a = start(Home::new(), free_address(), SECRET, &[]);
+    let a = start(Home::new(), free_address(), RPC_SECRET, &[]);
     let b = start(Home::new(), free_address(), "another secret", &[]);
     let (is_well, said) = b.says(&["node", "connect", &a.rpc.to_string()]);
     assert!(!is_well && said.contains("different values of `rpc_secret`"), "{said}");
@@ -102,7 +75,7 @@ fn nodes_with_different_secrets_do_not_connect_and_report_why() {
 
 #[test]
 fn connecting_comes_to_an_end_and_what_fails_leaves_no_node_behind() {
-    let a = start(Home::new(), free_address(), SECRET, &[]);
+    let a = start(Home::new(), free_address(), RPC_SECRET, &[]);
     let own = format!("{}@{}", a.id(), a.rpc);
     for oneself in [&own, &a.rpc.to_string()] {
         let (is_well, said) = a.says(&["node", "connect", oneself]);
@@ -120,7 +93,7 @@ fn connecting_comes_to_an_end_and_what_fails_leaves_no_node_behind() {
 
 #[test]
 fn a_thousand_strangers_cost_no_memory_and_keep_no_peer_out() {
-    let (a, b_addr) = (start(Home::new(), free_address(), SECRET, &[]), free_address());
+    let (a, b_addr) = (start(Home::new(), free_address(), RPC_SECRET, &[]), free_address());
     let before_kib = anonymous_kib(a.node.pid());
     let watch = Watch::begin(a.node.pid());
     // They connect, begin a handshake, and stall.
@@ -131,7 +104,7 @@ fn a_thousand_strangers_cost_no_memory_and_keep_no_peer_out() {
         let _ = stranger.write_all(&[0x16, 0x03, 0x01, 0x40, 0x00, 0x01]);
         strangers.push(stranger);
     }
-    let b = start(Home::new(), b_addr, SECRET, &[a.rpc.to_string()]);
+    let b = start(Home::new(), b_addr, RPC_SECRET, &[a.rpc.to_string()]);
     a.sees(2);
     b.sees(2);
     for mut stranger in strangers {
@@ -150,7 +123,7 @@ fn a_command_at_one_node_takes_effect_at_all_nodes() {
     let bootstrap = [addrs[0].to_string()];
     let members = addrs.map(|rpc| {
         let peers: &[String] = if rpc == addrs[0] { &[] } else { &bootstrap };
-        start(Home::new(), rpc, SECRET, peers)
+        start(Home::new(), rpc, RPC_SECRET, peers)
     });
     members.iter().for_each(|member| member.sees(3));
     let tell = |at: usize, words: &[&str]| {
@@ -169,14 +142,10 @@ fn a_command_at_one_node_takes_effect_at_all_nodes() {
         let line = made.lines().find(|line| line.starts_with(name)).expect("the key is shown");
         line.rsplit(' ').next().expect("a value").to_owned()
     };
-    let key = Credentials {
-        key_id: field("Key ID:"),
-        secret: field("Secret key:"),
-        region: members[0].node.credentials.region.clone(),
-    };
+    let key = Credentials::new(&field("Key ID:"), &field("Secret key:"));
     tell(2, &["bucket", "allow", "--read", "--write", "photos", "--key", "app"]);
 
-    let clients = members.each_ref().map(|member| member.node.client().with_key(&key));
+    let clients = members.each_ref().map(|member| member.node.client().with_key(&key).in_bucket("photos"));
     let deadline = Instant::now() + Duration::from_secs(2);
     for (number, client) in clients.iter().enumerate() {
         while client.put("album", &number.to_string(), None, "a picture").status != 204 {
@@ -202,7 +171,7 @@ fn a_command_at_one_node_takes_effect_at_all_nodes() {
 
 #[test]
 fn connecting_does_not_tell_open_ports_from_closed_ones() {
-    let a = start(Home::new(), free_address(), SECRET, &[]);
+    let a = start(Home::new(), free_address(), RPC_SECRET, &[]);
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let ports = serde_json::json!([silent.local_addr().unwrap(), a.node.addr, "127.0.0.1:1"]);
     let outcomes = a.node.admin().post("/v2/ConnectClusterNodes", &[], &ports).expect(200).json();

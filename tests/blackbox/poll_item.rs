@@ -4,10 +4,7 @@ use troupe_harness::{Client, Connection, Item, Response, check_error, shared_nod
 
 /// Sends a poll without waiting for the response. The next step runs while the poll waits, or before it begins.
 fn start_poll(client: &Client, pk: &str, sk: &str, token: &str, timeout: &str) -> Connection {
-    let request = client.credentials.sign(client.poll_request(pk, sk, token, timeout));
-    let mut connection = Connection::open(client.addr).unwrap();
-    connection.send(&request.to_bytes()).unwrap();
-    connection
+    client.begin(client.poll_request(pk, sk, token, timeout))
 }
 
 #[test]

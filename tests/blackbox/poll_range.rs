@@ -5,10 +5,7 @@ use troupe_harness::answers::sort_keys_of;
 use troupe_harness::{Client, Connection, check_error, page_items, shared_node, unique};
 
 fn start_poll(client: &Client, pk: &str, body: &Value) -> Connection {
-    let request = client.credentials.sign(client.poll_range_request(pk, body));
-    let mut connection = Connection::open(client.addr).unwrap();
-    connection.send(&request.to_bytes()).unwrap();
-    connection
+    client.begin(client.poll_range_request(pk, body))
 }
 
 #[track_caller]

@@ -83,11 +83,7 @@ impl Tenants<'_> {
         let item = client.poll_request(pk, "sk", &self.master.read(pk, "sk").token, "600");
         let range =
             client.poll_range_request(pk, &json!({ "seenMarker": page["seenMarker"], "timeout": 600 }));
-        [item, range].map(|request| {
-            let mut connection = Connection::open(self.node.addr).unwrap();
-            connection.send(&client.sign(request).to_bytes()).unwrap();
-            connection
-        })
+        [item, range].map(|request| Connection::sending(self.node.addr, &client.sign(request)))
     }
 
     /// The answers to `polls` after a write to their item.

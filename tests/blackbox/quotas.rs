@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use troupe_harness::admin::{READ, WRITE};
-use troupe_harness::{Client, Home, Node, bystander, check_error, wait_until};
+use troupe_harness::{Client, Home, Node, bystander, check_error, wait_for_status};
 
 fn set_quotas(node: &Node, quotas: &Value) {
     let admin = node.admin();
@@ -121,8 +121,5 @@ fn a_collected_tombstone_frees_quota() {
     let client = node.client();
     set_quotas(&node, &json!({ "maxObjects": 1, "maxSize": 100 }));
     client.delete("pk", "a", Some(&client.write("pk", "a", None, "x").token)).expect(204);
-    wait_until("there is room again", || match client.put("pk", "b", None, "x") {
-        answer if answer.status == 204 => Ok(()),
-        answer => Err(answer.to_string()),
-    });
+    wait_for_status("there is room again", 204, || client.put("pk", "b", None, "x"));
 }

@@ -5,7 +5,9 @@ use std::fs;
 use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
-use troupe_harness::{Connection, Home, Node, Request, bystander, free_address, run, troupe, wait_until};
+use troupe_harness::{
+    Connection, Home, Node, Request, bystander, free_address, run, troupe, wait_for_text, wait_until,
+};
 
 /// An operator's machine.
 pub(crate) struct Workstation {
@@ -28,10 +30,9 @@ impl Workstation {
         let mut command = troupe();
         command.current_dir(self.home.path()).env("TROUPE_ADMIN__ADMIN_TOKEN", &self.token);
         command.args(["--endpoint", &self.endpoint]).args(line.split(' '));
-        let output = run(command);
-        let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-        assert_eq!(output.status.code(), Some(code), "{line}: {printed}");
-        printed
+        let ran = run(command);
+        assert_eq!(ran.code, code, "{line}: {ran:?}");
+        ran.printed()
     }
 
     #[track_caller]
@@ -133,8 +134,6 @@ fn a_download_excludes_others_and_ends_when_its_token_is_deleted() {
     // A reset is an end, too.
     let _ = download.read_to_end(&mut received);
     assert!(received.len() < STORED_MIB << 20, "all of it was sent");
-    wait_until("the node gives the download up", || {
-        if node.log().contains("download of a snapshot failed") { Ok(()) } else { Err(node.log()) }
-    });
+    wait_for_text("download of a snapshot failed", || node.log());
     operator.run("meta snapshot --output copy.tar", 0);
 }

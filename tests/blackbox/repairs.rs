@@ -1,33 +1,20 @@
 //! Rows that a disk damaged, and counters that are wrong.
 
 use serde_json::json;
-use std::time::{Duration, Instant};
 use troupe_harness::home::{damage, hide_rows};
-use troupe_harness::{Home, Node, check_error};
+use troupe_harness::{Home, Node, check_error, wait_until};
 
 const VALUE: &str = "the value that the disk is going to damage";
-
-pub(crate) fn stop(mut node: Node) -> Home {
-    node.process().terminate();
-    assert!(node.process().wait().success(), "{}", node.log());
-    node.kill()
-}
 
 /// Runs a repair and returns its report once it is over.
 pub(crate) fn repair(node: &Node, kind: &str, command: &str) -> String {
     let admin = node.admin();
     let started = admin.post("/v2/LaunchRepairOperation", &[], &json!({ "repairType": { kind: command } }));
     assert_eq!(started.expect(200).json()["error"], json!({}));
-    let deadline = Instant::now() + Duration::from_secs(60);
-    loop {
-        let worker = worker(node);
-        if worker["state"] == "idle" {
-            return worker["freeform"].to_string();
-        }
-        assert!(Instant::now() < deadline, "{worker}");
-        // Polling is the only way to see that a worker has ended.
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    wait_until("the repair is over", || match worker(node) {
+        worker if worker["state"] == "idle" => Ok(worker["freeform"].to_string()),
+        worker => Err(worker.to_string()),
+    })
 }
 
 fn worker(node: &Node) -> serde_json::Value {
@@ -43,7 +30,7 @@ fn a_damaged_item_is_named_and_a_wrong_count_is_corrected() {
     client.put("pk", "victim", None, VALUE).expect(204);
     client.fill("miscounted", &["a", "b", "c", "d", "e"]);
     client.fill("hidden", &["hidden", "shown"]);
-    let home = stop(node);
+    let home = node.stop();
     let dir = home.path().join("node");
     damage(&dir, VALUE.as_bytes(), &VALUE.to_uppercase().into_bytes());
     // Entries, conflicts, values, bytes and rows of the partition.
@@ -87,7 +74,7 @@ fn a_repair_that_was_paused_is_still_so_after_a_restart_and_goes_on() {
     assert_eq!(order(&node, "start"), "{}");
     assert!(order(&node, "start").contains("cancel it first"));
     assert_eq!(order(&node, "pause"), "{}");
-    let node = Node::dev_in(stop(node), &[]);
+    let node = Node::dev_in(node.stop(), &[]);
     assert!(worker(&node)["progress"].to_string().contains("/1024 shards"), "{}", worker(&node));
     set_rate(&node, "1GiB");
     let said = repair(&node, "scrub", "resume");
@@ -105,14 +92,14 @@ fn a_compacted_store_is_shorter_after_a_restart_and_holds_the_same() {
             client.delete("pk", key, Some(&item.token)).expect(204);
         }
     }
-    let home = stop(node);
+    let home = node.stop();
     let length =
         |home: &Home| std::fs::metadata(home.path().join("node/store/lane-0-of-1/data.mdb")).unwrap().len();
     let before = length(&home);
     let node = Node::dev_in(home, &[]);
     assert!(repair(&node, "compact", "start").contains("after the node's next stop"));
     node.client().put("pk", "late", None, "value").expect(204);
-    let home = stop(node);
+    let home = node.stop();
     assert!(length(&home) < before / 2, "{} of {before}", length(&home));
     let node = Node::dev_in(home, &[]);
     assert!(node.client().read("pk", "late").holds(&[Some("value")]));

@@ -10,12 +10,8 @@ enum End {
     Killed,
 }
 
-fn restarted(mut node: Node, end: End) -> Node {
-    if let End::Asked = end {
-        node.process().terminate();
-        assert!(node.process().wait().success(), "{}", node.log());
-    }
-    Node::restart(node.kill(), &[])
+fn restarted(node: Node, end: End) -> Node {
+    Node::restart(if let End::Asked = end { node.stop() } else { node.kill() }, &[])
 }
 
 fn changes_since(client: &Client, marker: &Value) -> (Vec<String>, Value) {

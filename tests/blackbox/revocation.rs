@@ -3,9 +3,8 @@
 use serde_json::json;
 use std::net::SocketAddr;
 use troupe_harness::admin::{READ, WRITE, wait_for_pollers};
-use troupe_harness::sign::Signing;
 use troupe_harness::{
-    Admin, Client, Connection, Credentials, Node, Request, Response, bystander, check_error, unique,
+    Admin, Client, Connection, Credentials, Node, Request, Response, Signing, bystander, check_error, unique,
 };
 
 /// A node with a bucket, the client that writes to it, and another one that reads it with a key of its own.
@@ -37,11 +36,8 @@ impl Scene {
         let item = self.reader.poll_request("pk", "sk", &seen.token, "600");
         let range = json!({ "seenMarker": page["seenMarker"], "timeout": 600 });
         let range = self.reader.poll_range_request("pk", &range);
-        let polls = [item, range].map(|request| {
-            let mut connection = Connection::open(self.node.addr).unwrap();
-            connection.send(&self.reader.credentials.sign(request).to_bytes()).unwrap();
-            connection
-        });
+        let polls = [item, range]
+            .map(|request| Connection::sending(self.node.addr, &self.reader.credentials.sign(request)));
         wait_for_pollers(&self.node, 2);
         polls
     }

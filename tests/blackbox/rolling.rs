@@ -7,34 +7,18 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::Barrier;
-use troupe_harness::{Credentials, Home, Node, free_address};
+use troupe_harness::{BUCKET, Config, Credentials, Home, KEY, Node, PROVISIONED, free_address};
 
-const BUCKET: &str = "rolling";
 const WRITERS: usize = 16;
-
-fn credentials() -> Credentials {
-    Credentials {
-        key_id: format!("GK{}", "5".repeat(24)),
-        secret: "6".repeat(64),
-        region: "garage".to_owned(),
-    }
-}
 
 /// A single node with the same key as the others. They form no cluster, so each keeps only its own writes.
 fn start(home: Home, addr: SocketAddr) -> Node {
-    let config = format!(
-        "metadata_dir = \"{}\"\nreplication_factor = 1\nrpc_bind_addr = \"{}\"\n[k2v_api]\napi_bind_addr = \"{addr}\"\n",
-        home.path().join("meta").display(),
-        free_address(),
-    );
-    let key = format!("{}:{}", credentials().key_id, credentials().secret);
-    let arguments = ["--single-node", "--default-bucket", BUCKET, "--default-key", &key];
-    Node::server(home, &config, addr, &arguments, credentials(), BUCKET)
+    Node::server(home, &Config::at(addr, free_address(), 1), PROVISIONED)
 }
 
 fn bucket(addrs: &[SocketAddr]) -> Bucket {
     let endpoints: Vec<_> = addrs.iter().map(|addr| format!("http://{addr}")).collect();
-    let Credentials { key_id, secret, region } = credentials();
+    let Credentials { key_id, secret, region } = Credentials::of(KEY);
     K2vClient::new(region, endpoints.join(","), key_id, secret).unwrap().bucket(BUCKET)
 }
 
@@ -68,14 +52,8 @@ async fn a_rolling_restart_fails_no_call_and_repeats_no_write() {
     let writers: Vec<_> = (0..WRITERS).map(spawn).collect();
     at_work.wait().await;
     for index in [0, 1, 0, 1] {
-        let mut node = nodes.remove(index);
-        node = tokio::task::spawn_blocking(move || {
-            node.process().terminate();
-            assert!(node.process().wait().success(), "{}", node.log());
-            start(node.kill(), addrs[index])
-        })
-        .await
-        .unwrap();
+        let node = nodes.remove(index);
+        let node = tokio::task::spawn_blocking(move || start(node.stop(), addrs[index])).await.unwrap();
         nodes.insert(index, node);
     }
     is_over.store(true, Ordering::Relaxed);

@@ -1,12 +1,8 @@
 //! The notifications that a node sends to systemd.
 
 use std::os::unix::net::UnixDatagram;
-use std::process::Stdio;
-use std::time::Duration;
-use troupe_harness::{Connection, Home, Process, Request, free_address, troupe};
-
-/// The timeout of every wait in this file.
-const TIMEOUT: Duration = Duration::from_secs(60);
+use troupe_harness::wait::TIMEOUT;
+use troupe_harness::{Config, Connection, Home, Request};
 
 fn receive(manager: &UnixDatagram) -> String {
     let mut buffer = [0; 256];
@@ -20,22 +16,14 @@ fn systemd_is_notified_of_readiness_liveness_and_stopping() {
     let place = home.path().join("manager");
     let manager = UnixDatagram::bind(&place).unwrap();
     manager.set_read_timeout(Some(TIMEOUT)).unwrap();
-    let (k2v, rpc) = (free_address(), free_address());
-    let file = home.write(
-        "troupe.toml",
-        &format!(
-            "metadata_dir = \"{}\"\nreplication_factor = 1\nrpc_bind_addr = \"{rpc}\"\n[k2v_api]\napi_bind_addr = \"{k2v}\"\n",
-            home.path().join("meta").display()
-        ),
-    );
-    let mut command = troupe();
-    command.arg("-c").arg(&file).args(["server", "--single-node"]).stdout(Stdio::null());
+    let config = Config::new(1);
+    let mut command = home.configure(&config).command(&["server", "--single-node"]);
     command.env("NOTIFY_SOCKET", &place).env("WATCHDOG_USEC", "2000000");
-    let mut process = Process::start(command, &home.path().join("stderr.log"));
+    let mut process = home.start(command);
 
     assert!(receive(&manager).starts_with("READY=1"), "{}", process.log());
-    let question = Request::new("GET", "/", "").with("host", &k2v.to_string());
-    let answer = Connection::open(k2v).and_then(|mut connection| connection.call(&question)).unwrap();
+    let question = Request::new("GET", "/", "").with("host", &config.k2v.to_string());
+    let answer = Connection::open(config.k2v).and_then(|mut connection| connection.call(&question)).unwrap();
     assert_eq!(answer.status, 403, "it is up, and asks for a signature: {answer}");
     for _ in 0..3 {
         assert_eq!(receive(&manager), "WATCHDOG=1", "{}", process.log());

@@ -5,9 +5,8 @@ use serde_json::json;
 use std::net::{SocketAddr, TcpStream};
 use troupe_harness::admin::wait_for_pollers;
 use troupe_harness::flood::{self, Windowless};
-use troupe_harness::sign::Signing;
 use troupe_harness::tls::{self, Signed};
-use troupe_harness::{Client, Connection, Credentials, Home, Node, Request, bystander, check_error};
+use troupe_harness::{Client, Connection, Credentials, Home, Node, Request, Signing, bystander, check_error};
 
 const PLACES: usize = 32;
 const ADMIN_PLACES: usize = 256;

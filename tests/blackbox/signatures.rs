@@ -1,8 +1,7 @@
 //! Signatures: every row of the table, in the header form and as a presigned URL.
 
 use std::time::{Duration, SystemTime};
-use troupe_harness::sign::Signing;
-use troupe_harness::{Client, Credentials, Request, check_error, shared_node, unique};
+use troupe_harness::{Client, Credentials, Request, Signing, check_error, shared_node, unique};
 
 fn read_request(client: &Client, pk: &str) -> Request {
     client.request("GET", Some(pk), &[("sort_key", "sk")])

@@ -5,17 +5,11 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
-use troupe_harness::{Home, Node, check_error, run, troupe, wait_until};
+use troupe_harness::{Home, Node, check_error, wait_for_text, wait_until};
 
 /// Runs `troupe meta snapshot` and returns the snapshot's path.
 pub(crate) fn take(node: &Node) -> PathBuf {
-    let mut command = troupe();
-    command.arg("-c").arg(node.home.path().join("node/troupe.toml")).args(["meta", "snapshot"]);
-    let output = run(command);
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let text = String::from_utf8(output.stdout).unwrap();
-    text.split_whitespace().last().unwrap().into()
+    node.cli.run(&["meta", "snapshot"]).split_whitespace().last().unwrap().into()
 }
 
 /// Replaces the store of a stopped node with a snapshot.
@@ -114,16 +108,12 @@ fn automatic_snapshots_come_by_themselves_and_the_latest_two_are_kept() {
         entries.map(|entry| entry.file_name().into_string().unwrap()).collect()
     };
     let whole = || names().into_iter().filter(|name| name.ends_with("-auto")).collect::<BTreeSet<_>>();
-    let (deadline, mut seen) = (Instant::now() + Duration::from_secs(60), BTreeSet::new());
-    while seen.len() < 4 {
+    let mut seen = BTreeSet::new();
+    wait_until("four snapshots were taken", || {
         seen.extend(whole());
-        assert!(Instant::now() < deadline, "{seen:?}: {}", node.log());
-        // A folder can only be polled.
-        std::thread::sleep(Duration::from_millis(20));
-    }
-    let mut node = node;
-    node.process().terminate();
-    assert!(node.process().wait().success(), "{}", node.log());
+        if seen.len() >= 4 { Ok(()) } else { Err(format!("{seen:?}: {}", node.log())) }
+    });
+    let _home = node.stop();
     assert!((2..=3).contains(&whole().len()), "{:?}", names());
     assert!(!names().contains("20200101T000000Z.partial"));
 }
@@ -152,10 +142,7 @@ fn automatic_snapshots_that_fail_are_an_alarm_until_one_succeeds() {
     let node = Node::dev_in(home, &environment);
     let wait_for = |count: u8| {
         let line = format!("troupe_findings{{finding=\"snapshot_failed\",severity=\"warning\"}} {count}");
-        wait_until(&line, || {
-            let metrics = node.admin().get("/metrics", &[]).expect(200);
-            if metrics.text().contains(&line) { Ok(()) } else { Err(metrics.to_string()) }
-        });
+        wait_for_text(&line, || node.admin().metrics());
     };
     wait_for(1);
     fs::remove_file(&in_the_way).unwrap();

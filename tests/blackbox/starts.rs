@@ -4,36 +4,13 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::process::Command;
 use std::time::Duration;
-use troupe_harness::{Credentials, Home, Node, Process, free_address, run, troupe, wait_until};
+use troupe_harness::{
+    Cli, Config, Home, KEY, Node, PROVISIONED, Process, dev_command, program, run, troupe, wait_until,
+};
 
-const KEY_ID: &str = "GK31c2f218a2e44f485b94239e";
-const SECRET: &str = "b892c0665f0ada8a4755dae98baa3b133590e11dae3bcc1f9d769d67f16c3835";
-
-fn command(file: &Path, arguments: &[&str]) -> Output {
-    let mut command = troupe();
-    command.arg("-c").arg(file).args(arguments);
-    run(command)
-}
-
-fn said(output: &Output) -> String {
-    String::from_utf8_lossy(&output.stderr).into_owned()
-}
-
-/// A node whose configuration begins with these lines, and the file.
-fn server(home: Home, top: &str, arguments: &[&str]) -> (Node, PathBuf) {
-    let addr = free_address();
-    let config = format!(
-        "metadata_dir = \"{}\"\n{top}\nrpc_bind_addr = \"{}\"\n[k2v_api]\napi_bind_addr = \"{addr}\"\n",
-        home.path().join("meta").display(),
-        free_address(),
-    );
-    let file = home.path().join("troupe.toml");
-    let region = "garage".to_owned();
-    let credentials = Credentials { key_id: KEY_ID.to_owned(), secret: SECRET.to_owned(), region };
-    (Node::server(home, &config, addr, arguments, credentials, "data"), file)
-}
+const KEY_ID: &str = KEY.split_at(26).0;
 
 /// Every plain file below a folder, with its content. Leaves out the store's files and those that the running node
 /// keeps writing: its incarnation and its known peers.
@@ -66,43 +43,39 @@ fn a_second_dev_in_a_folder_in_use_changes_nothing_there() {
         second.args([option, "127.0.0.1:1"]);
     }
     let output = run(second);
-    assert_eq!(output.status.code(), Some(1));
-    assert!(said(&output).contains("in use"), "{}", said(&output));
+    assert_eq!(output.code, 1);
+    assert!(output.err.contains("in use"), "{output:?}");
     assert_eq!(contents(&folder), before);
-    assert!(command(&folder.join("troupe.toml"), &["status"]).status.success());
+    assert!(node.cli.try_run(&["status"]).is_success());
     node.client().put("pk", "sk", None, "x").expect(204);
 }
 
 #[test]
 fn a_default_key_that_was_deleted_or_has_expired_stops_no_start() {
-    let key = format!("{KEY_ID}:{SECRET}");
-    let arguments = ["--single-node", "--default-bucket", "data", "--default-key", &key];
-    let (node, file) = server(Home::new(), "replication_factor = 1", &arguments);
+    let node = Node::server(Home::new(), &Config::new(1), PROVISIONED);
     node.client().put("pk", "sk", None, "x").expect(204);
-    let expired = command(&file, &["key", "set", KEY_ID, "--expires", "2020-01-01T00:00:00Z"]);
-    assert!(expired.status.success(), "{}", said(&expired));
-    let (node, file) = server(node.kill(), "replication_factor = 1", &arguments);
-    assert!(command(&file, &["status"]).status.success());
+    let expired = node.cli.try_run(&["key", "set", KEY_ID, "--expires", "2020-01-01T00:00:00Z"]);
+    assert!(expired.is_success(), "{expired:?}");
+    let node = Node::server(node.kill(), &Config::new(1), PROVISIONED);
+    assert!(node.cli.try_run(&["status"]).is_success());
     assert!(node.log().contains("has expired"), "{}", node.log());
-    assert!(command(&file, &["key", "delete", "--yes", KEY_ID]).status.success());
+    assert!(node.cli.try_run(&["key", "delete", "--yes", KEY_ID]).is_success());
 
-    let (node, file) = server(node.kill(), "replication_factor = 1", &arguments);
-    assert!(command(&file, &["status"]).status.success());
+    let node = Node::server(node.kill(), &Config::new(1), PROVISIONED);
+    assert!(node.cli.try_run(&["status"]).is_success());
     assert!(node.log().contains("was deleted"), "{}", node.log());
     assert_eq!(node.client().get("pk", "sk").status, 403);
 }
 
 #[test]
 fn a_damaged_last_time_is_reported_and_replaced() {
-    let key = format!("{KEY_ID}:{SECRET}");
-    let arguments = ["--single-node", "--default-bucket", "data", "--default-key", &key];
-    let (node, _) = server(Home::new(), "replication_factor = 1", &arguments);
+    let node = Node::server(Home::new(), &Config::new(1), PROVISIONED);
     node.client().put("pk", "sk", None, "x").expect(204);
     let home = node.kill();
     let file = home.path().join("meta/last-time");
     fs::write(&file, "yesterday").unwrap();
 
-    let (node, _) = server(home, "replication_factor = 1", &arguments);
+    let node = Node::server(home, &Config::new(1), PROVISIONED);
     node.client().get("pk", "sk").expect(200);
     assert!(node.log().contains("last-time: it is damaged"), "{}", node.log());
     wait_until("the time is saved", || match fs::read_to_string(&file).unwrap() {
@@ -114,27 +87,26 @@ fn a_damaged_last_time_is_reported_and_replaced() {
 #[test]
 fn a_default_key_may_come_from_a_file() {
     let home = Home::new();
-    let secret = home.write("key", &format!("{KEY_ID}:{SECRET}\n"));
+    let secret = home.write("key", &format!("{KEY}\n"));
     fs::set_permissions(&secret, fs::Permissions::from_mode(0o600)).unwrap();
     let arguments =
         ["--single-node", "--default-bucket", "data", "--default-key-file", secret.to_str().unwrap()];
-    let (node, file) = server(home, "replication_factor = 1", &arguments);
+    let mut node = Node::server(home, &Config::new(1), &arguments);
     node.client().put("pk", "sk", None, "x").expect(204);
     fs::set_permissions(&secret, fs::Permissions::from_mode(0o644)).unwrap();
-    let home = node.kill();
-    let output = command(&file, &["server", "--default-key-file", secret.to_str().unwrap()]);
-    assert_eq!(output.status.code(), Some(2));
-    assert!(said(&output).contains("chmod 600"), "{}", said(&output));
-    drop(home);
+    node.process().kill();
+    let output = node.cli.try_run(&["server", "--default-key-file", secret.to_str().unwrap()]);
+    assert_eq!(output.code, 2);
+    assert!(output.err.contains("chmod 600"), "{output:?}");
 }
 
 /// Scripts that set up a cluster wait for the first node, and search its output.
 #[test]
 fn status_succeeds_once_the_node_answers_and_healthcheck_once_it_serves() {
-    let (node, file) = server(Home::new(), "replication_factor = 1", &[]);
-    let output = command(&file, &["status"]);
-    assert!(output.status.success(), "{}", said(&output));
-    let shown = String::from_utf8_lossy(&output.stdout).into_owned();
+    let node = Node::server(Home::new(), &Config::new(1), &[]);
+    let output = node.cli.try_run(&["status"]);
+    assert!(output.is_success(), "{output:?}");
+    let shown = output.text();
     let words = [
         "==== HEALTHY NODES ====",
         "NO ROLE ASSIGNED",
@@ -145,25 +117,25 @@ fn status_succeeds_once_the_node_answers_and_healthcheck_once_it_serves() {
     for expected in words {
         assert!(shown.contains(expected), "{expected}: {shown}");
     }
-    let output = command(&file, &["healthcheck"]);
-    assert_eq!(output.status.code(), Some(1));
-    assert!(said(&output).contains("no layout"), "{}", said(&output));
-    let (_node, file) = server(node.kill(), "replication_factor = 1", &["--single-node"]);
-    let output = command(&file, &["status"]);
-    assert!(!String::from_utf8_lossy(&output.stdout).contains("NO ROLE ASSIGNED"));
-    assert!(command(&file, &["healthcheck"]).status.success());
+    let output = node.cli.try_run(&["healthcheck"]);
+    assert_eq!(output.code, 1);
+    assert!(output.err.contains("no layout"), "{output:?}");
+    let node = Node::server(node.kill(), &Config::new(1), &["--single-node"]);
+    let output = node.cli.try_run(&["status"]);
+    assert!(!output.text().contains("NO ROLE ASSIGNED"));
+    assert!(node.cli.try_run(&["healthcheck"]).is_success());
 }
 
 /// The layout decides the number of copies. A configuration that differs must neither change it nor keep the node from
 /// starting.
 #[test]
 fn a_configuration_that_differs_from_the_layout_is_reported_in_the_log_and_in_status() {
-    let (node, _) = server(Home::new(), "replication_factor = 1", &["--single-node"]);
-    let other = "replication_factor = 3\nconsistency_mode = \"dangerous\"";
-    let (node, file) = server(node.kill(), other, &["--single-node"]);
-    let output = command(&file, &["status"]);
-    assert!(output.status.success(), "every shard is served");
-    let shown = String::from_utf8_lossy(&output.stdout).into_owned();
+    let node = Node::server(Home::new(), &Config::new(1), &["--single-node"]);
+    let other = Config::new(3).with("consistency_mode = \"dangerous\"");
+    let node = Node::server(node.kill(), &other, &["--single-node"]);
+    let output = node.cli.try_run(&["status"]);
+    assert!(output.is_success(), "every shard is served");
+    let shown = output.text();
     for expected in [
         "`replication_factor` is 3 in this node's configuration and 1 in the cluster's layout",
         "troupe layout config --replication-factor 3",
@@ -178,21 +150,20 @@ fn a_configuration_that_differs_from_the_layout_is_reported_in_the_log_and_in_st
 fn a_configuration_with_secrets_that_others_can_read_is_reported() {
     let secret = "rpc_secret = \"4425f5c26c5e11581d3223904324dcb5b5d5dfb14e5e7f35e38c595424f5f1e6\"";
     let warning = "holds secrets (`rpc_secret`) and can be read by others";
-    let top = format!("replication_factor = 1\n{secret}");
+    let config = || Config::new(1).with(secret);
     let home = Home::new();
     let open = |home: &Home, mode: u32| {
         let file = home.write("troupe.toml", "");
         fs::set_permissions(file, fs::Permissions::from_mode(mode)).unwrap();
     };
     open(&home, 0o644);
-    let (node, _) = server(home, &top, &[]);
+    let node = Node::server(home, &config(), &[]);
     assert!(node.log().contains(warning), "{}", node.log());
     assert!(!node.log().contains("4425f5"));
-    for (mode, top) in [(0o640, top.clone()), (0o644, format!("{top}\nallow_world_readable_secrets = true"))]
-    {
+    for (mode, config) in [(0o640, config()), (0o644, config().with("allow_world_readable_secrets = true"))] {
         let home = Home::new();
         open(&home, mode);
-        let (node, _) = server(home, &top, &[]);
+        let node = Node::server(home, &config, &[]);
         assert!(!node.log().contains(warning), "{}", node.log());
     }
 }
@@ -211,9 +182,9 @@ fn what_no_node_can_run_with_is_refused_with_a_message() {
     ] {
         let home = Home::new();
         let text = wrong.replace("META", &format!("{}replication_factor = 1\n", meta(&home)));
-        let output = command(&home.write("troupe.toml", &text), &["server", "--single-node"]);
-        assert_eq!(output.status.code(), Some(2), "{name}: {}", said(&output));
-        assert!(said(&output).contains(name) && !said(&output).contains("panicked"), "{}", said(&output));
+        let output = Cli::new(home.write("troupe.toml", &text)).try_run(&["server", "--single-node"]);
+        assert_eq!(output.code, 2, "{name}: {}", output.err);
+        assert!(output.err.contains(name) && !output.err.contains("panicked"), "{output:?}");
         assert!(!home.path().join("meta").exists(), "{name}: nothing was written");
     }
 }
@@ -224,17 +195,11 @@ fn too_few_file_descriptors_are_refused_with_a_message() {
         let home = Home::new();
         let mut shell = Command::new("sh");
         let script = format!("ulimit -n {descriptors}; exec \"$0\" \"$@\"");
-        shell
-            .args(["-c", &script, env!("CARGO_BIN_EXE_troupe"), "dev", "--dir"])
-            .arg(home.path().join("node"));
+        shell.args(["-c", &script]).arg(program()).args(["dev", "--dir"]).arg(home.path().join("node"));
         let output = run(shell);
-        assert_eq!(output.status.code(), Some(1), "{descriptors}: {}", said(&output));
+        assert_eq!(output.code, 1, "{descriptors}: {}", output.err);
         let expected = format!("the limit of open files is {descriptors}");
-        assert!(
-            said(&output).contains(&expected) && !said(&output).contains("panicked"),
-            "{}",
-            said(&output)
-        );
+        assert!(output.err.contains(&expected) && !output.err.contains("panicked"), "{output:?}");
         assert!(!home.path().join("node/store").exists(), "nothing was started");
     }
 }
@@ -248,7 +213,8 @@ fn a_node_that_is_refused_a_thread_logs_it_and_exits() {
     let folder = home.path().display();
     let given = Command::new("sh").args(["-c", &format!("chown {user} {folder}")]).status();
     let can_change = Command::new("setpriv")
-        .args([&format!("--reuid={user}"), "--clear-groups", "test", "-x", env!("CARGO_BIN_EXE_troupe")])
+        .args([&format!("--reuid={user}"), "--clear-groups", "test", "-x"])
+        .arg(program())
         .status();
     if !given.is_ok_and(|status| status.success()) || !can_change.is_ok_and(|status| status.success()) {
         println!("skipped: it takes root, `setpriv`, and a program that any user may run");
@@ -259,12 +225,9 @@ fn a_node_that_is_refused_a_thread_logs_it_and_exits() {
         let mut command = Command::new("setpriv");
         let script = format!("ulimit -u {threads}; exec \"$0\" \"$@\"");
         command.args([&format!("--reuid={user}"), "--clear-groups", "bash", "-c", &script]);
-        command.args([env!("CARGO_BIN_EXE_troupe"), "dev", "--dir"]).arg(home.path().join("node"));
-        for flag in ["--k2v-addr", "--admin-addr", "--rpc-addr"] {
-            command.args([flag, "127.0.0.1:0"]);
-        }
+        command.arg(program());
         let log = home.path().join(format!("{threads}.log"));
-        let mut process = Process::start(command, &log);
+        let mut process = Process::start(dev_command(command, &home, "127.0.0.1:0"), &log);
         loop {
             if let Some(status) = process.has_ended() {
                 assert_eq!(status.code(), Some(1), "with {threads} threads: {}", process.log());

@@ -3,9 +3,8 @@
 use serde_json::json;
 use std::io::ErrorKind;
 use std::net::TcpStream;
-use std::process::Stdio;
 use std::time::{Duration, Instant};
-use troupe_harness::{Client, Connection, Home, Node, Process, troupe, unique};
+use troupe_harness::{Client, Connection, Home, Node, Process, dev_command, troupe, unique};
 
 #[test]
 fn sigterm_answers_the_polls_drains_and_ends_with_success() {
@@ -157,12 +156,7 @@ fn a_second_process_on_the_same_directory_is_refused_clearly_and_harms_nobody() 
     let pk = unique("alone");
     client.put(&pk, "sk", None, "x").expect(204);
     let log = node.home.path().join("second.log");
-    let mut second = troupe();
-    second.args(["dev", "--dir"]).arg(node.home.path().join("node")).stdout(Stdio::null());
-    for flag in ["--k2v-addr", "--admin-addr", "--rpc-addr"] {
-        second.args([flag, "127.0.0.1:0"]);
-    }
-    let mut second = Process::start(second, &log);
+    let mut second = Process::start(dev_command(troupe(), &node.home, "127.0.0.1:0"), &log);
     let status = second.wait();
     assert!(!status.success());
     let said = second.log();

@@ -2,14 +2,11 @@
 
 use crate::prefixes::{ANN, Tenants};
 use serde_json::{Value, json};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 use troupe_harness::admin::{READ, WRITE, wait_for_pollers};
-use troupe_harness::sign::Signing;
-use troupe_harness::{Client, Connection, Home, Node, Request, check_error, flood, shared_node, unique};
-
-pub(crate) fn now_s() -> u64 {
-    SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs()
-}
+use troupe_harness::{
+    Client, Connection, Home, Node, Request, Signing, check_error, flood, now_s, shared_node, unique,
+};
 
 /// Credentials for an hour to read and write the parent's bucket, with `changes` to that policy.
 pub(crate) fn delegate(parent: &Client, changes: &Value) -> Client {
@@ -152,11 +149,8 @@ fn a_poll_ends_with_its_presigned_url_and_with_its_credentials() {
     let signing =
         Signing { presigned_for: Some(Duration::from_secs(3)), states_payload: false, ..Signing::default() };
     let range = master.poll_range_request("a", &json!({ "seenMarker": marker, "timeout": 600 }));
-    let presigned = [master.poll_request("a", "sk", &token, "600"), range].map(|poll| {
-        let mut connection = Connection::open(node.addr).unwrap();
-        connection.send(&master.credentials.sign_as(poll, &signing).to_bytes()).unwrap();
-        connection
-    });
+    let presigned = [master.poll_request("a", "sk", &token, "600"), range]
+        .map(|poll| Connection::sending(node.addr, &master.credentials.sign_as(poll, &signing)));
     let delegated = tenants.polls(&delegate(master, &json!({ "expires": now_s() + 3 })), "a");
     for (polls, code) in [(presigned, "RequestTimeTooSkewed"), (delegated, "ExpiredToken")] {
         for mut poll in polls {

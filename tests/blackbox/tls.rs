@@ -9,14 +9,12 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore};
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use troupe_harness::tls::{Signed, Tls, call, client_config, connect};
 use troupe_harness::{
-    Client, Credentials, Home, Node, Process, Request, Response, bystander, flood, free_address,
+    BUCKET, Client, Config, Home, KEY, Node, PROVISIONED, Request, Response, bystander, flood, free_address,
+    wait_within,
 };
-
-pub(crate) const KEY: &str =
-    "GK31c2f218a2e44f485b94239e:b892c0665f0ada8a4755dae98baa3b133590e11dae3bcc1f9d769d67f16c3835";
 
 fn get(connection: &mut Tls, path: &str) -> Response {
     try_get(connection, path).unwrap()
@@ -27,59 +25,44 @@ fn try_get(connection: &mut Tls, path: &str) -> io::Result<Response> {
 }
 
 pub(crate) struct Secure {
-    pub(crate) process: Process,
-    home: Home,
+    pub(crate) node: Node,
     pub(crate) k2v: SocketAddr,
     pub(crate) admin: SocketAddr,
 }
 
 impl Secure {
     pub(crate) fn start(signed: &Signed, extra: &str) -> Secure {
-        let (home, k2v, admin) = (Home::new(), free_address(), free_address());
+        let (home, admin) = (Home::new(), free_address());
         let files = signed.install(home.path());
-        let config = format!(
-            "metadata_dir = \"{}\"\nreplication_factor = 1\nrpc_bind_addr = \"{}\"\n\
-             [k2v_api]\napi_bind_addr = \"{k2v}\"\n{files}[admin]\napi_bind_addr = \"{admin}\"\n{files}{extra}",
-            home.path().join("meta").display(),
-            free_address(),
-        );
-        let arguments = ["--single-node", "--default-bucket", "first", "--default-key", KEY];
-        let answers = || connect(k2v, signed).is_ok();
-        let process = Node::server_process(&home, &config, &arguments, &[], answers);
-        Secure { process, home, k2v, admin }
+        let config = Config::new(1)
+            .ending_with(&format!("{files}[admin]\napi_bind_addr = \"{admin}\"\n{files}{extra}"));
+        let mut node = Node::server_unawaited(home, &config, PROVISIONED, &[]);
+        node.process().wait_for(|| connect(config.k2v, signed).is_ok());
+        Secure { node, k2v: config.k2v, admin }
     }
 
     /// Builds and signs requests. It cannot send them, as it speaks no TLS.
     pub(crate) fn client(&self) -> Client {
-        let (key_id, secret) = KEY.split_once(':').unwrap();
-        let credentials =
-            Credentials { key_id: key_id.to_owned(), secret: secret.to_owned(), region: "garage".to_owned() };
-        Client::new(self.k2v, credentials, "first")
+        self.node.client()
     }
 
     pub(crate) fn pid(&self) -> u32 {
-        self.process.id()
+        self.node.pid()
     }
 
     /// The value of one of the node's metrics.
     pub(crate) fn gauge(&self, signed: &Signed, name: &str) -> u64 {
-        let metrics = get(&mut connect(self.admin, signed).unwrap(), "/metrics").expect(200);
-        let line = metrics.text().lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-        line.unwrap().parse().unwrap()
+        get(&mut connect(self.admin, signed).unwrap(), "/metrics").expect(200).metric(name)
     }
 
     /// Makes the node reload its certificates, and waits until it logs the result.
     fn reload(&self, outcome: &str) {
-        let said = || self.process.log().matches(outcome).count();
+        let said = || self.node.log().matches(outcome).count();
         let before = said();
-        let script = format!("kill -HUP {}", self.process.id());
-        assert!(std::process::Command::new("sh").args(["-c", &script]).status().unwrap().success());
-        let deadline = Instant::now() + Duration::from_secs(30);
-        // One line for each port.
-        while said() < before + 2 {
-            assert!(Instant::now() < deadline, "{}", self.process.log());
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        self.node.signal("HUP");
+        wait_within(Duration::from_secs(30), "each port logs the result", || {
+            if said() >= before + 2 { Ok(()) } else { Err(self.node.log()) }
+        });
     }
 }
 
@@ -92,14 +75,14 @@ fn commands_verify_the_admin_port_and_metrics_follow_its_certificate() {
     let renewed = Signed::valid_until(3000);
     remote.home.write("ca.pem", &signed.authority);
     remote.home.write("other.pem", &renewed.authority);
-    remote.check("bucket list --ca-file ca.pem", 0, "first");
+    remote.check("bucket list --ca-file ca.pem", 0, BUCKET);
     remote.check("bucket list --ca-file other.pem", 3, "invalid peer certificate");
     remote.endpoint = format!("http://{}", secure.admin);
     remote.check("bucket list --ca-file ca.pem", 2, "needs an https endpoint");
 
     let expiry = "troupe_certificate_expiry_timestamp_seconds{port=\"admin\"}";
     assert_eq!(secure.gauge(&signed, expiry), 32_503_593_600);
-    renewed.install(secure.home.path());
+    renewed.install(secure.node.home.path());
     secure.reload("is in use from now on");
     assert_eq!(secure.gauge(&renewed, expiry), 32_535_129_600);
 }
@@ -112,12 +95,12 @@ async fn the_client_library_speaks_https_with_an_authority_of_its_own() {
     let endpoint = format!("https://{}", secure.k2v);
     let client = K2vClient::builder("garage", &endpoint, key_id, secret);
     let client = client.root_certificates_pem(signed.authority.clone()).build().unwrap();
-    let bucket = client.bucket("first");
+    let bucket = client.bucket(BUCKET);
     bucket.insert_item("pk", "sk", "value", None).await.unwrap();
     assert_eq!(bucket.read_item("pk", "sk").await.unwrap().values, ["value".into()]);
     let stranger = K2vClient::builder("garage", &endpoint, key_id, secret);
     let stranger = stranger.root_certificates_pem(Signed::new().authority).build().unwrap();
-    assert!(stranger.bucket("first").read_item("pk", "sk").await.is_err());
+    assert!(stranger.bucket(BUCKET).read_item("pk", "sk").await.is_err());
 }
 
 #[test]
@@ -127,7 +110,7 @@ fn a_new_certificate_is_taken_while_connections_go_on_and_a_bad_one_is_not() {
     let mut open = connect(secure.admin, &old).unwrap();
     get(&mut open, "/livez").expect(200);
 
-    new.install(secure.home.path());
+    new.install(secure.node.home.path());
     secure.reload("is in use from now on");
     get(&mut connect(secure.admin, &new).unwrap(), "/livez").expect(200);
     assert!(connect(secure.k2v, &old).is_err(), "the old authority did not sign the new certificate");
@@ -135,14 +118,14 @@ fn a_new_certificate_is_taken_while_connections_go_on_and_a_bad_one_is_not() {
 
     // The key of another certificate, and no certificate at all.
     for certificate in [old.certificate.as_str(), "garbage"] {
-        secure.home.write("cert.pem", certificate);
+        secure.node.home.write("cert.pem", certificate);
         secure.reload("the previous certificate stays in use");
         get(&mut connect(secure.admin, &new).unwrap(), "/livez").expect(200);
     }
     // One that has expired, with its key.
-    Signed::valid_until(2020).install(secure.home.path());
+    Signed::valid_until(2020).install(secure.node.home.path());
     secure.reload("the previous certificate stays in use");
-    assert!(secure.process.log().contains("2020-12-31T00:00:00Z"), "{}", secure.process.log());
+    assert!(secure.node.log().contains("2020-12-31T00:00:00Z"), "{}", secure.node.log());
     get(&mut connect(secure.admin, &new).unwrap(), "/livez").expect(200);
     get(&mut open, "/livez").expect(200);
 }

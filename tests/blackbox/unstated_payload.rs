@@ -1,8 +1,9 @@
 //! Generic signers state no payload hash: their signature covers the hash of the body, which is read first.
 
 use std::time::Duration;
-use troupe_harness::sign::Signing;
-use troupe_harness::{Client, Connection, Credentials, Node, Request, check_error, shared_node, unique};
+use troupe_harness::{
+    Client, Connection, Credentials, Node, Request, Signing, check_error, shared_node, unique,
+};
 
 fn unstated() -> Signing {
     Signing { states_payload: false, ..Signing::default() }

@@ -7,8 +7,7 @@ use serde_json::json;
 use std::time::{Duration, SystemTime};
 use troupe_harness::admin::{READ, wait_for_pollers};
 use troupe_harness::events::Follower;
-use troupe_harness::sign::Signing;
-use troupe_harness::{Connection, Home, Node, check_error, shared_node, unique, wait_until};
+use troupe_harness::{Connection, Home, Node, Signing, check_error, shared_node, unique, wait_for_status};
 
 const LISTED: &[(&str, &str)] = &[("partitions", r#"["a","b"]"#)];
 const WHOLE: &[(&str, &str)] = &[];
@@ -67,10 +66,7 @@ fn a_stream_ends_when_its_presigned_url_expires() {
             let watch = client.credentials.sign_as(client.watch_request(LISTED), &signing);
             let index = client.credentials.sign_as(client.request("GET", None, &[]), &signing);
             let follower = Follower::try_open(Connection::open(node.addr).unwrap(), &watch)?;
-            wait_until("the URL expires", || match client.exchange(&index) {
-                answer if answer.status == 403 => Ok(()),
-                answer => Err(answer.to_string()),
-            });
+            wait_for_status("the URL expires", 403, || client.exchange(&index));
             Some(follower)
         })
         .unwrap();
@@ -105,10 +101,7 @@ fn a_client_that_missed_a_collected_tombstone_starts_over() {
     let mut followers = [LISTED, WHOLE].map(|query| client.watch(query));
     followers.iter_mut().for_each(|follower| _ = follower.until("ready"));
     client.delete("a", "1", Some(&client.read("a", "1").token)).expect(204);
-    wait_until("the tombstone is collected", || match client.get("a", "1") {
-        answer if answer.status == 404 => Ok(()),
-        answer => Err(answer.to_string()),
-    });
+    wait_for_status("the tombstone is collected", 404, || client.get("a", "1"));
     let [listed, whole] = followers;
     assert_eq!(listed.resume(&client, LISTED, || ()).until("ready"), ["reset a", "item a/2", "ready"]);
     assert_eq!(whole.resume(&client, WHOLE, || ()).until("ready"), ["reset *", "item a/2", "ready"]);

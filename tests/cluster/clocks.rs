@@ -1,19 +1,11 @@
 //! Nodes with wrong clocks: the order of writes does not depend on them, and the operator is warned.
 
-use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
-use troupe_harness::cluster::BUCKET;
-use troupe_harness::sign::Signing;
-use troupe_harness::{Client, Cluster, Item, Request, Response, wait_until};
+use troupe_harness::{
+    BUCKET, Client, Cluster, Item, Request, Response, Signing, faketime, wait_for_status, wait_until,
+};
 
 const HOUR: Duration = Duration::from_secs(3600);
-
-/// Where Debian's package libfaketime installs the library that fakes a process's clock.
-pub(crate) fn faketime() -> Option<PathBuf> {
-    let places = ["x86_64", "aarch64"]
-        .map(|machine| PathBuf::from(format!("/usr/lib/{machine}-linux-gnu/faketime/libfaketime.so.1")));
-    places.into_iter().find(|place| place.exists())
-}
 
 /// A client whose clock is as wrong as its node's, because signatures include the time.
 struct Local {
@@ -98,11 +90,8 @@ fn clocks_that_are_an_hour_off_either_way_change_no_outcome() {
         }
         let expected = if is_allowed { 204 } else { 403 };
         for (reader, local) in locals.iter().enumerate() {
-            wait_until(&format!("node {reader} follows node {at}"), || {
-                match local.put("allowed", None, "x") {
-                    answer if answer.status == expected => Ok(()),
-                    answer => Err(answer.to_string()),
-                }
+            wait_for_status(&format!("node {reader} follows node {at}"), expected, || {
+                local.put("allowed", None, "x")
             });
         }
     }

@@ -1,23 +1,14 @@
 //! Buckets, keys and permissions, made at one node and used at another.
 
 use std::time::{Duration, Instant};
-use troupe_harness::cluster::BUCKET;
-use troupe_harness::{Client, Cluster, rounds, wait_until};
+use troupe_harness::{BUCKET, Client, Cluster, rounds, wait_until, wait_within};
 
 /// How long a change of the control plane may take to reach every connected node.
 const SPREAD: Duration = Duration::from_secs(2);
 
 /// Waits until the client's responses have this `status`, for at most [`SPREAD`].
-fn wait_for_status(client: &Client, status: u16) {
-    let begun = Instant::now();
-    loop {
-        let answer = client.put("pk", "sk", None, "x");
-        if answer.status == status {
-            return;
-        }
-        assert!(begun.elapsed() < SPREAD, "after {:?} still {answer}", begun.elapsed());
-        std::thread::sleep(Duration::from_millis(10));
-    }
+fn wait_for_change(client: &Client, status: u16) {
+    wait_within(SPREAD, "the change has spread", || client.put("pk", "sk", None, "x").with_status(status));
 }
 
 #[test]
@@ -28,11 +19,11 @@ fn a_change_at_one_node_soon_reaches_all_nodes() {
     let key = admin.create_key("app", "garage");
     admin.allow(&bucket, &key, &["read", "write"]);
     for at in 0..3 {
-        wait_for_status(&Client::new(cluster.members[at].k2v_addr, key.clone(), "shared"), 204);
+        wait_for_change(&Client::new(cluster.members[at].k2v_addr, key.clone(), "shared"), 204);
     }
     cluster.admin(2).deny(&bucket, &key, &["write"]);
     for at in 0..3 {
-        wait_for_status(&Client::new(cluster.members[at].k2v_addr, key.clone(), "shared"), 403);
+        wait_for_change(&Client::new(cluster.members[at].k2v_addr, key.clone(), "shared"), 403);
     }
 }
 
@@ -42,8 +33,8 @@ fn a_node_without_a_majority_refuses_changes() {
     cluster.kill(1);
     cluster.kill(2);
     let output = cluster.try_command(0, &["bucket", "create", "alone"]);
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(!output.status.success(), "{said}");
+    let said = &output.err;
+    assert!(!output.is_success(), "{said}");
     assert!(said.contains("majority"), "{said}");
 }
 
@@ -56,8 +47,8 @@ fn a_bucket_is_not_deleted_because_the_node_that_is_asked_holds_nothing_of_it() 
     cluster.apply();
     cluster.wait_until_served(gateway);
     let output = cluster.try_command(gateway, &["bucket", "delete", "--yes", BUCKET]);
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(!output.status.success() && said.contains("not empty"), "{said}");
+    let said = &output.err;
+    assert!(!output.is_success() && said.contains("not empty"), "{said}");
     let item = cluster.client(gateway).read("pk", "sk");
     assert!(item.holds(&[Some("kept")]), "{item:?}");
 }

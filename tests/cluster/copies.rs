@@ -4,7 +4,7 @@
 use crate::membership::wait_until_settled;
 use serde_json::Value;
 use std::collections::BTreeSet;
-use troupe_harness::{Cluster, wait_until};
+use troupe_harness::{Cluster, wait_for_status, wait_until};
 
 fn partitions() -> impl Iterator<Item = String> {
     (0..40).map(|number| format!("pk-{number}"))
@@ -60,8 +60,8 @@ fn fewer_copies_are_asked_about_and_then_lose_nothing() {
     write_to_all(&cluster);
     let lower = ["layout", "config", "--replication-factor", "2"];
     let refused = cluster.try_command(0, &lower);
-    let said = String::from_utf8_lossy(&refused.stderr).into_owned();
-    assert_eq!(refused.status.code(), Some(2), "{said}");
+    let said = refused.err;
+    assert_eq!(refused.code, 2, "{said}");
     assert!(said.contains("Now:   3 copies of each item (consistent): reads and writes go on"), "{said}");
     assert!(
         said.contains("After: 2 copies of each item (consistent): reads go on without 1 of them"),
@@ -115,9 +115,8 @@ fn with_two_copies_reads_go_on_without_a_node_and_writes_do_not() {
     }
     assert!(!refused.is_empty(), "some partitions have a copy at the node that is away");
     cluster.admin(0).get("/readyz", &[]).expect(503);
-    wait_until("the node is ready for reads", || {
-        let ready = cluster.admin(0).get("/readyz", &[("readOnly", "true")]);
-        if ready.status == 200 { Ok(()) } else { Err(ready.to_string()) }
+    wait_for_status("the node is ready for reads", 200, || {
+        cluster.admin(0).get("/readyz", &[("readOnly", "true")])
     });
     for pk in &refused {
         // Reads continue with the remaining copy.

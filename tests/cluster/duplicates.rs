@@ -1,16 +1,13 @@
 //! A machine was cloned with its data folder, or a folder was copied: two processes have the identity of one node.
 
 use std::net::SocketAddr;
-use std::process::{Command, Output};
-use troupe_harness::cluster::BUCKET;
-use troupe_harness::{Cluster, Home, Node, free_address, run, troupe, wait_until};
+use std::process::Command;
+use troupe_harness::{Cluster, Config, Home, Node, free_address, wait_until};
 
 /// Copies the folder of a stopped node, for a second process on other ports.
 struct Copied {
     home: Home,
-    rpc_addr: SocketAddr,
-    k2v_addr: SocketAddr,
-    config: String,
+    config: Config,
 }
 
 impl Copied {
@@ -18,23 +15,7 @@ impl Copied {
         let (home, original) = (Home::new(), cluster.home(at).path());
         let copied = Command::new("cp").arg("-a").arg(original.join("meta")).arg(home.path()).status();
         assert!(copied.expect("there is cp").success());
-        let text = std::fs::read_to_string(original.join("troupe.toml")).expect("it is configured");
-        let (rpc_addr, k2v_addr, admin_addr) = (free_address(), free_address(), free_address());
-        let member = &cluster.members[at];
-        let admin = text.rsplit('"').nth(1).expect("the admin API's address comes last");
-        let config = text
-            .replace(original.to_str().expect("UTF-8"), home.path().to_str().expect("UTF-8"))
-            .replace(&member.rpc_addr.to_string(), &rpc_addr.to_string())
-            .replace(&member.k2v_addr.to_string(), &k2v_addr.to_string())
-            .replace(admin, &admin_addr.to_string());
-        Copied { home, rpc_addr, k2v_addr, config }
-    }
-
-    /// Runs until it ends by itself.
-    fn ends(&self) -> Output {
-        let mut command = troupe();
-        command.arg("-c").arg(self.home.write("troupe.toml", &self.config)).arg("server");
-        run(command)
+        Copied { home, config: cluster.config(at, free_address(), free_address(), free_address()) }
     }
 }
 
@@ -53,11 +34,11 @@ fn a_copy_that_starts_beside_its_original_exits_and_both_addresses_are_reported(
     cluster.start_node(2);
     cluster.wait_until_all_are_linked();
     cluster.wait_until_served(2);
-    let both = [cluster.members[2].rpc_addr, copy.rpc_addr];
+    let both = [cluster.members[2].rpc_addr, copy.config.rpc];
 
-    let ended = copy.ends();
-    let said = String::from_utf8_lossy(&ended.stderr);
-    assert_eq!(ended.status.code(), Some(1), "{said}");
+    let ended = copy.home.configure(&copy.config).try_run(&["server"]);
+    let said = ended.err;
+    assert_eq!(ended.code, 1, "{said}");
     let last = said.lines().last().expect("it says why");
     check_named(last, both, "the copy");
     assert!(last.contains("empty it"), "{last}");
@@ -87,17 +68,14 @@ fn a_copy_that_took_the_place_of_a_stopped_node_stays_and_the_original_ends() {
     let mut cluster = Cluster::start(3);
     cluster.stop(2);
     let copy = Copied::of(&cluster, 2);
-    let credentials = cluster.credentials.clone();
-    let Copied { home, rpc_addr, k2v_addr, config } = copy;
-    let running = Node::server(home, &config, k2v_addr, &[], credentials, BUCKET);
+    let mut running = Node::server(copy.home, &copy.config, &[]);
+    running.credentials = cluster.credentials.clone();
     running.client().put("pk", "sk", None, "value").expect(204);
 
-    let mut command = troupe();
-    command.arg("-c").arg(cluster.home(2).path().join("troupe.toml")).arg("server");
-    let ended = run(command);
-    let said = String::from_utf8_lossy(&ended.stderr);
-    assert_eq!(ended.status.code(), Some(1), "{said}");
-    check_named(&said, [cluster.members[2].rpc_addr, rpc_addr], "the original");
+    let ended = cluster.try_command(2, &["server"]);
+    let said = ended.err;
+    assert_eq!(ended.code, 1, "{said}");
+    check_named(&said, [cluster.members[2].rpc_addr, copy.config.rpc], "the original");
     running.client().put("pk", "later", None, "value").expect(204);
 
     // The copy stops and the original returns. It lacks what the copy stored, and detects that.

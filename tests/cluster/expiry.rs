@@ -1,11 +1,10 @@
 //! Values expire by the cluster's time: a clock that jumps destroys none of them.
 
-use crate::clocks::faketime;
 use serde_json::json;
 use std::path::PathBuf;
-use std::time::{SystemTime, UNIX_EPOCH};
-use troupe_harness::cluster::BUCKET;
-use troupe_harness::{Client, Cluster, Home, Item, Response, wait_until};
+use troupe_harness::{
+    BUCKET, Client, Cluster, Home, Item, Response, faketime, now_s, wait_for_text, wait_until,
+};
 
 /// Longer than a test, and shorter than a jump. Signatures tolerate the jumps.
 const TTL_S: u64 = 600;
@@ -53,10 +52,7 @@ impl Clocked {
     /// Sets a node's clock, and waits until the node has noticed the jump.
     fn jump(&self, at: usize, offset: &str) {
         self.set(at, offset);
-        wait_until("the status names the jump", || {
-            let status = self.cluster.command(at, &["status"]);
-            if status.contains("troupe repair trust-clock") { Ok(()) } else { Err(status) }
-        });
+        wait_for_text("troupe repair trust-clock", || self.cluster.command(at, &["status"]));
     }
 
     fn trust(&self, at: usize) {
@@ -77,10 +73,6 @@ impl Clocked {
             deleted => Err(format!("{deleted} items")),
         });
     }
-}
-
-fn now_s() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs()
 }
 
 fn put(client: &Client, sk: &str, name: &str, seconds: u64) {

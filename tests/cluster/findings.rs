@@ -2,8 +2,9 @@
 
 use crate::health::wait_until_ready;
 use std::time::Instant;
-use troupe_harness::cluster::RPC_SECRET;
-use troupe_harness::{Cluster, Connection, Home, Node, Response, free_address, run, troupe, wait_until};
+use troupe_harness::{
+    Cluster, Config, Connection, Home, Node, RPC_SECRET, Response, free_address, wait_until,
+};
 
 const VALUE_BYTES: usize = 20_000;
 
@@ -17,18 +18,11 @@ fn count(cluster: &Cluster, at: usize, finding: &str) -> u64 {
 
 /// Waits until `status` at a node has a line with all of these words.
 fn wait_for_line(cluster: &Cluster, at: usize, words: &[&str]) -> String {
-    let mut found = String::new();
     wait_until(&format!("`status` of node {at} says {words:?}"), || {
         let status = cluster.command(at, &["status"]);
-        match status.lines().find(|line| words.iter().all(|word| line.contains(word))) {
-            Some(line) => {
-                line.clone_into(&mut found);
-                Ok(())
-            }
-            None => Err(status),
-        }
-    });
-    found
+        let line = status.lines().find(|line| words.iter().all(|word| line.contains(word)));
+        line.map(str::to_owned).ok_or(status)
+    })
 }
 
 #[test]
@@ -60,10 +54,7 @@ fn a_full_disk_is_named_everywhere_is_not_sent_repairs_in_vain_and_catches_up() 
 
     cluster.stop(2);
     cluster.start_node(2);
-    wait_until("the node has everything", || match cluster.gauge(2, "items") {
-        600 => Ok(()),
-        items => Err(items.to_string()),
-    });
+    cluster.wait_for_gauge(2, "items", 600);
     assert_eq!(count(&cluster, 0, "disk_full"), 0);
 }
 
@@ -92,36 +83,24 @@ fn a_removed_node_reports_its_removal_and_raises_no_alarm() {
 #[test]
 fn a_rejected_node_reports_the_reason() {
     let cluster = Cluster::start(3);
-    let peer = format!("{}@{}", cluster.members[0].id, cluster.members[0].rpc_addr);
+    let peers = [format!("{}@{}", cluster.members[0].id, cluster.members[0].rpc_addr)];
     // A node that formed its own cluster, and is then given peers.
     let alone = |secret: &str| {
-        let (home, k2v, rpc) = (Home::new(), free_address(), free_address());
-        let start = |peers: &[&str]| {
-            let config = format!(
-                "metadata_dir = \"{}\"\nreplication_factor = 1\nrpc_bind_addr = \"{rpc}\"\nrpc_secret = \"{secret}\"\n\
-                 bootstrap_peers = {peers:?}\n[k2v_api]\napi_bind_addr = \"{k2v}\"\n",
-                home.path().join("meta").display(),
-            );
-            let answers = || Connection::open(k2v).is_ok();
-            Node::server_process(&home, &config, &["--single-node"], &[], answers)
+        let (k2v, rpc) = (free_address(), free_address());
+        let start = |home: Home, peers: &[String]| {
+            let config = Config::at(k2v, rpc, 1).with_peers(secret, peers);
+            let mut node = Node::server_unawaited(home, &config, &["--single-node"], &[]);
+            node.process().wait_for(|| Connection::open(k2v).is_ok());
+            node
         };
-        start(&[]).kill();
-        let process = start(&[&peer]);
-        (home, process)
-    };
-    let status = |home: &Home| {
-        let mut command = troupe();
-        command.arg("-c").arg(home.path().join("troupe.toml")).arg("status");
-        let output = run(command);
-        assert!(output.status.success(), "it answers");
-        String::from_utf8_lossy(&output.stdout).into_owned()
+        start(start(Home::new(), &[]).kill(), &peers)
     };
     for (secret, words) in
         [("another one", "another `rpc_secret`"), (RPC_SECRET, "belongs to another cluster")]
     {
-        let (home, _process) = alone(secret);
+        let node = alone(secret);
         wait_until(words, || {
-            let said = status(&home);
+            let said = node.cli.run(&["status"]);
             let is_it = |line: &str| line.starts_with("Critical") && line.contains(words);
             if said.lines().any(is_it) { Ok(()) } else { Err(said) }
         });
@@ -132,13 +111,10 @@ fn a_rejected_node_reports_the_reason() {
 fn first_answer(cluster: &Cluster, at: usize) -> Response {
     let client = cluster.client(at);
     let request = client.credentials.sign(client.request("GET", Some("pk"), &[("sort_key", "sk")]));
-    let mut answer = None;
     wait_until("the port is open", || {
         let opened = Connection::open_at(client.addr).and_then(|mut connection| connection.call(&request));
-        answer = Some(opened.map_err(|error| error.to_string())?);
-        Ok(())
-    });
-    answer.expect("it was awaited")
+        opened.map_err(|error| error.to_string())
+    })
 }
 
 #[test]
@@ -162,8 +138,7 @@ fn what_follows_a_successful_healthcheck_succeeds_also_after_all_nodes_were_rest
         for at in 0..3 {
             wait_until(&format!("node {at} is healthy"), || {
                 let output = cluster.try_command(at, &["healthcheck"]);
-                let said = String::from_utf8_lossy(&output.stderr).into_owned();
-                if output.status.success() { Ok(()) } else { Err(said) }
+                if output.is_success() { Ok(()) } else { Err(output.err) }
             });
             let sk = format!("{round} at {at}");
             cluster.client(at).get("pk", "sk").expect(200);
@@ -171,4 +146,19 @@ fn what_follows_a_successful_healthcheck_succeeds_also_after_all_nodes_were_rest
         }
         (0..3).for_each(|at| wait_until_ready(&cluster, at));
     }
+}
+
+#[test]
+fn a_node_that_starts_without_the_others_reports_that_it_waits_and_what_to_do() {
+    let mut cluster = Cluster::start(3);
+    (0..3).for_each(|at| cluster.kill(at));
+    cluster.start_node(0);
+    let line = wait_for_line(&cluster, 0, &["Warning", "waiting for contact with the other nodes"]);
+    for advice in ["start them", "troupe node connect", "troupe repair lost-data"] {
+        assert!(line.contains(advice), "{line}");
+    }
+    assert_eq!(count(&cluster, 0, "joining"), 1);
+    (1..3).for_each(|at| cluster.start_node(at));
+    cluster.wait_until_served(0);
+    assert_eq!(count(&cluster, 0, "joining"), 0);
 }

@@ -3,8 +3,7 @@
 
 use crate::guide::{Machine, Site, Step, serves, set_up, steps_of};
 use std::collections::BTreeMap;
-use troupe_harness::cluster::RPC_SECRET;
-use troupe_harness::{Client, Credentials, Home, Node, free_address, run, troupe, wait_until};
+use troupe_harness::{Client, Config, Credentials, Home, Node, RPC_SECRET, wait_for_text, wait_until};
 
 pub(crate) const PAGES: &str =
     concat!(include_str!("../../docs/how-to/grow.md"), include_str!("../../docs/how-to/shrink.md"));
@@ -19,10 +18,7 @@ fn run_dev(machine: &Machine, meanwhile: impl FnOnce(&Client)) -> Credentials {
         troupe dev --k2v-addr $ADDRESS:3904 --admin-addr $ADDRESS:3903 --rpc-addr $ADDRESS:3901 \\
             </dev/null >$MACHINE/exports 2>>$MACHINE/log & echo $! >$MACHINE/pid",
     );
-    wait_until("`dev` says how it is used", || {
-        let said = machine.run("cat $MACHINE/exports");
-        if said.contains("K2V_BUCKET") { Ok(()) } else { Err(said) }
-    });
+    wait_for_text("K2V_BUCKET", || machine.run("cat $MACHINE/exports"));
     let said = machine.run("cat $MACHINE/exports");
     let exports: BTreeMap<&str, &str> =
         said.lines().filter_map(|line| line.strip_prefix("export ")?.split_once('=')).collect();
@@ -94,10 +90,7 @@ fn what_one_node_holds_lies_on_three_and_then_on_one_again() {
     follow(OTHERS);
     follow(MACHINE_1);
     others.iter().for_each(|machine| _ = machine.run("systemctl stop troupe"));
-    wait_until("the first node serves alone", || {
-        let shown = first.run("troupe status || true");
-        if shown.contains("1024 of 1024 shards served") { Ok(()) } else { Err(shown) }
-    });
+    wait_for_text("1024 of 1024 shards served", || first.run("troupe status || true"));
     for (item, value) in [("apple", "red"), ("pear", "green")] {
         reads(first, &key, item, value);
     }
@@ -107,15 +100,8 @@ fn what_one_node_holds_lies_on_three_and_then_on_one_again() {
 
 /// A node with a cluster of its own.
 fn alone(secret: &str) -> (Node, String) {
-    let (home, k2v, rpc) = (Home::new(), free_address(), free_address());
-    let config = format!(
-        "metadata_dir = \"{}\"\nreplication_factor = 1\nrpc_bind_addr = \"{rpc}\"\nrpc_secret = \"{secret}\"\n\n[k2v_api]\n\
-         api_bind_addr = \"{k2v}\"\n",
-        home.path().join("meta").display(),
-    );
-    let nobody = Credentials { key_id: String::new(), secret: String::new(), region: "garage".to_owned() };
-    let node = Node::server(home, &config, k2v, &["--single-node"], nobody, "none");
-    (node, rpc.to_string())
+    let config = Config::new(1).with_peers(secret, &[]);
+    (Node::server(Home::new(), &config, &["--single-node"]), config.rpc.to_string())
 }
 
 #[test]
@@ -123,10 +109,8 @@ fn a_node_that_was_started_alone_says_what_to_do_when_it_meets_a_cluster() {
     let (node, _) = alone(RPC_SECRET);
     let (_other, rpc) = alone(RPC_SECRET);
     let command = |arguments: &[&str]| {
-        let mut command = troupe();
-        command.arg("-c").arg(node.home.path().join("troupe.toml")).args(arguments);
-        let output = run(command);
-        (output.status.success(), format!("{}{}", text(&output.stdout), text(&output.stderr)))
+        let ran = node.cli.try_run(arguments);
+        (ran.is_success(), ran.printed())
     };
     let (is_connected, said) = command(&["node", "connect", &rpc]);
     assert!(!is_connected, "{said}");
@@ -137,8 +121,4 @@ fn a_node_that_was_started_alone_says_what_to_do_when_it_meets_a_cluster() {
     wait_until("the log says it too", || if advises(&node.log()) { Ok(()) } else { Err(node.log()) });
     let (_, status) = command(&["status"]);
     assert!(!status.contains(&rpc), "a failed connect leaves nothing behind: {status}");
-}
-
-fn text(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(bytes).into_owned()
 }

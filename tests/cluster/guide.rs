@@ -6,7 +6,7 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
-use troupe_harness::{Home, wait_within};
+use troupe_harness::{Home, program, wait_within};
 
 /// The guides, in the order in which one cluster goes through them.
 const PAGES: &str = concat!(
@@ -83,7 +83,7 @@ impl Machine {
         for folder in ["etc/systemd/system", "usr/local/bin", "var/lib", "shims", "copied"] {
             fs::create_dir_all(path.join(folder)).unwrap();
         }
-        symlink(env!("CARGO_BIN_EXE_troupe"), path.join("copied/troupe")).unwrap();
+        symlink(std::path::absolute(program()).unwrap(), path.join("copied/troupe")).unwrap();
         fs::copy(
             concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/troupe.service"),
             path.join("copied/troupe.service"),

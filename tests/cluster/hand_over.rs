@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use std::io::{Read, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use troupe_harness::{Cluster, Connection, Request, base64, wait_until, wait_within};
+use troupe_harness::{Cluster, Connection, Request, base64, wait_for_status, wait_until, wait_within};
 
 const ITEMS: usize = 40;
 
@@ -38,11 +38,8 @@ fn check_writes(cluster: &Cluster) {
     let client = cluster.client(0);
     for at in 0..ITEMS {
         // Another node may coordinate the write, and learn a moment later that the change is over.
-        wait_until("a write is acknowledged", || {
-            match client.put(&format!("pk-{at}"), "then", None, "new") {
-                answer if answer.status == 204 => Ok(()),
-                answer => Err(answer.to_string()),
-            }
+        wait_for_status("a write is acknowledged", 204, || {
+            client.put(&format!("pk-{at}"), "then", None, "new")
         });
     }
 }
@@ -55,8 +52,8 @@ fn a_version_whose_new_nodes_died_takes_nothing_offline_and_is_withdrawn() {
     assert!(status.contains("troupe layout withdraw --version 2"), "{status}");
     for (arguments, words) in [(&["1", "--yes"][..], "cannot be withdrawn"), (&["2"], "loses its role")] {
         let output = cluster.try_command(0, &[&["layout", "withdraw", "--version"], arguments].concat());
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(!output.status.success() && said.contains(words), "{said}");
+        let said = &output.err;
+        assert!(!output.is_success() && said.contains(words), "{said}");
     }
     assert_eq!(cluster.layout_version(), 2);
 

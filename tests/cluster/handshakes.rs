@@ -8,9 +8,8 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::Instant;
 use troupe_actors::limits::{HANDSHAKES_MAX, HANDSHAKES_PER_SECOND_MAX};
-use troupe_harness::cluster::RPC_SECRET;
 use troupe_harness::stranger::{Stranger, connect, is_let_go};
-use troupe_harness::{Cluster, bystander};
+use troupe_harness::{Cluster, RPC_SECRET, bystander};
 
 /// The first byte of a TLS record that continues a handshake.
 const HANDSHAKE_RECORD: u8 = 0x16;
@@ -58,7 +57,7 @@ fn recorded_client_hello(cluster: &Cluster) -> Vec<u8> {
         tcp.take(length.into()).read_to_end(&mut record).unwrap();
         record
     });
-    assert!(!cluster.try_command(1, &["node", "connect", &addr]).status.success());
+    assert!(!cluster.try_command(1, &["node", "connect", &addr]).is_success());
     recording.join().unwrap()
 }
 

@@ -3,7 +3,7 @@
 use crate::faults::lose_disk;
 use serde_json::json;
 use std::time::{Duration, Instant};
-use troupe_harness::{Cluster, wait_until, wait_within};
+use troupe_harness::{Cluster, wait_for_status, wait_until, wait_within};
 
 /// How soon docs/reference/health.md promises that a lost or regained quorum is reported.
 const NOTICED: Duration = Duration::from_secs(10);
@@ -18,10 +18,7 @@ fn wait_for(cluster: &Cluster, path: &str, status: u16, when: &str) {
 }
 
 pub(crate) fn wait_until_ready(cluster: &Cluster, at: usize) {
-    wait_until(&format!("node {at} is ready"), || {
-        let answer = cluster.admin(at).get("/readyz", &[]);
-        if answer.status == 200 { Ok(()) } else { Err(answer.to_string()) }
-    });
+    wait_for_status(&format!("node {at} is ready"), 200, || cluster.admin(at).get("/readyz", &[]));
 }
 
 /// Waits until the node's own shards are the only reason why it is not ready, by the probe of deploy/kubernetes.
@@ -141,7 +138,7 @@ fn a_node_that_lost_its_disk_is_no_part_of_the_quorum_for_reads() {
     for path in ["/readyz", "/health"] {
         wait_for(&cluster, path, 503, "when reads have no quorum");
     }
-    assert!(!cluster.try_command(0, &["healthcheck"]).status.success());
+    assert!(!cluster.try_command(0, &["healthcheck"]).is_success());
     cluster.start_node(2);
     wait_for(&cluster, "/health", 200, "when a replica with everything is back");
     wait_until_ready(&cluster, 0);

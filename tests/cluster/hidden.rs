@@ -3,7 +3,7 @@
 use crate::replicas::wait_until_nodes_agree;
 use std::path::Path;
 use troupe_harness::home::{find, hide_rows};
-use troupe_harness::{Cluster, wait_until};
+use troupe_harness::{Cluster, wait_for_text, wait_until};
 
 /// The number of items in the partition that is damaged.
 const NAMES: [&str; 4] = ["victim-1", "victim-2", "victim-3", "victim-4"];
@@ -19,10 +19,7 @@ fn stopped() -> Cluster {
     for other in 0..20 {
         client.put(&format!("other-{other}"), "sk", None, "value").expect(204);
     }
-    wait_until("every node has its copy", || match cluster.gauge(1, "items") {
-        24 => Ok(()),
-        items => Err(items.to_string()),
-    });
+    cluster.wait_for_gauge(1, "items", 24);
     cluster.stop(1);
     cluster
 }
@@ -55,15 +52,11 @@ fn nothing_is_lost(mut cluster: Cluster) {
     wait_until_nodes_agree(&cluster, &[0, 1, 2], &partitions);
     (0..3).for_each(|at| cluster.wait_until_compared(at));
     for at in 0..3 {
-        wait_until("the node lacks nothing", || match cluster.gauge(at, "shards_recovering") {
-            0 => Ok(()),
-            shards => Err(format!("node {at}: {shards} shards")),
-        });
+        cluster.wait_for_gauge(at, "shards_recovering", 0);
     }
     cluster.command(1, &["repair", "scrub"]);
-    wait_until("a scrub finds nothing", || match cluster.node(1).log() {
-        log if log.contains("scrub done: 0 damaged items, 0 replaced, 0 partitions corrected") => Ok(()),
-        log => Err(log),
+    wait_for_text("scrub done: 0 damaged items, 0 replaced, 0 partitions corrected", || {
+        cluster.node(1).log()
     });
 }
 
@@ -107,10 +100,7 @@ fn a_partition_whose_names_or_counters_a_disk_hides_stays_readable_and_writable(
 #[test]
 fn two_disks_that_hide_rows_of_the_same_shard_wait_for_the_operator() {
     let mut cluster = stopped();
-    wait_until("the last node has its copy", || match cluster.gauge(2, "items") {
-        24 => Ok(()),
-        items => Err(items.to_string()),
-    });
+    cluster.wait_for_gauge(2, "items", 24);
     cluster.stop(2);
     for at in [1, 2] {
         let meta = cluster.home(at).path().join("meta");

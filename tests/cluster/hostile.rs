@@ -3,10 +3,9 @@
 use rand::RngExt;
 use std::io::Write;
 use std::net::{SocketAddr, TcpStream};
-use troupe_harness::Cluster;
-use troupe_harness::cluster::RPC_SECRET;
 use troupe_harness::memory::{Watch, anonymous_kib};
 use troupe_harness::stranger::{Stranger, connect, is_let_go};
+use troupe_harness::{Cluster, RPC_SECRET};
 
 /// How much a node's memory may grow during these attacks.
 const GROWTH_KIB_MAX: u64 = 32 << 10;

@@ -69,11 +69,7 @@ fn a_take_whose_connection_is_closed_while_the_disk_stalls_takes_nothing() {
     let (cluster, sign) = start_with_a_disk_that_stalls(1, &tools);
     let client = cluster.client(0);
     let take = || client.request("POST", Some("queue"), &[("take", "")]).with_body("{}");
-    let send = |request| {
-        let mut connection = Connection::open(client.addr).unwrap();
-        connection.send(&client.sign(request).to_bytes()).unwrap();
-        connection
-    };
+    let send = |request| Connection::sending(client.addr, &client.sign(request));
     let wait_for_requests = |count| {
         wait_until(&format!("{count} requests are in flight"), || {
             match cluster.gauge(0, "requests_in_flight") {

@@ -11,9 +11,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
-use troupe_harness::cluster::BUCKET;
 use troupe_harness::percent::{encoded, query_of};
-use troupe_harness::{Connection, Credentials, Item, Request, Response};
+use troupe_harness::{BUCKET, Connection, Credentials, Item, Request, Response};
 
 const KEYS_OF_A_WRITER: usize = 8;
 
@@ -255,8 +254,7 @@ impl Worker {
             },
         };
         let answer = connection.call(&self.credentials.sign(request)).ok()?;
-        let is_closing = answer.header("connection").is_some_and(|value| value.eq_ignore_ascii_case("close"));
-        if !is_closing {
+        if !answer.is_closing() {
             self.connections.insert(addr, connection);
         }
         Some(answer)

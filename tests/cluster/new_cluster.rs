@@ -2,7 +2,7 @@
 
 use crate::faults::lose_disk;
 use std::path::Path;
-use troupe_harness::{Cluster, wait_until};
+use troupe_harness::{Cluster, wait_for_text, wait_until};
 
 const ITEMS: usize = 60;
 
@@ -28,10 +28,10 @@ fn one_surviving_copy_becomes_a_new_cluster_and_grows_again() {
     write_items(&cluster);
     (0..3).for_each(|at| cluster.wait_until_compared(at));
     let running = cluster.try_command(0, &["meta", "new-cluster", "--yes"]);
-    assert!(!running.status.success(), "the node runs");
+    assert!(!running.is_success(), "the node runs");
     (0..3).for_each(|at| cluster.stop(at));
     let asked = cluster.try_command(0, &["meta", "new-cluster"]);
-    assert!(String::from_utf8_lossy(&asked.stderr).contains("--yes"), "it asks first: {asked:?}");
+    assert!(asked.err.contains("--yes"), "it asks first: {asked:?}");
     revive(&mut cluster, 0);
     cluster.start_node(0);
     cluster.wait_until_served(0);
@@ -41,10 +41,7 @@ fn one_surviving_copy_becomes_a_new_cluster_and_grows_again() {
 
     // A node of the old cluster comes back: neither takes anything from the other.
     cluster.start_node(1);
-    wait_until("the node says that it belongs elsewhere", || {
-        let log = cluster.node(1).log();
-        if log.contains("different clusters") { Ok(()) } else { Err(log) }
-    });
+    wait_for_text("different clusters", || cluster.node(1).log());
     assert!(!cluster.command(0, &["layout", "show"]).contains(&cluster.members[1].id));
     cluster.stop(1);
 

@@ -2,8 +2,7 @@
 
 use serde_json::{Value, json};
 use std::time::SystemTime;
-use troupe_harness::cluster::BUCKET;
-use troupe_harness::{Client, Cluster, Connection, Credentials, wait_until};
+use troupe_harness::{BUCKET, Client, Cluster, Connection, Credentials, wait_until};
 
 fn bucket_command(cluster: &Cluster, at: usize, verb: &str, options: &[&str]) -> String {
     cluster.command(at, &[&["bucket", verb, BUCKET, "--key", "ann"], options].concat())
@@ -32,7 +31,7 @@ fn prefixes_and_temporary_credentials_hold_at_every_node() {
     let key = cluster.admin(0).create_key("ann", "garage");
     let ann = |cluster: &Cluster, at: usize| Client::new(cluster.members[at].k2v_addr, key.clone(), BUCKET);
     wait_until("every node knows the key", || {
-        let knows = |at| cluster.try_command(at, &["key", "info", "ann"]).status.success();
+        let knows = |at| cluster.try_command(at, &["key", "info", "ann"]).is_success();
         if knows(1) && knows(2) { Ok(()) } else { Err(String::new()) }
     });
 
@@ -75,7 +74,7 @@ fn prefixes_and_temporary_credentials_hold_at_every_node() {
         assert_eq!(json!([keys, page["nextStart"]]), json!([["u/ann/b", "u/ann/a"], null]));
     }
     let refused = cluster.try_command(1, &["key", "delegate", "ann", "--expires-in", "1h", "--prefix", "x"]);
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("cannot delegate"), "{refused:?}");
+    assert!(refused.err.contains("cannot delegate"), "{refused:?}");
 
     // A node that missed the narrowing does not bring the wider permission back.
     cluster.kill(2);

@@ -2,8 +2,7 @@
 
 use crate::faults::lose_disk;
 use std::collections::BTreeMap;
-use troupe_harness::cluster::BUCKET;
-use troupe_harness::{Client, Cluster, Credentials, wait_until};
+use troupe_harness::{BUCKET, Client, Cluster, Credentials, wait_for_status, wait_for_text};
 
 const KEY: &str = "GK0123456789abcdef01234567";
 const SECRET: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
@@ -27,10 +26,7 @@ fn client(cluster: &Cluster, at: usize) -> Client {
 /// Waits until a write with the default key gets this status.
 fn wait_for(cluster: &Cluster, at: usize, status: u16) {
     let client = client(cluster, at);
-    wait_until(&format!("node {at} answers {status}"), || match client.put("probe", "sk", None, "x") {
-        answer if answer.status == status => Ok(()),
-        answer => Err(answer.to_string()),
-    });
+    wait_for_status(&format!("node {at} answers {status}"), status, || client.put("probe", "sk", None, "x"));
 }
 
 /// The statuses that reads of all items get through a node.
@@ -67,10 +63,7 @@ fn a_machine_that_starts_anew_takes_no_bucket_name_or_grant() {
         wait_for(&cluster, at, 204);
         assert_eq!(statuses(&cluster, at), BTreeMap::from([(200, ITEMS)]), "through node {at}");
     }
-    wait_until("the new machine knows the cluster", || {
-        let shown = cluster.command(stranger, &["status"]);
-        if shown.contains("this node has no role") { Ok(()) } else { Err(shown) }
-    });
+    wait_for_text("this node has no role", || cluster.command(stranger, &["status"]));
     assert_eq!(buckets(&cluster, 0).lines().count(), before.lines().count() + 1);
     let granted = cluster.command(0, &["bucket", "info", DEFAULT]);
     let grant = granted.lines().find(|line| line.contains(KEY)).unwrap_or_default();
@@ -106,8 +99,8 @@ fn of_several_operators_who_want_a_name_at_once_one_gets_it() {
             let racers: Vec<_> = (0..3).map(|at| scope.spawn(move || create(at))).collect();
             racers.into_iter().map(|racer| racer.join().unwrap()).collect::<Vec<_>>()
         });
-        let said: Vec<_> = outputs.iter().map(|output| String::from_utf8_lossy(&output.stderr)).collect();
-        assert_eq!(outputs.iter().filter(|output| output.status.success()).count(), 1, "{said:?}");
+        let said: Vec<_> = outputs.iter().map(|output| &output.err).collect();
+        assert_eq!(outputs.iter().filter(|output| output.is_success()).count(), 1, "{said:?}");
         assert_eq!(said.iter().filter(|said| said.contains("already taken")).count(), 2, "{said:?}");
     }
     let admin = cluster.admin(1);

@@ -1,7 +1,6 @@
 //! A bucket's quota holds across all nodes.
 
-use troupe_harness::cluster::BUCKET;
-use troupe_harness::{Cluster, check_error, wait_until};
+use troupe_harness::{BUCKET, Cluster, check_error, wait_for_status, wait_until};
 
 /// The most that the nodes may accept before they exchange their counts.
 const ITEMS_MAX: u64 = 60;
@@ -35,19 +34,15 @@ fn nodes_that_write_together_stop_at_the_quota_and_agree_on_what_is_held() {
     let client = cluster.client(2);
     client.delete("pk0", "sk", Some(&client.read("pk0", "sk").token)).expect(204);
     cluster.command(0, &["bucket", "set-quotas", "--max-objects", "none", BUCKET]);
-    wait_until("there is room again", || match write(0) {
-        answer if answer.status == 204 => Ok(()),
-        answer => Err(answer.to_string()),
-    });
+    wait_for_status("there is room again", 204, || write(0));
 }
 
 #[test]
 fn what_a_bucket_holds_is_known_exactly_while_a_node_is_away() {
     let mut cluster = Cluster::start(4);
     let put = |cluster: &Cluster, n: u32| {
-        wait_until("a write is taken", || {
-            let answer = cluster.client(0).put(&format!("pk{n}"), "sk", None, "value");
-            if answer.status == 204 { Ok(()) } else { Err(answer.to_string()) }
+        wait_for_status("a write is taken", 204, || {
+            cluster.client(0).put(&format!("pk{n}"), "sk", None, "value")
         });
     };
     (0..60).for_each(|n| put(&cluster, n));

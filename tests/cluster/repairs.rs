@@ -4,7 +4,7 @@ use crate::membership::wait_until_settled;
 use std::fs;
 use std::path::Path;
 use troupe_harness::home::{damage, find};
-use troupe_harness::{Cluster, wait_until};
+use troupe_harness::{Cluster, wait_for_text, wait_until};
 
 const VALUE: &str = "the value that one disk is going to damage";
 
@@ -14,10 +14,7 @@ fn written() -> Cluster {
     let client = cluster.client(0);
     client.put("pk", "victim", None, VALUE).expect(204);
     client.put("pk", "other", None, "value").expect(204);
-    wait_until("every node has its copy", || match cluster.gauge(1, "items") {
-        2 => Ok(()),
-        items => Err(items.to_string()),
-    });
+    cluster.wait_for_gauge(1, "items", 2);
     cluster
 }
 
@@ -67,10 +64,7 @@ fn a_damaged_item_is_replaced_from_the_other_replicas() {
 fn a_damaged_item_is_replaced_when_it_is_read() {
     let cluster = damaged();
     assert!(cluster.client(1).read("pk", "victim").holds(&[Some(VALUE)]));
-    wait_until("the row is replaced", || {
-        let log = cluster.node(1).log();
-        if log.contains("is replaced with the copy of the other replicas") { Ok(()) } else { Err(log) }
-    });
+    wait_for_text("is replaced with the copy of the other replicas", || cluster.node(1).log());
     cluster.command(1, &["repair", "scrub"]);
     let is_intact =
         |log: &str| log.contains("scrub done: 0 damaged items, 0 replaced, 0 partitions corrected");

@@ -1,16 +1,9 @@
 //! Layout commands while nodes are down: none of them lowers redundancy without a warning.
 
-use std::process::{Output, Stdio};
+use std::process::Stdio;
 use std::time::{Duration, Instant};
-use troupe_harness::cluster::TIMEOUT;
-use troupe_harness::{Cluster, Item, Process, troupe, wait_until};
-
-#[track_caller]
-fn refusal(output: &Output) -> String {
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(!output.status.success(), "{said}{}", String::from_utf8_lossy(&output.stdout));
-    said
-}
+use troupe_harness::wait::TIMEOUT;
+use troupe_harness::{Cluster, Item, Process, wait_until};
 
 /// What `layout show` says of a node, in the current layout and among the staged changes.
 fn rows<'s>(shown: &'s str, id: &str) -> Vec<&'s str> {
@@ -30,7 +23,7 @@ fn a_layout_with_a_node_that_is_down_is_applied_only_if_the_operator_confirms() 
     let is_marked = |row: &&str| row.contains("down for") || row.contains("not connected for");
     assert!(rows_of_down.len() == 2 && rows_of_down.iter().all(is_marked), "{shown}");
 
-    let said = refusal(&cluster.try_command(0, &["layout", "apply", "--version", "2"]));
+    let said = cluster.members[0].cli.fail(&["layout", "apply", "--version", "2"]).err;
     let wanted = [&down, "1024 shards", "fewer copies", "layout apply --version 2 --allow-down-nodes"];
     assert!(wanted.iter().all(|part| said.contains(part)) && !said.contains(&one), "{said}");
     assert_eq!(cluster.layout_version(), 1);
@@ -42,8 +35,8 @@ fn a_layout_with_a_node_that_is_down_is_applied_only_if_the_operator_confirms() 
 fn replace_with_interruptions(cluster: &Cluster, arguments: &[&str]) -> u32 {
     let home = &cluster.node(0).home;
     for round in 1.. {
-        let mut command = troupe();
-        command.arg("-c").arg(home.path().join("troupe.toml")).args(arguments).stdout(Stdio::null());
+        let mut command = cluster.members[0].cli.command(arguments);
+        command.stdout(Stdio::null());
         let mut process = Process::start(command, &home.path().join("replace.log"));
         let (began, timeout) = (Instant::now(), Duration::from_millis(50) * round);
         while began.elapsed() < timeout.min(TIMEOUT) {
@@ -72,14 +65,14 @@ fn a_node_that_lost_its_disk_and_its_key_is_replaced_by_one_command_whatever_int
     // Another replica of the same shards is down as well.
     let other = cluster.members[1].id.clone();
     cluster.kill(1);
-    let said = refusal(&cluster.try_command(0, &replace));
+    let said = cluster.members[0].cli.fail(&replace).err;
     assert!(said.contains(&other) && said.contains("--allow-down-nodes"), "{said}");
     let shown = cluster.command(0, &["layout", "show"]);
     assert!(!shown.contains("STAGED"), "a refused command leaves nothing behind: {shown}");
     cluster.start_node(1);
     cluster.wait_until_all_are_linked();
 
-    let said = refusal(&cluster.try_command(0, &replace[..4]));
+    let said = cluster.members[0].cli.fail(&replace[..4]).err;
     assert!(said.contains("takes its place") && said.contains("--yes"), "{said}");
     let rounds = replace_with_interruptions(&cluster, &replace);
     println!("the command came to its end when it was run {rounds} times");

@@ -3,7 +3,7 @@
 use crate::health::wait_until_ready;
 use std::path::PathBuf;
 use std::process::Command;
-use troupe_harness::{Cluster, Home, wait_until};
+use troupe_harness::{Cluster, Home, wait_for_text, wait_until};
 
 /// Starts `nodes` nodes. The last one's syncs hang while the returned file exists.
 pub(crate) fn start_with_a_disk_that_stalls(nodes: usize, tools: &Home) -> (Cluster, PathBuf) {
@@ -38,7 +38,7 @@ fn a_node_whose_disk_hangs_reports_that_and_is_not_ready_until_the_disk_goes_on(
         assert!(cluster.command(at, &["stats", "--all-nodes"]).contains("journal_bytes"));
         cluster.command(at, &["worker", "list", "-a"]);
         cluster.command(at, &["activity"]);
-        assert!(String::from_utf8_lossy(&cluster.try_command(at, &["alarms"]).stdout).contains("no write"));
+        assert!(cluster.try_command(at, &["alarms"]).text().contains("no write"));
     }
     let stuck = cluster.admin(2);
     stuck.get("/livez", &[]).expect(200);
@@ -46,10 +46,7 @@ fn a_node_whose_disk_hangs_reports_that_and_is_not_ready_until_the_disk_goes_on(
     for query in [&[][..], &[("readOnly", "true")]] {
         assert!(stuck.get("/readyz", query).expect(503).text().contains("disk"));
     }
-    wait_until("the log has the finding", || {
-        let log = cluster.node(2).log();
-        if log.contains("critical, disk_stuck") { Ok(()) } else { Err(log) }
-    });
+    wait_for_text("critical, disk_stuck", || cluster.node(2).log());
     wait_until_ready(&cluster, 0);
 
     std::fs::remove_file(sign).unwrap();

@@ -57,8 +57,8 @@ fn alarms_lists_what_only_another_node_knows_and_each_finding_once() {
     let wait_for = |cluster: &Cluster, code: i32, expected: &str| {
         wait_until(expected, || {
             let output = cluster.try_command(0, &["alarms"]);
-            let shown = String::from_utf8(output.stdout).unwrap();
-            let is_expected = output.status.code() == Some(code) && shown.matches(expected).count() == 1;
+            let shown = output.text();
+            let is_expected = output.code == code && shown.matches(expected).count() == 1;
             // The disk of the machine that runs the tests may really be low.
             if is_expected || (code == 0 && shown.contains("disk_low")) { Ok(()) } else { Err(shown) }
         });

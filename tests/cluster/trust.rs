@@ -1,9 +1,8 @@
 //! `rpc_secret` opens a link and nothing more, and it can be replaced while clients are served.
 
 use crate::intruder::{self, FORGED};
-use troupe_harness::cluster::{BUCKET, RPC_SECRET};
 use troupe_harness::stranger::Stranger;
-use troupe_harness::{Cluster, bystander, wait_until};
+use troupe_harness::{BUCKET, Cluster, RPC_SECRET, bystander, wait_for_text};
 
 #[test]
 fn a_hostile_node_changes_nothing_and_learns_only_the_layout() {
@@ -27,14 +26,11 @@ fn a_machine_with_the_secret_and_a_fresh_key_gets_nothing_until_it_has_a_role() 
     let mut cluster = Cluster::start(3);
     let new = cluster.add_node();
     let (id, key) = (&cluster.members[new].id, &cluster.credentials.key_id);
-    wait_until("the node reports that it has no role", || {
-        let status = cluster.command(new, &["status"]);
-        if status.contains("this node has no role") { Ok(()) } else { Err(status) }
-    });
+    wait_for_text("this node has no role", || cluster.command(new, &["status"]));
     for command in [&["admin-token", "create", "mine"][..], &["layout", "assign", "-z", "z", "-g", id]] {
         let output = cluster.try_command(new, command);
-        let error = String::from_utf8_lossy(&output.stderr);
-        assert!(!output.status.success() && error.contains("no role"), "{command:?}: {error}");
+        let error = &output.err;
+        assert!(!output.is_success() && error.contains("no role"), "{command:?}: {error}");
     }
     assert!(!cluster.command(new, &["key", "list"]).contains(key));
     cluster.client(new).get("pk", "sk").expect(503);

@@ -17,7 +17,7 @@ fn a_repair_is_seen_at_every_node_and_goes_as_fast_as_the_operator_says() {
 
     let set = cluster.command(0, &["worker", "set", "-a", RATE, "1"]);
     assert_eq!(set.matches(RATE).count(), 3, "{set}");
-    assert!(!cluster.try_command(0, &["worker", "set", RATE, "0"]).status.success());
+    assert!(!cluster.try_command(0, &["worker", "set", RATE, "0"]).is_success());
     cluster.kill(2);
     let client = cluster.client(0);
     for number in 0..500 {
@@ -29,7 +29,7 @@ fn a_repair_is_seen_at_every_node_and_goes_as_fast_as_the_operator_says() {
     assert!(kept.trim_end().ends_with(" 1 (1 B)"), "a restart keeps what was set: {kept}");
     wait_until("the status at another node shows the repair", || {
         let status = cluster.try_command(1, &["status"]);
-        let text = String::from_utf8_lossy(&status.stdout).into_owned();
+        let text = status.text();
         let is_shown =
             text.contains("SYNCING") && text.contains("Anti-entropy") && text.contains("copies equal");
         if is_shown { Ok(()) } else { Err(text) }

@@ -1,7 +1,8 @@
 //! The admin API over the node's Unix socket, as the commands use it.
 
 use crate::percent::query_of;
-use crate::{Credentials, Node, Request, Response};
+use crate::wait::poll;
+use crate::{Credentials, Node, Request, Response, wait_within};
 use serde_json::{Value, json};
 use std::io::{self, BufReader, Write};
 use std::os::unix::net::UnixStream;
@@ -10,6 +11,9 @@ use std::time::{Duration, Instant};
 
 /// The timeout of a call. No correct call takes this long.
 const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The longest wait for a change to take effect.
+const SETTLED: Duration = Duration::from_secs(30);
 
 /// A client of the admin API.
 #[derive(Debug)]
@@ -50,13 +54,12 @@ impl Admin {
     /// Waits until every node has a change. The API acknowledges it as soon as a majority has it.
     fn wait_until_all_know(&self, answer: &Response) {
         let changed: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
-        let deadline = Instant::now() + Duration::from_secs(30);
-        for other in &self.others {
-            let other = Admin::at(other.clone());
-            while other.knowledge(&changed) != self.knowledge(&changed) {
-                assert!(Instant::now() < deadline, "a node has not received {answer}");
-                std::thread::sleep(Duration::from_millis(5));
-            }
+        for other in self.others.iter().cloned().map(Admin::at) {
+            let knows = || (other.knowledge(&changed) == self.knowledge(&changed)).then_some(());
+            assert!(
+                poll(SETTLED, Duration::from_millis(5), knows).is_some(),
+                "a node has not received {answer}"
+            );
         }
     }
 
@@ -84,6 +87,16 @@ impl Admin {
         let request = request.with("host", "localhost").with("connection", "close");
         stream.write_all(&request.to_bytes())?;
         Response::read(&mut BufReader::new(stream), false)
+    }
+
+    /// The text of `/metrics`.
+    pub fn metrics(&self) -> String {
+        self.get("/metrics", &[]).expect(200).text().to_owned()
+    }
+
+    /// The value of the integer metric `troupe_<name>`.
+    pub fn gauge(&self, name: &str) -> u64 {
+        self.get("/metrics", &[]).expect(200).metric(&format!("troupe_{name}"))
     }
 
     /// Creates a bucket with this alias and returns its id.
@@ -136,12 +149,10 @@ impl Admin {
             body["prefix"] = prefix.into();
         }
         // The answer counts what the bucket holds: nodes that have just met may not reach a quorum for that yet.
-        let deadline = Instant::now() + Duration::from_secs(30);
-        let mut answer = self.post(path, &[], &body);
-        while answer.status == 503 && Instant::now() < deadline {
-            std::thread::sleep(Duration::from_millis(50));
-            answer = self.post(path, &[], &body);
-        }
+        let answer = wait_within(SETTLED, "a quorum answers", || match self.post(path, &[], &body) {
+            answer if answer.status == 503 => Err(answer.to_string()),
+            answer => Ok(answer),
+        });
         answer.expect(200);
     }
 
@@ -161,13 +172,6 @@ impl Admin {
     }
 }
 
-/// How many polls wait at the node.
-fn pollers(admin: &Admin) -> u32 {
-    let metrics = admin.get("/metrics", &[]).expect(200);
-    let line = metrics.text().lines().find_map(|line| line.strip_prefix("troupe_pollers ")).map(str::trim);
-    line.and_then(|number| number.parse().ok()).unwrap_or_else(|| panic!("no gauge of pollers: {metrics}"))
-}
-
 /// Waits until exactly `count` polls wait at the node. Returns how long that took.
 pub fn wait_for_pollers(node: &Node, count: u32) -> Duration {
     wait_until_pollers(node, |waiting| waiting == count)
@@ -177,13 +181,8 @@ pub fn wait_for_pollers(node: &Node, count: u32) -> Duration {
 pub fn wait_until_pollers(node: &Node, is_wanted: impl Fn(u32) -> bool) -> Duration {
     let admin = node.admin();
     let begun = Instant::now();
-    loop {
-        let waiting = pollers(&admin);
-        if is_wanted(waiting) {
-            return begun.elapsed();
-        }
-        assert!(begun.elapsed() < Duration::from_secs(30), "{waiting} polls still wait");
-        // A gauge can only be polled.
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    wait_within(SETTLED, "the expected number of polls wait", || match admin.gauge("pollers") as u32 {
+        waiting if is_wanted(waiting) => Ok(begun.elapsed()),
+        waiting => Err(waiting.to_string()),
+    })
 }

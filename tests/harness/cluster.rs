@@ -1,18 +1,12 @@
 //! Several nodes that form one store.
 
-use crate::home::find;
-use crate::node::{free_address, run, troupe};
 use crate::permit::ClusterPermit;
-use crate::{Admin, Client, Credentials, Home, Node, Response};
+use crate::{
+    Admin, BUCKET, Cli, Client, Config, Credentials, Home, Node, Ran, Response, free_address, program,
+    wait_until,
+};
 use std::net::SocketAddr;
-use std::path::PathBuf;
-use std::process::Output;
-use std::time::{Duration, Instant};
-
-pub const BUCKET: &str = "data";
-
-/// The timeout for anything that a cluster does by itself. A correct cluster needs far less.
-pub const TIMEOUT: Duration = Duration::from_secs(60);
+use std::path::{Path, PathBuf};
 
 pub const RPC_SECRET: &str = "6c1f0e0b3c2d4a5968778695a4b3c2d1e0f00112233445566778899aabbccdde";
 
@@ -23,6 +17,7 @@ pub struct Member {
     pub k2v_addr: SocketAddr,
     pub rpc_addr: SocketAddr,
     admin_addr: SocketAddr,
+    pub cli: Cli,
     node: Option<Node>,
     home: Option<Home>,
 }
@@ -32,6 +27,7 @@ pub struct Member {
 pub struct Cluster {
     pub members: Vec<Member>,
     pub credentials: Credentials,
+    program: PathBuf,
     replication_factor: usize,
     extra: String,
     environment: Vec<(String, String)>,
@@ -45,7 +41,7 @@ impl Cluster {
         Cluster::start_with(nodes, "")
     }
 
-    /// Like [`Cluster::start`], with more lines at the end of each configuration file.
+    /// Like [`Cluster::start`], with more lines in each configuration file.
     pub fn start_with(nodes: usize, extra: &str) -> Cluster {
         Cluster::start_under(nodes, extra, &[])
     }
@@ -53,25 +49,23 @@ impl Cluster {
     /// Like [`Cluster::start_with`], with environment variables for each process.
     pub fn start_under(nodes: usize, extra: &str, environment: &[(&str, &str)]) -> Cluster {
         let permit = ClusterPermit::take();
-        let mut cluster = Cluster::start_at_once(nodes, extra, environment);
+        let mut cluster = Cluster::start_at_once(&program(), nodes, extra, environment);
         cluster.permit = Some(permit);
         cluster
     }
 
-    /// Like [`Cluster::start_under`], without a [`ClusterPermit`]. For tests with several clusters, which could
-    /// deadlock on a second permit.
-    pub(crate) fn start_at_once(nodes: usize, extra: &str, environment: &[(&str, &str)]) -> Cluster {
-        let unknown =
-            Credentials { key_id: String::new(), secret: String::new(), region: "garage".to_owned() };
+    /// Like [`Cluster::start_under`], for any build, and without waiting until few other clusters run. A test with
+    /// several clusters could deadlock in that wait.
+    pub fn start_at_once(program: &Path, nodes: usize, extra: &str, environment: &[(&str, &str)]) -> Cluster {
         let mut cluster = Cluster {
-            members: (0..nodes).map(|_| Member::new()).collect(),
-            credentials: unknown,
+            members: (0..nodes).map(|_| Member::new(program)).collect(),
+            credentials: Credentials::new("", ""),
+            program: program.to_owned(),
             replication_factor: nodes.min(3),
             extra: extra.to_owned(),
             environment: owned(environment),
             permit: None,
         };
-        cluster.members.iter_mut().for_each(Member::learn_id);
         (0..nodes).for_each(|at| cluster.start_node(at));
         cluster.wait_until_all_are_linked();
         let assigned: Vec<usize> = (0..nodes).collect();
@@ -86,9 +80,7 @@ impl Cluster {
 
     /// Starts one more node that knows the others. It has no role yet.
     pub fn add_node(&mut self) -> usize {
-        let mut member = Member::new();
-        member.learn_id();
-        self.members.push(member);
+        self.members.push(Member::new(&self.program));
         let at = self.members.len() - 1;
         self.start_node(at);
         self.wait_until_all_are_linked();
@@ -118,24 +110,18 @@ impl Cluster {
 
     /// Starts or restarts a node on its folder.
     pub fn start_node(&mut self, at: usize) {
-        let config = self.config(at);
-        let credentials = self.credentials.clone();
-        let member = &mut self.members[at];
-        let home = member.home.take().expect("the node is not running");
-        let node =
-            Node::server_under(home, &config, member.k2v_addr, &[], credentials, BUCKET, &self.environment);
-        member.node = Some(node);
+        self.start_node_unawaited(at);
+        self.members[at].node.as_mut().expect("it was started").wait_until_it_responds();
     }
 
     /// Like [`Cluster::start_node`], without waiting for the node.
     pub fn start_node_unawaited(&mut self, at: usize) {
-        let config = self.config(at);
-        let credentials = self.credentials.clone();
-        let member = &mut self.members[at];
-        let home = member.home.take().expect("the node is not running");
-        let addr = member.k2v_addr;
-        let node = Node::server_unawaited(home, &config, addr, credentials, BUCKET, &self.environment);
-        member.node = Some(node);
+        let Member { k2v_addr, rpc_addr, admin_addr, .. } = self.members[at];
+        let config = self.config(at, k2v_addr, rpc_addr, admin_addr);
+        let home = self.members[at].home.take().expect("the node is not running");
+        let mut node = Node::server_unawaited(home, &config, &[], &self.environment);
+        node.credentials = self.credentials.clone();
+        self.members[at].node = Some(node);
     }
 
     /// Like [`Cluster::start_node`], with environment variables for this process only.
@@ -182,19 +168,13 @@ impl Cluster {
 
     /// Asks the node to stop, and waits until it has.
     pub fn stop(&mut self, at: usize) {
-        let node = self.members[at].node.as_mut().expect("the node is running");
-        node.process().terminate();
-        let status = node.process().wait();
-        assert!(status.success(), "{status}: {}", node.log());
-        self.kill(at);
+        let member = &mut self.members[at];
+        member.home = Some(member.node.take().expect("the node is running").stop());
     }
 
     /// Sends the named signal to the node's process.
     pub fn signal(&self, at: usize, name: &str) {
-        let pid = self.node(at).pid();
-        let script = format!("kill -{name} {pid}");
-        let status = std::process::Command::new("sh").args(["-c", &script]).status();
-        assert!(status.expect("there is a shell").success());
+        self.node(at).signal(name);
     }
 
     pub fn node(&self, at: usize) -> &Node {
@@ -216,32 +196,31 @@ impl Cluster {
     }
 
     pub fn admin(&self, at: usize) -> Admin {
-        let home = self.node(at).home.path();
-        Admin::at(find(home, "admin.sock").expect("a running node has an admin socket"))
+        self.node(at).admin()
     }
 
     /// The value of an integer metric of the node.
     pub fn gauge(&self, at: usize, name: &str) -> u64 {
-        let metrics = self.admin(at).get("/metrics", &[]).expect(200);
-        let start = format!("troupe_{name} ");
-        let line = metrics.text().lines().find_map(|line| line.strip_prefix(&start)).map(str::trim);
-        line.and_then(|number| number.parse().ok()).unwrap_or_else(|| panic!("no {name} among {metrics}"))
+        self.admin(at).gauge(name)
     }
 
     /// Runs a `troupe` command at a node and returns its output. The command must succeed.
     #[track_caller]
     pub fn command(&self, at: usize, arguments: &[&str]) -> String {
-        let Output { status, stdout, stderr } = self.try_command(at, arguments);
-        let stderr = String::from_utf8_lossy(&stderr);
-        assert!(status.success(), "{arguments:?}: {stderr}");
-        String::from_utf8_lossy(&stdout).into_owned()
+        self.members[at].cli.run(arguments)
     }
 
-    pub fn try_command(&self, at: usize, arguments: &[&str]) -> Output {
-        let home = self.members[at].home.as_ref().unwrap_or_else(|| &self.node(at).home);
-        let mut command = troupe();
-        command.arg("-c").arg(home.path().join("troupe.toml")).args(arguments);
-        run(command)
+    pub fn try_command(&self, at: usize, arguments: &[&str]) -> Ran {
+        self.members[at].cli.try_run(arguments)
+    }
+
+    /// Waits until an integer metric of the node has this value.
+    #[track_caller]
+    pub fn wait_for_gauge(&self, at: usize, name: &str, value: u64) {
+        wait_until(&format!("`{name}` of node {at} is {value}"), || match self.gauge(at, name) {
+            found if found == value => Ok(()),
+            found => Err(found.to_string()),
+        });
     }
 
     /// Waits until the node serves reads of the bucket without an error.
@@ -301,19 +280,15 @@ impl Cluster {
         }
     }
 
-    fn config(&self, at: usize) -> String {
-        let member = &self.members[at];
-        let others = self.members.iter().filter(|other| other.id != member.id);
-        let peers: Vec<String> = others.map(|other| format!("\"{}@{}\"", other.id, other.rpc_addr)).collect();
-        format!(
-            "{head}rpc_secret = \"{RPC_SECRET}\"\nbootstrap_peers = [{peers}]\n{extra}\n\
-             [k2v_api]\napi_bind_addr = \"{k2v}\"\n[admin]\napi_bind_addr = \"{admin}\"\n",
-            head = member.config_head(self.replication_factor),
-            peers = peers.join(", "),
-            extra = self.extra,
-            k2v = member.k2v_addr,
-            admin = member.admin_addr,
-        )
+    /// The configuration of a member at these addresses.
+    pub fn config(&self, at: usize, k2v: SocketAddr, rpc: SocketAddr, admin: SocketAddr) -> Config {
+        let others = self.members.iter().filter(|other| other.id != self.members[at].id);
+        let peers: Vec<String> = others.map(|other| format!("{}@{}", other.id, other.rpc_addr)).collect();
+        Config::at(k2v, rpc, self.replication_factor)
+            .with(&format!("rpc_public_addr = \"{rpc}\""))
+            .with_peers(RPC_SECRET, &peers)
+            .with(&self.extra)
+            .ending_with(&format!("[admin]\napi_bind_addr = \"{admin}\""))
     }
 }
 
@@ -323,8 +298,8 @@ fn owned(environment: &[(&str, &str)]) -> Vec<(String, String)> {
 
 /// The cluster that lent a node, and the node's index in it.
 #[derive(Debug)]
-pub struct Lender {
-    pub cluster: Cluster,
+pub(crate) struct Lender {
+    pub(crate) cluster: Cluster,
     at: usize,
 }
 
@@ -334,53 +309,18 @@ impl Member {
         self.node.as_ref()
     }
 
-    fn new() -> Member {
-        Member {
-            id: String::new(),
-            k2v_addr: free_address(),
-            rpc_addr: free_address(),
-            admin_addr: free_address(),
-            node: None,
-            home: Some(Home::new()),
-        }
-    }
-
-    fn config_head(&self, replication_factor: usize) -> String {
-        let home = self.home.as_ref().unwrap_or_else(|| &self.node.as_ref().expect("it has a folder").home);
-        let meta: PathBuf = home.path().join("meta");
-        format!(
-            "metadata_dir = \"{}\"\nreplication_factor = {replication_factor}\nrpc_bind_addr = \"{rpc}\"\nrpc_public_addr = \"{rpc}\"\n",
-            meta.display(),
-            rpc = self.rpc_addr,
-        )
-    }
-
     /// Creates the node's id before its first start.
-    fn learn_id(&mut self) {
-        let home = self.home.as_ref().expect("the node is not running");
-        let config = format!("{}[k2v_api]\napi_bind_addr = \"{}\"\n", self.config_head(3), self.k2v_addr);
-        let file = home.write("troupe.toml", &config);
-        let mut command = troupe();
-        command.arg("-c").arg(file).args(["node", "id", "-q"]);
-        let output = run(command);
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        let text = String::from_utf8_lossy(&output.stdout);
-        self.id = text.trim().split('@').next().expect("an id").to_owned();
-    }
-}
-
-/// Polls `check` until it returns `Ok`. On a timeout, panics with `what` and the last error.
-#[track_caller]
-pub fn wait_until(what: &str, check: impl FnMut() -> Result<(), String>) {
-    wait_within(TIMEOUT, what, check);
-}
-
-/// Like [`wait_until`], with its own timeout.
-#[track_caller]
-pub fn wait_within(timeout: Duration, what: &str, mut check: impl FnMut() -> Result<(), String>) {
-    let deadline = Instant::now() + timeout;
-    while let Err(seen) = check() {
-        assert!(Instant::now() < deadline, "timed out waiting until: {what}. Last seen: {seen}");
-        std::thread::sleep(Duration::from_millis(20));
+    fn new(program: &Path) -> Member {
+        let (home, config) = (Home::for_build(program), Config::new(3));
+        let cli = home.configure(&config);
+        Member {
+            id: cli.node_id(),
+            k2v_addr: config.k2v,
+            rpc_addr: config.rpc,
+            admin_addr: free_address(),
+            cli,
+            node: None,
+            home: Some(home),
+        }
     }
 }

@@ -20,6 +20,13 @@ impl Connection {
         Connection::open_at(one_of(addr))
     }
 
+    /// Connects and sends a request, without waiting for the response.
+    pub fn sending(addr: SocketAddr, request: &Request) -> Connection {
+        let mut connection = Connection::open(addr).expect("the node accepts connections");
+        connection.send(&request.to_bytes()).expect("the node reads");
+        connection
+    }
+
     pub fn open_at(addr: SocketAddr) -> io::Result<Connection> {
         let stream = TcpStream::connect(addr)?;
         stream.set_nodelay(true)?;

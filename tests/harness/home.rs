@@ -1,6 +1,8 @@
 use crate::cluster::Lender;
+use crate::{Cli, Config, Process, program};
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use tempfile::TempDir;
 
 /// The directory of a node, which outlives its processes.
@@ -8,12 +10,20 @@ use tempfile::TempDir;
 pub struct Home {
     /// The other nodes of its cluster. They end before the directory is removed.
     pub(crate) others: Option<Box<Lender>>,
+    /// The build of `troupe` that runs here.
+    pub(crate) program: PathBuf,
     dir: TempDir,
 }
 
 impl Home {
     pub fn new() -> Home {
-        Home { others: None, dir: TempDir::with_prefix("troupe-test-").expect("a temporary directory") }
+        Home::for_build(&program())
+    }
+
+    /// A directory for another build than the one under test.
+    pub fn for_build(program: &Path) -> Home {
+        let dir = TempDir::with_prefix("troupe-test-").expect("a temporary directory");
+        Home { others: None, program: program.to_owned(), dir }
     }
 
     pub fn path(&self) -> &Path {
@@ -25,6 +35,21 @@ impl Home {
         let path = self.path().join(name);
         fs::write(&path, text).expect("the directory is writable");
         path
+    }
+
+    /// Writes the configuration file of a server.
+    pub fn configure(&self, config: &Config) -> Cli {
+        Cli { program: self.program.clone(), file: config.write(self.path()) }
+    }
+
+    /// The commands for the configuration file of this name.
+    pub fn cli(&self, file: &str) -> Cli {
+        Cli { program: self.program.clone(), file: self.path().join(file) }
+    }
+
+    /// Starts a process that adds to the directory's log.
+    pub fn start(&self, command: Command) -> Process {
+        Process::start(command, &self.path().join("stderr.log"))
     }
 }
 

@@ -97,6 +97,11 @@ impl Client {
         self.exchange(&self.sign(request))
     }
 
+    /// Signs a request and sends it on a new connection, without waiting for the response.
+    pub fn begin(&self, request: Request) -> Connection {
+        Connection::sending(self.addr, &self.sign(request))
+    }
+
     /// Sends the request unchanged. Reconnects once if the server closed the idle connection.
     pub fn exchange(&self, request: &Request) -> Response {
         let addr = one_of(self.addr);
@@ -104,7 +109,7 @@ impl Client {
         if let Some(mut connection) = connections.remove(&addr)
             && let Ok(response) = connection.call(request)
         {
-            if !is_closing(&response) {
+            if !response.is_closing() {
                 connections.insert(addr, connection);
             }
             return response;
@@ -113,7 +118,7 @@ impl Client {
         let response = connection
             .call(request)
             .unwrap_or_else(|error| panic!("{error} instead of an answer to {request:?}"));
-        if !is_closing(&response) {
+        if !response.is_closing() {
             connections.insert(addr, connection);
         }
         response
@@ -205,8 +210,4 @@ fn with_token(request: Request, token: Option<&str>) -> Request {
         Some(token) => request.with("x-garage-causality-token", token),
         None => request,
     }
-}
-
-fn is_closing(response: &Response) -> bool {
-    response.header("connection").is_some_and(|value| value.eq_ignore_ascii_case("close"))
 }

@@ -8,43 +8,58 @@
 pub mod admin;
 pub mod answers;
 pub mod bystander;
-pub mod cluster;
-pub mod connection;
+mod cli;
+mod cluster;
+mod config;
+mod connection;
 pub mod events;
 pub mod flood;
 pub mod home;
-pub mod k2v;
+mod k2v;
 pub mod memory;
-pub mod node;
+mod node;
 pub mod percent;
 mod permit;
-pub mod request;
-pub mod response;
-pub mod sign;
+mod process;
+mod request;
+mod response;
+mod sign;
 mod sign_raw;
 pub mod stranger;
 pub mod tls;
 pub mod token;
-pub mod topology;
+mod topology;
+pub mod wait;
 
 pub use admin::Admin;
 pub use answers::{Item, check_error, page_items};
-pub use cluster::{Cluster, wait_until, wait_within};
+pub use cli::{Cli, program, troupe, unconfigured};
+pub use cluster::{Cluster, Member, RPC_SECRET};
+pub use config::{Config, free_address};
 pub use connection::Connection;
 pub use home::Home;
 pub use k2v::{Client, base64};
-pub use node::{Node, Process, free_address, program, run, troupe};
+pub use node::{BUCKET, KEY, Node, PROVISIONED, address_of, dev_command};
+pub use process::{Process, Ran, faketime, run, run_with_input};
 pub use request::Request;
 pub use response::Response;
-pub use sign::Credentials;
+pub use sign::{Credentials, Signing};
+pub use sign_raw::RawSigner;
 pub use topology::shared_node;
+pub use wait::{wait_for_status, wait_for_text, wait_until, wait_within};
 
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::UNIX_EPOCH;
 
 /// A name that is unique in this run, so that tests can share a node without interfering.
 pub fn unique(what: &str) -> String {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     format!("{what}-{}", NEXT.fetch_add(1, Ordering::Relaxed))
+}
+
+/// Seconds since 1970.
+pub fn now_s() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap().as_secs()
 }
 
 /// How often a long test repeats: `TROUPE_TEST_<name>` from the environment, or `promised`.

@@ -1,9 +1,10 @@
+use crate::wait::{TIMEOUT, poll};
 use std::fs;
 use std::io::{self, Read};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The memory of a process that no file backs, in KiB.
 ///
@@ -19,15 +20,8 @@ pub fn anonymous_kib(pid: u32) -> u64 {
 
 /// Waits up to a minute until a process uses at most `kib_max`. Returns its memory at that point.
 pub fn settled_kib(pid: u32, kib_max: u64) -> u64 {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    loop {
-        let kib = anonymous_kib(pid);
-        if kib <= kib_max || Instant::now() > deadline {
-            return kib;
-        }
-        // Memory use can only be polled.
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    let settled = || Some(anonymous_kib(pid)).filter(|kib| *kib <= kib_max);
+    poll(TIMEOUT, Duration::from_millis(100), settled).unwrap_or_else(|| anonymous_kib(pid))
 }
 
 /// Samples the memory of a process every two milliseconds, and keeps the peak.

@@ -1,102 +1,33 @@
-//! Real processes. No process outlives its test, however the test ends.
+//! One running node: `troupe dev`, or `troupe server` with a configuration file.
 
 use crate::home::find;
 use crate::topology::is_spread;
-use crate::{Admin, Client, Connection, Credentials, Home, Request};
+use crate::{
+    Admin, Cli, Client, Config, Connection, Credentials, Home, Member, Process, Request, unconfigured,
+};
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{BufRead, BufReader, Read};
-use std::net::{SocketAddr, TcpListener};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Output, Stdio};
-use std::sync::Mutex;
-use std::time::{Duration, Instant};
+use std::io::{BufRead, BufReader};
+use std::net::SocketAddr;
+use std::process::{Command, Stdio};
 
-/// The timeout of every wait in this file.
-const TIMEOUT: Duration = Duration::from_secs(60);
+/// The bucket of a server or a cluster.
+pub const BUCKET: &str = "data";
 
-/// The program under test: the one that `TROUPE_TEST_PROGRAM` names, or the one that cargo built for this test.
-pub fn program() -> PathBuf {
-    let named = ["TROUPE_TEST_PROGRAM", "CARGO_BIN_EXE_troupe"].into_iter().find_map(std::env::var_os);
-    named.expect("run the test with cargo, or set TROUPE_TEST_PROGRAM").into()
-}
+/// The key of a server, as `ID:SECRET`.
+pub const KEY: &str =
+    "GK31c2f218a2e44f485b94239e:b892c0665f0ada8a4755dae98baa3b133590e11dae3bcc1f9d769d67f16c3835";
 
-/// A command that runs the program under test, without the environment variables that would configure it.
-pub fn troupe() -> Command {
-    let mut command = Command::new(program());
-    for (name, _) in std::env::vars_os() {
-        let name = name.to_string_lossy().into_owned();
-        if ["TROUPE_", "GARAGE_", "AWS_", "K2V_", "RUST_"].iter().any(|prefix| name.starts_with(prefix)) {
-            command.env_remove(name);
-        }
-    }
-    command
-}
+/// The arguments of a server that forms a cluster of one, and creates [`BUCKET`] and [`KEY`].
+pub const PROVISIONED: &[&str] = &["--single-node", "--default-bucket", BUCKET, "--default-key", KEY];
 
-/// A process that is killed, by its id, when it is dropped.
-#[derive(Debug)]
-pub struct Process {
-    child: Child,
-    log: PathBuf,
-}
-
-impl Process {
-    pub fn start(mut command: Command, log: &Path) -> Process {
-        let file = File::options().create(true).append(true).open(log).expect("the log is writable");
-        let child = command.stdin(Stdio::null()).stderr(file).spawn().expect("the program under test starts");
-        Process { child, log: log.to_owned() }
-    }
-
-    pub fn id(&self) -> u32 {
-        self.child.id()
-    }
-
-    /// `kill -9`, and waits until the process is gone.
-    pub fn kill(&mut self) {
-        // It may be gone already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-
-    /// Sends `SIGTERM`.
-    pub fn terminate(&self) {
-        let script = format!("kill -TERM {}", self.id());
-        assert!(Command::new("sh").args(["-c", &script]).status().expect("there is a shell").success());
-    }
-
-    /// Waits for the process to exit, which it must be about to do.
-    pub fn wait(&mut self) -> ExitStatus {
-        let deadline = Instant::now() + TIMEOUT;
-        loop {
-            if let Some(status) = self.has_ended() {
-                return status;
-            }
-            assert!(Instant::now() < deadline, "it does not end:\n{}", self.log());
-            std::thread::sleep(Duration::from_millis(5));
-        }
-    }
-
-    pub fn has_ended(&mut self) -> Option<ExitStatus> {
-        self.child.try_wait().expect("the process can be asked")
-    }
-
-    /// The log of this process and of earlier ones in the same home.
-    pub fn log(&self) -> String {
-        fs::read_to_string(&self.log).unwrap_or_default()
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        self.kill();
-    }
-}
+const ANY_PORT: &str = "127.0.0.1:0";
 
 /// A running node, with its address and credentials.
 #[derive(Debug)]
 pub struct Node {
     process: Process,
     pub home: Home,
+    pub cli: Cli,
     pub addr: SocketAddr,
     pub credentials: Credentials,
     pub bucket: String,
@@ -112,7 +43,7 @@ impl Node {
 
     /// `troupe dev` in an existing directory, under these environment variables.
     pub fn dev_in(home: Home, environment: &[(&str, &str)]) -> Node {
-        let mut command = dev_command(troupe(), &home);
+        let mut command = dev_command(unconfigured(&home.program), &home, ANY_PORT);
         command.envs(environment.iter().copied());
         Node::dev_as(home, command)
     }
@@ -126,14 +57,14 @@ impl Node {
     pub fn dev_under(home: Home, first: &str) -> Node {
         let mut shell = Command::new("sh");
         let script = format!("{first}; exec \"$0\" \"$@\"");
-        shell.args(["-c", &script]).arg(program());
-        let command = dev_command(shell, &home);
+        shell.args(["-c", &script]).arg(&home.program);
+        let command = dev_command(shell, &home, ANY_PORT);
         Node::dev_as(home, command)
     }
 
     fn dev_as(home: Home, mut command: Command) -> Node {
         command.stdout(Stdio::piped());
-        let mut process = Process::start(command, &home.path().join("stderr.log"));
+        let mut process = home.start(command);
         let exports = read_exports(&mut process);
         let export = |name: &str| exports[name].clone();
         Node {
@@ -144,6 +75,7 @@ impl Node {
                 region: export("AWS_REGION"),
             },
             bucket: export("K2V_BUCKET"),
+            cli: home.cli("node/troupe.toml"),
             process,
             home,
             exports,
@@ -152,68 +84,44 @@ impl Node {
 
     /// The bare process of [`Node::dev_in`], not waited for.
     pub fn dev_process(home: &Home) -> Process {
-        let mut command = dev_command(troupe(), home);
+        let mut command = dev_command(unconfigured(&home.program), home, ANY_PORT);
         command.stdout(Stdio::null());
-        Process::start(command, &home.path().join("stderr.log"))
+        home.start(command)
     }
 
-    /// Runs `troupe -c FILE server` with this configuration and these arguments, and waits until it responds at `addr`.
-    /// The test supplies the bucket and the key.
-    pub fn server(
-        home: Home,
-        config: &str,
-        addr: SocketAddr,
-        arguments: &[&str],
-        credentials: Credentials,
-        bucket: &str,
-    ) -> Node {
-        Node::server_under(home, config, addr, arguments, credentials, bucket, &[])
+    /// Runs `troupe server` with these arguments, and waits until it responds. The node's clients use [`BUCKET`] and
+    /// [`KEY`], which exist if the test or [`PROVISIONED`] creates them.
+    pub fn server(home: Home, config: &Config, arguments: &[&str]) -> Node {
+        let mut node = Node::server_unawaited(home, config, arguments, &[]);
+        node.wait_until_it_responds();
+        node
     }
 
-    /// Like [`Node::server`], with environment variables.
-    pub fn server_under(
-        home: Home,
-        config: &str,
-        addr: SocketAddr,
-        arguments: &[&str],
-        credentials: Credentials,
-        bucket: &str,
-        environment: &[(String, String)],
-    ) -> Node {
-        let question = Request::new("GET", "/", "").with("host", &addr.to_string());
-        let answers = || Connection::open(addr).and_then(|mut connection| connection.call(&question)).is_ok();
-        let process = Node::server_process(&home, config, arguments, environment, answers);
-        Node { process, home, addr, credentials, bucket: bucket.to_owned(), exports: BTreeMap::new() }
-    }
-
-    /// Like [`Node::server_under`], without waiting for the node.
+    /// Like [`Node::server`], with environment variables, and without waiting for the node.
     pub fn server_unawaited(
         home: Home,
-        config: &str,
-        addr: SocketAddr,
-        credentials: Credentials,
-        bucket: &str,
-        environment: &[(String, String)],
-    ) -> Node {
-        let process = Node::server_process(&home, config, &[], environment, || true);
-        Node { process, home, addr, credentials, bucket: bucket.to_owned(), exports: BTreeMap::new() }
-    }
-
-    /// Starts the bare process of [`Node::server`], and waits until `answers` returns true.
-    pub fn server_process(
-        home: &Home,
-        config: &str,
+        config: &Config,
         arguments: &[&str],
         environment: &[(String, String)],
-        answers: impl Fn() -> bool,
-    ) -> Process {
-        let file = home.write("troupe.toml", config);
-        let mut command = troupe();
-        command.arg("-c").arg(file).arg("server").args(arguments).stdout(Stdio::null());
-        command.envs(environment.iter().map(|(name, value)| (name, value)));
-        let mut process = Process::start(command, &home.path().join("stderr.log"));
-        wait_until(&mut process, answers);
-        process
+    ) -> Node {
+        let cli = home.configure(config);
+        let mut command = cli.command(&["server"]);
+        command.args(arguments).envs(environment.iter().cloned()).stdout(Stdio::null());
+        let (process, credentials, bucket) = (home.start(command), Credentials::of(KEY), BUCKET.to_owned());
+        Node { process, home, cli, addr: config.k2v, credentials, bucket, exports: BTreeMap::new() }
+    }
+
+    /// Connecting is not enough: a bound socket accepts connections before the server reads.
+    pub(crate) fn wait_until_it_responds(&mut self) {
+        let question = Request::new("GET", "/", "").with("host", &self.addr.to_string());
+        let call = || Connection::open(self.addr)?.call(&question);
+        self.process.wait_for(|| call().is_ok());
+    }
+
+    /// This node, and the running others of a cluster that lent it.
+    pub fn cluster_nodes(&self) -> impl Iterator<Item = &Node> {
+        let others = self.home.others.iter().flat_map(|others| &others.cluster.members);
+        std::iter::once(self).chain(others.filter_map(Member::node))
     }
 
     pub fn pid(&self) -> u32 {
@@ -232,15 +140,10 @@ impl Node {
 
     pub fn admin(&self) -> Admin {
         let socket =
-            |home: &Home| find(home.path(), "admin.sock").expect("a running node has an admin socket");
-        let admin = Admin::at(socket(&self.home));
-        let others = self.home.others.iter().flat_map(|others| &others.cluster.members);
+            |node: &Node| find(node.home.path(), "admin.sock").expect("a running node has an admin socket");
         // If the next request may go to any node, a change must have reached all of them.
-        if is_spread(self.addr) {
-            admin.with_others(others.filter_map(|m| m.node()).map(|n| socket(&n.home)).collect())
-        } else {
-            admin
-        }
+        let others = self.cluster_nodes().skip(1).filter(|_| is_spread(self.addr));
+        Admin::at(socket(self)).with_others(others.map(socket).collect())
     }
 
     pub fn log(&self) -> String {
@@ -255,6 +158,18 @@ impl Node {
         &mut self.process
     }
 
+    /// Sends the signal of this name, such as `STOP`.
+    pub fn signal(&self, name: &str) {
+        self.process.signal(name);
+    }
+
+    /// Asks the node to stop, waits until it has, and returns its directory.
+    #[track_caller]
+    pub fn stop(mut self) -> Home {
+        self.process.stop();
+        self.home
+    }
+
     /// Sends `SIGKILL` and returns the node's directory.
     pub fn kill(mut self) -> Home {
         self.process.kill();
@@ -262,11 +177,10 @@ impl Node {
     }
 }
 
-fn dev_command(mut command: Command, home: &Home) -> Command {
+/// Adds the arguments of `troupe dev` in this directory, with K2V at `k2v_addr` and free ports for the rest.
+pub fn dev_command(mut command: Command, home: &Home, k2v_addr: &str) -> Command {
     command.args(["dev", "--dir"]).arg(home.path().join("node"));
-    for flag in ["--k2v-addr", "--admin-addr", "--rpc-addr"] {
-        command.args([flag, "127.0.0.1:0"]);
-    }
+    command.args(["--k2v-addr", k2v_addr, "--admin-addr", ANY_PORT, "--rpc-addr", ANY_PORT]);
     command
 }
 
@@ -293,76 +207,8 @@ fn read_exports(process: &mut Process) -> BTreeMap<String, String> {
     exports
 }
 
-/// Waits until the server responds. Connecting is not enough: a bound socket accepts connections before the server
-/// reads.
-fn wait_until(process: &mut Process, answers: impl Fn() -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !answers() {
-        if let Some(status) = process.has_ended() {
-            panic!("the server ended with {status}:\n{}", process.log());
-        }
-        assert!(Instant::now() < deadline, "the server does not respond:\n{}", process.log());
-        // Polling is the only way to see that a socket was bound.
-        std::thread::sleep(Duration::from_millis(10));
-    }
-}
-
-/// Runs a command to its end and returns its output. A command that times out is killed, and fails the test.
-pub fn run(mut command: Command) -> Output {
-    let mut child = command
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .expect("the program under test starts");
-    let mut pipes = (child.stdout.take().expect("it is piped"), child.stderr.take().expect("it is piped"));
-    let reader = std::thread::spawn(move || {
-        let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
-        // Commands print little: neither pipe fills up while the other is read.
-        pipes
-            .0
-            .read_to_end(&mut stdout)
-            .and_then(|_| pipes.1.read_to_end(&mut stderr))
-            .expect("pipes can be read");
-        (stdout, stderr)
-    });
-    let deadline = Instant::now() + TIMEOUT;
-    let status = loop {
-        if let Some(status) = child.try_wait().expect("the process can be asked") {
-            break status;
-        }
-        if Instant::now() > deadline {
-            child.kill().and_then(|()| child.wait()).expect("the process can be killed");
-            let (stdout, stderr) = reader.join().expect("the pipes were read");
-            panic!(
-                "it does not end: {}{}",
-                String::from_utf8_lossy(&stdout),
-                String::from_utf8_lossy(&stderr)
-            );
-        }
-        std::thread::sleep(Duration::from_millis(5));
-    };
-    let (stdout, stderr) = reader.join().expect("the pipes were read");
-    Output { status, stdout, stderr }
-}
-
 /// The socket address of `http://host:port`.
 pub fn address_of(endpoint: &str) -> SocketAddr {
     let host_and_port = endpoint.strip_prefix("http://").expect("an http endpoint").trim_end_matches('/');
     host_and_port.parse().expect("an address and a port")
-}
-
-/// An unused address, below the ports that the kernel gives to outgoing connections.
-pub fn free_address() -> SocketAddr {
-    static NEXT: Mutex<u16> = Mutex::new(0);
-    let mut next = NEXT.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-    // Far from the ports of a process with the next id: one test starts this program again.
-    let first = 12_000 + u16::try_from(std::process::id().wrapping_mul(401) % 15_000).expect("below 15,000");
-    loop {
-        let addr = SocketAddr::from(([127, 0, 0, 1], first + *next));
-        *next += 1;
-        if TcpListener::bind(addr).is_ok() {
-            return addr;
-        }
-    }
 }

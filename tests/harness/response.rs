@@ -91,6 +91,22 @@ impl Response {
         serde_json::from_slice(&self.body).unwrap_or_else(|error| panic!("{error}: {self}"))
     }
 
+    /// Whether the server closes the connection after this response.
+    pub fn is_closing(&self) -> bool {
+        self.header("connection").is_some_and(|value| value.eq_ignore_ascii_case("close"))
+    }
+
+    /// The response if it has this status, and else its text for a wait's message.
+    pub fn with_status(self, status: u16) -> Result<Response, String> {
+        if self.status == status { Ok(self) } else { Err(self.to_string()) }
+    }
+
+    /// The value of an integer metric in a response of `/metrics`.
+    pub fn metric(&self, name: &str) -> u64 {
+        let line = self.text().lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+        line.and_then(|number| number.trim().parse().ok()).unwrap_or_else(|| panic!("no {name} among {self}"))
+    }
+
     /// Asserts the status and returns the response.
     #[track_caller]
     pub fn expect(self, status: u16) -> Response {

@@ -45,6 +45,17 @@ impl Default for Signing {
 }
 
 impl Credentials {
+    /// A key in the default region.
+    pub fn new(key_id: &str, secret: &str) -> Credentials {
+        Credentials { key_id: key_id.to_owned(), secret: secret.to_owned(), region: "garage".to_owned() }
+    }
+
+    /// The key `ID:SECRET` in the default region.
+    pub fn of(pair: &str) -> Credentials {
+        let (key_id, secret) = pair.split_once(':').expect("an id and a secret");
+        Credentials::new(key_id, secret)
+    }
+
     /// Signs in the header, with the body's digest.
     pub fn sign(&self, request: Request) -> Request {
         self.sign_as(request, &Signing::default())

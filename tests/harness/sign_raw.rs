@@ -1,42 +1,47 @@
-//! A signer for queries that are not valid UTF-8, which no library accepts.
+//! A signer of our own, for queries that no library accepts, and for the many requests of a benchmark.
 
 use crate::{Credentials, Request};
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::{Digest, Sha256};
 
-impl Credentials {
-    /// Signs a request without a body whose path and query are canonical already, whatever bytes they stand for.
-    pub fn sign_raw(&self, request: Request) -> Request {
-        let host = request.header("host").expect("requests are signed with their host").to_owned();
-        // Take the timestamp from a request that the library signed.
-        let dated = self.sign(Request::new("GET", "/", "").with("host", &host));
-        let header = |name: &str| dated.header(name).expect("a signed request has it").to_owned();
-        let (date, payload) = (header("x-amz-date"), header("x-amz-content-sha256"));
-        let signed_headers = "host;x-amz-content-sha256;x-amz-date";
-        let canonical = format!(
-            "{}\n{}\n{}\nhost:{host}\nx-amz-content-sha256:{payload}\nx-amz-date:{date}\n\n{signed_headers}\n{payload}",
-            request.method,
-            request.path.replace('%', "%25"),
-            request.query,
-        );
-        let scope = format!("{}/{}/k2v/aws4_request", &date[..8], self.region);
-        let digest = hex::encode(Sha256::digest(canonical));
-        let text = format!("AWS4-HMAC-SHA256\n{date}\n{scope}\n{digest}");
-        let secret = format!("AWS4{}", self.secret).into_bytes();
+/// Signs with one key, at the time when it was made.
+#[derive(Debug)]
+pub struct RawSigner {
+    key: Hmac<Sha256>,
+    key_id: String,
+    scope: String,
+    date_time: String,
+}
+
+impl RawSigner {
+    pub fn new(credentials: &Credentials) -> RawSigner {
+        let date_time = jiff::Timestamp::now().strftime("%Y%m%dT%H%M%SZ").to_string();
+        let steps = [&date_time[..8], &credentials.region, "k2v", "aws4_request"];
+        let secret = keyed(format!("AWS4{}", credentials.secret).as_bytes());
         let key =
-            [&date[..8], &self.region, "k2v", "aws4_request", &text].iter().fold(secret, |key, part| {
-                let mut mac = Hmac::<Sha256>::new_from_slice(&key).expect("a key of any length");
-                mac.update(part.as_bytes());
-                mac.finalize().into_bytes().to_vec()
-            });
-        let authorization = format!(
-            "AWS4-HMAC-SHA256 Credential={}/{scope}, SignedHeaders={signed_headers}, Signature={}",
-            self.key_id,
-            hex::encode(key),
-        );
-        request
-            .with("x-amz-date", &date)
-            .with("x-amz-content-sha256", &payload)
-            .with("authorization", &authorization)
+            steps.iter().fold(secret, |key, step| keyed(&key.chain_update(step).finalize().into_bytes()));
+        RawSigner { key, key_id: credentials.key_id.clone(), scope: steps.join("/"), date_time }
     }
+
+    /// Signs a request whose path, query and headers are canonical already, whatever bytes they stand for.
+    pub fn sign(&self, request: Request) -> Request {
+        let RawSigner { key, key_id, scope, date_time } = self;
+        let payload = hex::encode(Sha256::digest(&request.body));
+        let request = request.with("x-amz-content-sha256", &payload).with("x-amz-date", date_time);
+        let names = request.headers.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(";");
+        let lines: String = request.headers.iter().map(|(name, value)| format!("{name}:{value}\n")).collect();
+        let path = request.path.replace('%', "%25");
+        let canonical = format!("{}\n{path}\n{}\n{lines}\n{names}\n{payload}", request.method, request.query);
+        let text =
+            format!("AWS4-HMAC-SHA256\n{date_time}\n{scope}\n{}", hex::encode(Sha256::digest(canonical)));
+        let signature = hex::encode(key.clone().chain_update(text).finalize().into_bytes());
+        let authorization = format!(
+            "AWS4-HMAC-SHA256 Credential={key_id}/{scope}, SignedHeaders={names}, Signature={signature}"
+        );
+        request.with("authorization", &authorization)
+    }
+}
+
+fn keyed(key: &[u8]) -> Hmac<Sha256> {
+    Hmac::new_from_slice(key).expect("a key of any length")
 }

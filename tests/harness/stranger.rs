@@ -1,6 +1,6 @@
 //! A client of the RPC port that can send anything, with or without TLS.
 
-use crate::node::free_address;
+use crate::free_address;
 use ed25519_dalek::SigningKey;
 use hmac::{Hmac, KeyInit, Mac};
 use rustls::client::AlwaysResolvesClientRawPublicKeys;

@@ -4,9 +4,7 @@
 //! shared node to a random one. Tests of one process (its files, signals and exit codes) start it with [`Node::dev`] or
 //! a variant, and always run against a single node.
 
-use crate::cluster::Cluster;
-use crate::node::{Process, troupe};
-use crate::{Home, Node};
+use crate::{Cluster, Home, Node, Process, program};
 use rand::seq::IndexedRandom;
 use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
@@ -39,7 +37,7 @@ fn topology() -> Topology {
 static SPREAD: OnceLock<Vec<SocketAddr>> = OnceLock::new();
 
 /// Where a request to this address goes.
-pub fn one_of(addr: SocketAddr) -> SocketAddr {
+pub(crate) fn one_of(addr: SocketAddr) -> SocketAddr {
     match SPREAD.get() {
         Some(nodes) if nodes.contains(&addr) => *nodes.choose(&mut rand::rng()).expect("there are nodes"),
         Some(_) | None => addr,
@@ -60,7 +58,7 @@ impl Node {
             Topology::Node(at) => at,
             Topology::Spread => 0,
         };
-        Cluster::start_at_once(NODES, "", environment).lend(at)
+        Cluster::start_at_once(&program(), NODES, "", environment).lend(at)
     }
 
     /// Restarts a node from [`Node::fresh`] after its process ended.
@@ -77,9 +75,9 @@ impl Node {
         if home.others.is_none() {
             return Node::dev_process(home);
         }
-        let mut command = troupe();
-        command.arg("-c").arg(home.path().join("troupe.toml")).arg("server").stdout(Stdio::null());
-        Process::start(command, &home.path().join("stderr.log"))
+        let mut command = home.cli("troupe.toml").command(&["server"]);
+        command.stdout(Stdio::null());
+        home.start(command)
     }
 }
 
@@ -88,12 +86,11 @@ pub fn shared_node() -> Arc<Node> {
     static SHARED: OnceLock<(Arc<Node>, Child)> = OnceLock::new();
     let (node, _) = SHARED.get_or_init(|| {
         let node = Node::fresh(&[]);
-        let members = node.home.others.as_ref().map_or(&[][..], |others| &others.cluster.members);
+        let nodes: Vec<&Node> = node.cluster_nodes().collect();
         if topology() == Topology::Spread {
-            SPREAD.set(members.iter().map(|member| member.k2v_addr).collect()).expect("this is done once");
+            SPREAD.set(nodes.iter().map(|node| node.addr).collect()).expect("this is done once");
         }
-        let others: Vec<&Node> = members.iter().filter_map(|member| member.node()).collect();
-        let guard = end_with_this_process([&[&node], &others[..]].concat().as_slice());
+        let guard = end_with_this_process(&nodes);
         (Arc::new(node), guard)
     });
     Arc::clone(node)

@@ -1,8 +1,8 @@
 //! Invalid arguments change nothing, and a command that did nothing does not report success.
 
-use crate::program::{Program, Ran};
+use crate::program::Program;
 use std::fs;
-use troupe_harness::Home;
+use troupe_harness::{Home, Ran};
 
 /// The value of the item that each call of this test could overwrite.
 const KEPT: &str = "3 apples";

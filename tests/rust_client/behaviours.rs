@@ -14,8 +14,8 @@ use k2v_client::{
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::time::{Duration, SystemTime};
-use troupe_harness::cluster::{BUCKET, TIMEOUT};
-use troupe_harness::{Cluster, free_address};
+use troupe_harness::wait::TIMEOUT;
+use troupe_harness::{BUCKET, Cluster, free_address};
 
 const HOUR: Duration = Duration::from_secs(3600);
 

@@ -1,7 +1,6 @@
 //! The load generator against a node: it finishes, its numbers add up, and it leaves nothing.
 
 use crate::program::Program;
-use std::process::Command;
 
 #[test]
 fn every_workload_is_measured_and_verified() {
@@ -44,8 +43,7 @@ fn an_interrupted_run_deletes_what_it_wrote() {
         while program.ok("ls -o raw").out.is_empty() {
             assert!(running.child.try_wait().unwrap().is_none(), "{workload}: it ended by itself");
         }
-        let id = running.child.id().to_string();
-        assert!(Command::new("kill").args(["-INT", &id]).status().unwrap().success());
+        running.signal("INT");
         assert_eq!(running.child.wait().unwrap().code(), Some(130), "{workload}");
         assert_eq!(program.ok("du --summarize -o raw").text(), "0\n", "{workload}");
     }

@@ -6,35 +6,20 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
-use troupe_harness::{Credentials, Home, Node, free_address, shared_node, unique};
-
-const BUCKET: &str = "endpoints";
+use troupe_harness::{
+    BUCKET, Config, Credentials, Home, KEY, Node, PROVISIONED, free_address, shared_node, unique,
+};
 
 /// Longer than a client avoids an endpoint that failed a few times.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-fn credentials() -> Credentials {
-    Credentials {
-        key_id: format!("GK{}", "7".repeat(24)),
-        secret: "8".repeat(64),
-        region: "garage".to_owned(),
-    }
-}
-
 /// A single node. All have the same key, and each keeps only its own writes.
 fn start(home: Home, addr: SocketAddr) -> Node {
-    let config = format!(
-        "metadata_dir = \"{}\"\nreplication_factor = 1\nrpc_bind_addr = \"{}\"\n[k2v_api]\napi_bind_addr = \"{addr}\"\n",
-        home.path().join("meta").display(),
-        free_address(),
-    );
-    let key = format!("{}:{}", credentials().key_id, credentials().secret);
-    let arguments = ["--single-node", "--default-bucket", BUCKET, "--default-key", &key];
-    Node::server(home, &config, addr, &arguments, credentials(), BUCKET)
+    Node::server(home, &Config::at(addr, free_address(), 1), PROVISIONED)
 }
 
 fn library(addrs: &[SocketAddr], policy: RetryPolicy) -> Bucket {
-    let Credentials { key_id, secret, region } = credentials();
+    let Credentials { key_id, secret, region } = Credentials::of(KEY);
     let builder = K2vClient::builder(region, format!("http://{}", addrs[0]), key_id, secret);
     let builder = addrs[1..].iter().fold(builder, |builder, addr| builder.also_at(&format!("http://{addr}")));
     builder.retry(policy).build().unwrap().bucket(BUCKET)
@@ -91,15 +76,8 @@ async fn through_one_endpoint_a_restart_shows_nothing_but_honest_errors() {
     });
     for is_killed in [false, true] {
         tokio::time::sleep(Duration::from_millis(300)).await;
-        node = tokio::task::spawn_blocking(move || {
-            if !is_killed {
-                node.process().terminate();
-                assert!(node.process().wait().success(), "{}", node.log());
-            }
-            start(node.kill(), addr)
-        })
-        .await
-        .unwrap();
+        let restart = move || start(if is_killed { node.kill() } else { node.stop() }, addr);
+        node = tokio::task::spawn_blocking(restart).await.unwrap();
     }
     is_over.store(true, Ordering::Relaxed);
     let (kept, failed) = writer.await.unwrap();
@@ -110,18 +88,12 @@ async fn through_one_endpoint_a_restart_shows_nothing_but_honest_errors() {
     }
 }
 
-/// Stops or continues a node's process, as a debugger or a hanging machine does. Its port keeps accepting connections.
-fn signal(node: &Node, name: &str) {
-    let script = format!("kill -{name} {}", node.pid());
-    assert!(std::process::Command::new("sh").args(["-c", &script]).status().unwrap().success());
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_frozen_node_costs_each_writer_one_call_at_most_and_readers_none() {
     const WRITERS: usize = 8;
     let addrs = [free_address(), free_address(), free_address()];
     let nodes = addrs.map(|addr| start(Home::new(), addr));
-    let Credentials { key_id, secret, region } = credentials();
+    let Credentials { key_id, secret, region } = Credentials::of(KEY);
     let builder = K2vClient::builder(region, format!("http://{}", addrs[0]), key_id, secret);
     let builder = builder.also_at(&format!("http://{}", addrs[1])).also_at(&format!("http://{}", addrs[2]));
     let bucket = builder.request_timeout(Duration::from_secs(5)).build().unwrap().bucket(BUCKET);
@@ -152,7 +124,7 @@ async fn a_frozen_node_costs_each_writer_one_call_at_most_and_readers_none() {
         }
     };
     until_written(100).await;
-    signal(&nodes[0], "STOP");
+    nodes[0].signal("STOP");
     for _ in 0..100 {
         assert!(matches!(bucket.read_item("pk", "none").await, Err(Error::NoSuchKey(_))));
     }
@@ -162,14 +134,14 @@ async fn a_frozen_node_costs_each_writer_one_call_at_most_and_readers_none() {
         let failed = writer.await.unwrap();
         assert!(failed <= 1, "{failed} calls of one writer waited for a node that does not answer");
     }
-    signal(&nodes[0], "CONT");
+    nodes[0].signal("CONT");
 }
 
 #[test]
 fn each_command_finds_the_node_that_answers() {
     let addrs = [free_address(), free_address()];
     let nodes = addrs.map(|addr| start(Home::new(), addr));
-    let Credentials { key_id, secret, region } = credentials();
+    let Credentials { key_id, secret, region } = Credentials::of(KEY);
     // A client that waited for the first node would wait for an hour.
     let program = Program::nowhere()
         .with("K2V_ENDPOINT", &format!("http://{},http://{}", addrs[0], addrs[1]))
@@ -177,7 +149,7 @@ fn each_command_finds_the_node_that_answers() {
         .with("AWS_ACCESS_KEY_ID", &key_id)
         .with("AWS_SECRET_ACCESS_KEY", &secret)
         .with("K2V_BUCKET", BUCKET);
-    signal(&nodes[0], "STOP");
+    nodes[0].signal("STOP");
     let ok = |arguments: &str| program.ok(&format!("--request-timeout 3600 {arguments}"));
     ok("put pk sk one");
     ok("put --blind pk sk two");

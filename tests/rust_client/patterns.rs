@@ -3,7 +3,7 @@
 
 use crate::behaviours::bucket_at;
 use crate::lossy_proxy::{Fate, LossyProxy};
-use crate::program::{Running, built};
+use crate::program::built;
 use futures_util::TryStreamExt;
 use k2v_client::{BatchInsert, Bucket, Entry, to_json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,8 +11,7 @@ use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 use std::sync::mpsc;
 use std::time::{Duration, UNIX_EPOCH};
-use troupe_harness::cluster::BUCKET;
-use troupe_harness::{Cluster, rounds};
+use troupe_harness::{BUCKET, Cluster, Process, rounds};
 
 const PATTERNS: [&str; 9] =
     ["lock", "leader", "queue", "work_queue", "unique_name", "counter", "rate_limit", "session", "index"];
@@ -157,16 +156,16 @@ fn start_racer(
     endpoints: &str,
     arguments: &[&str],
     lines: &mpsc::Sender<String>,
-) -> Running {
+) -> Process {
     let mut command =
         Command::new(built("examples/patterns", "examples/patterns", &["--example", "patterns"]));
     command.args(arguments).env_clear().env("K2V_ENDPOINT", endpoints).env("K2V_BUCKET", BUCKET);
     command.env("AWS_ACCESS_KEY_ID", &cluster.credentials.key_id);
     command.env("AWS_SECRET_ACCESS_KEY", &cluster.credentials.secret);
-    let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
-    let (output, lines) = (BufReader::new(child.stdout.take().unwrap()), lines.clone());
+    let mut racer = Process::spawn(command.stdout(Stdio::piped()));
+    let (output, lines) = (BufReader::new(racer.child.stdout.take().unwrap()), lines.clone());
     std::thread::spawn(move || output.lines().map_while(Result::ok).try_for_each(|line| lines.send(line)));
-    Running { child }
+    racer
 }
 
 /// `None` once all racers have ended.

@@ -1,36 +1,15 @@
 //! Runs `k2v-cli` with only the environment that a test gives it.
 
 use std::fs;
-use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::{Arc, OnceLock};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 use troupe_harness::admin::{OWNER, READ, WRITE};
-use troupe_harness::{Node, shared_node, unique};
+use troupe_harness::{Node, Process, Ran, run_with_input, shared_node, unique};
 
-/// The exit code and output of a run.
-#[derive(Debug)]
-pub(crate) struct Ran {
-    pub(crate) code: i32,
-    pub(crate) out: Vec<u8>,
-    pub(crate) err: String,
-}
-
-impl Ran {
-    pub(crate) fn text(&self) -> String {
-        String::from_utf8(self.out.clone()).expect("the output is text")
-    }
-
-    pub(crate) fn json(&self) -> serde_json::Value {
-        serde_json::from_slice(&self.out).unwrap_or_else(|error| panic!("{error}: {self:?}"))
-    }
-
-    /// One JSON value a line.
-    pub(crate) fn json_lines(&self) -> Vec<serde_json::Value> {
-        self.text().lines().map(|line| serde_json::from_str(line).expect("a line of JSON")).collect()
-    }
-}
+/// The timeout of one run. Some import many items.
+const TIMEOUT: Duration = Duration::from_mins(10);
 
 /// The program and its connection settings.
 #[derive(Clone, Debug)]
@@ -123,11 +102,10 @@ impl Program {
     }
 
     /// Starts it; its output is read by the test.
-    pub(crate) fn start(&self, arguments: &[&str]) -> Running {
+    pub(crate) fn start(&self, arguments: &[&str]) -> Process {
         let mut command = Command::new(binary());
         self.prepare(command.args(arguments));
-        let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
-        Running { child: child.expect("the program starts") }
+        Process::spawn(command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()))
     }
 
     /// Gives a command this program's environment and directory.
@@ -139,20 +117,7 @@ impl Program {
 
     fn finish(&self, mut command: Command, input: &[u8]) -> Ran {
         self.prepare(&mut command);
-        let mut child = command
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .expect("the program starts");
-        let mut stdin = child.stdin.take().expect("its input is piped");
-        let output = std::thread::scope(|scope| {
-            // A program that refuses its arguments does not read.
-            scope.spawn(move || drop(stdin.write_all(input)));
-            child.wait_with_output().expect("the program ends")
-        });
-        let err = String::from_utf8_lossy(&output.stderr).into_owned();
-        let ran = Ran { code: output.status.code().unwrap_or(-1), out: output.stdout, err };
+        let ran = run_with_input(command, input, TIMEOUT);
         self.check_that_no_secret_shows(&ran);
         ran
     }
@@ -173,20 +138,6 @@ impl Program {
             assert!(!ran.err.contains(secret), "the secret is printed: {ran:?}");
             assert!(!String::from_utf8_lossy(&ran.out).contains(secret), "the secret is printed: {ran:?}");
         }
-    }
-}
-
-/// A running process. It is killed when it is dropped.
-#[derive(Debug)]
-pub(crate) struct Running {
-    pub(crate) child: Child,
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        // It may have ended by itself.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

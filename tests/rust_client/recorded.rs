@@ -2,11 +2,11 @@
 
 mod deviations;
 
-use crate::program::{Program, Ran};
+use crate::program::Program;
 use deviations::{DEVIATIONS, Deviation};
 use serde::Deserialize;
 use std::collections::BTreeMap;
-use troupe_harness::{Home, Node};
+use troupe_harness::{Home, Node, Ran};
 
 /// A call as `recorded/README.md` describes it.
 #[derive(Debug, Deserialize)]

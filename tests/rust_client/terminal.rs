@@ -2,8 +2,7 @@
 
 use crate::program::Program;
 use std::process::Command;
-use std::time::{Duration, Instant};
-use troupe_harness::Home;
+use troupe_harness::{Home, wait_for_text};
 
 /// A terminal of a certain size, with a shell in it.
 struct Terminal {
@@ -54,16 +53,7 @@ impl Terminal {
 
     /// Waits until the screen shows a text, and returns the screen.
     fn wait_for(&self, text: &str) -> String {
-        let began = Instant::now();
-        loop {
-            let screen = self.screen(false);
-            if screen.contains(text) {
-                return screen;
-            }
-            assert!(began.elapsed() < Duration::from_secs(60), "no {text:?} in:\n{screen}");
-            // A screen can only be polled.
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        wait_for_text(text, || self.screen(false))
     }
 }
 

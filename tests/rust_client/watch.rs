@@ -6,7 +6,7 @@ use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 use std::sync::mpsc;
 use std::time::Duration;
-use troupe_harness::{Node, Process, troupe, unique};
+use troupe_harness::{Node, Process, dev_command, troupe, unique};
 
 const WRITES: usize = 10_000;
 const KEYS: usize = 400;
@@ -47,16 +47,7 @@ fn every_keys_final_state_is_printed_though_the_node_is_killed_and_restarted() {
     };
     write(0..WRITES / 2);
     let home = node.kill();
-    let mut command = troupe();
-    command.args(["dev", "--dir"]).arg(home.path().join("node"));
-    command.args([
-        "--k2v-addr",
-        &addr.to_string(),
-        "--admin-addr",
-        "127.0.0.1:0",
-        "--rpc-addr",
-        "127.0.0.1:0",
-    ]);
+    let mut command = dev_command(troupe(), &home, &addr.to_string());
     command.stdout(Stdio::null());
     let _again = Process::start(command, &home.path().join("again.log"));
     // The first import waits until the node is back.

@@ -1,7 +1,6 @@
 //! A cluster of real processes, each in a namespace of its own, and what is known of its state.
 
 use crate::caller::Findings;
-use crate::faults::faketime;
 use crate::network::{self, Network, PREFIX};
 use crate::service::Service;
 use std::collections::BTreeMap;
@@ -12,9 +11,11 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use troupe_harness::tls::Signed;
-use troupe_harness::{Admin, Connection, Credentials, Process, Request, Response, program, run, troupe};
+use troupe_harness::{
+    Admin, BUCKET, Cli, Config, Connection, Credentials, Process, RPC_SECRET, Request, Response, faketime,
+    program, unconfigured,
+};
 
-pub(crate) const BUCKET: &str = "data";
 pub(crate) const K2V_PORT: u16 = 3904;
 /// Speaks TLS, and so HTTP/2.
 pub(crate) const ADMIN_PORT: u16 = 3903;
@@ -27,8 +28,6 @@ pub(crate) const PROVISIONED_KEY: &str = "GK0123456789abcdef01234567";
 
 /// The timeout for anything that a cluster does by itself, generous for an unoptimised build on a loaded machine.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(180);
-
-pub(crate) const RPC_SECRET: &str = "51f0e0b3c2d4a5968778695a4b3c2d1e0f00112233445566778899aabbccdde6";
 
 pub(crate) struct Member {
     pub(crate) id: String,
@@ -93,11 +92,7 @@ impl Arena {
         let mut arena = Arena {
             members: (0..=plan.nodes).map(member).collect(),
             network,
-            credentials: Credentials {
-                key_id: String::new(),
-                secret: String::new(),
-                region: "garage".to_owned(),
-            },
+            credentials: Credentials::new("", ""),
             certificate: Signed::new(),
             service,
             findings: findings.clone(),
@@ -114,9 +109,9 @@ impl Arena {
         arena.wait_until_linked().unwrap_or_else(|error| panic!("{error}"));
         for at in 0..plan.nodes {
             let zone = format!("zone{at}");
-            arena.must(0, &["layout", "assign", "-z", &zone, "-c", "1G", &arena.members[at].id]);
+            arena.cli(0).run(&["layout", "assign", "-z", &zone, "-c", "1G", &arena.members[at].id]);
         }
-        arena.must(0, &["layout", "apply", "--version", "1"]);
+        arena.cli(0).run(&["layout", "apply", "--version", "1"]);
         arena.wait_until_whole().unwrap_or_else(|error| panic!("{error}"));
         arena.credentials = arena.make_key();
         arena.wait_until_whole().unwrap_or_else(|error| panic!("{error}"));
@@ -312,17 +307,12 @@ impl Arena {
 
     /// Runs a `troupe` command at a node and returns its output.
     pub(crate) fn command(&self, at: usize, arguments: &[&str]) -> Result<String, String> {
-        let mut command = troupe();
-        command.arg("-c").arg(self.members[at].dir.join("troupe.toml")).args(arguments);
-        let output = run(command);
-        match output.status.success() {
-            true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-            false => Err(format!("{arguments:?}: {}", String::from_utf8_lossy(&output.stderr).trim())),
-        }
+        let ran = self.cli(at).try_run(arguments);
+        if ran.is_success() { Ok(ran.text()) } else { Err(format!("{arguments:?}: {}", ran.err.trim())) }
     }
 
-    pub(crate) fn must(&self, at: usize, arguments: &[&str]) {
-        self.command(at, arguments).unwrap_or_else(|error| panic!("{error}"));
+    pub(crate) fn cli(&self, at: usize) -> Cli {
+        Cli::new(self.members[at].dir.join("troupe.toml"))
     }
 
     /// Everything that a node has logged.
@@ -337,8 +327,7 @@ impl Arena {
     }
 
     fn program(&self, at: usize) -> Command {
-        let inner = troupe();
-        let mut command = Command::new("ip");
+        let mut command = unconfigured(Path::new("ip"));
         command.args(["netns", "exec", &self.network.namespace(at)]);
         command.args(["setpriv", "--pdeathsig", "KILL"]);
         if self.fakes_clocks {
@@ -347,13 +336,7 @@ impl Arena {
             command.arg(format!("FAKETIME_TIMESTAMP_FILE={}", offset.display()));
             command.args(["DONT_FAKE_MONOTONIC=1", "FAKETIME_NO_CACHE=1"]);
         }
-        command.arg(inner.get_program());
-        for (name, value) in inner.get_envs() {
-            match value {
-                Some(value) => command.env(name, value),
-                None => command.env_remove(name),
-            };
-        }
+        command.arg(program());
         command.env("TROUPE_DEFAULT_BUCKET", PROVISIONED_BUCKET);
         command.env("TROUPE_DEFAULT_KEY", format!("{PROVISIONED_KEY}:{}", "5".repeat(64)));
         command.arg("-c").arg(self.members[at].dir.join("troupe.toml"));
@@ -364,28 +347,23 @@ impl Arena {
         let others = self.members.iter().filter(|other| other.addr != self.members[at].addr);
         let peers: Vec<String> = others
             .filter(|other| !other.id.is_empty())
-            .map(|other| format!("\"{}@{}:{RPC_PORT}\"", other.id, other.addr))
+            .map(|other| format!("{}@{}:{RPC_PORT}", other.id, other.addr))
             .collect();
-        let config = format!(
-            "metadata_dir = \"{meta}\"\nreplication_factor = {REPLICAS}\nrpc_bind_addr = \"{rpc}\"\n\
-             rpc_public_addr = \"{rpc}\"\nrpc_secret = \"{RPC_SECRET}\"\nbootstrap_peers = [{peers}]\n{extra}\n\
-             [k2v_api]\napi_bind_addr = \"{k2v}\"\n[admin]\napi_bind_addr = \"{admin}\"\n{tls}",
-            admin = self.network.address(at, ADMIN_PORT),
-            tls = self.certificate.install(&self.members[at].dir),
-            meta = self.meta(at).display(),
-            rpc = self.network.address(at, RPC_PORT),
-            k2v = self.network.address(at, K2V_PORT),
-            peers = peers.join(", "),
-            extra = self.extra,
-        );
-        fs::write(self.members[at].dir.join("troupe.toml"), config).expect("the folder is writable");
+        let (dir, address) = (&self.members[at].dir, |port| self.network.address(at, port));
+        let admin = format!("[admin]\napi_bind_addr = \"{}\"", address(ADMIN_PORT));
+        Config::at(address(K2V_PORT), address(RPC_PORT), REPLICAS)
+            .with(&format!("rpc_public_addr = \"{}\"", address(RPC_PORT)))
+            .with_peers(RPC_SECRET, &peers)
+            .with(&self.extra)
+            .ending_with(&admin)
+            .ending_with(&self.certificate.install(dir))
+            .write(dir);
     }
 
     /// The node's id, made before its first start.
     fn learn_id(&mut self, at: usize) {
         self.write_config(at);
-        let text = self.command(at, &["node", "id", "-q"]).unwrap_or_else(|error| panic!("{error}"));
-        self.members[at].id = text.trim().split('@').next().expect("an id").to_owned();
+        self.members[at].id = self.cli(at).node_id();
     }
 }
 

@@ -1,6 +1,6 @@
 //! One client's access to all nodes: its connections, its deadlines, and the outcome of each write.
 
-use crate::arena::{BUCKET, K2V_PORT};
+use crate::arena::K2V_PORT;
 use crate::history::{Outcome, Values};
 use base64::Engine;
 use rand::rngs::StdRng;
@@ -11,7 +11,7 @@ use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use troupe_harness::percent::{encoded, query_of};
-use troupe_harness::{Connection, Credentials, Request, Response, base64};
+use troupe_harness::{BUCKET, Connection, Credentials, Request, Response, base64};
 
 /// How long a client waits for an answer beyond what it asked to wait for.
 const TIMEOUT: Duration = Duration::from_secs(6);
@@ -121,7 +121,7 @@ impl Caller {
             return None;
         };
         let answer = connection.set_timeout(timeout).and_then(|()| connection.call(&request)).ok()?;
-        if !answer.header("connection").is_some_and(|value| value.eq_ignore_ascii_case("close")) {
+        if !answer.is_closing() {
             self.connections.insert(node, connection);
         }
         Some(answer)

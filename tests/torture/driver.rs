@@ -5,7 +5,7 @@ use crate::caller::Findings;
 use crate::checker;
 use crate::clients::Clients;
 use crate::course::Course;
-use crate::faults::{ALL, Fault, Kind, faketime, named};
+use crate::faults::{ALL, Fault, Kind, named};
 use crate::holdings::Holdings;
 use crate::report::Report;
 use crate::service::Service;
@@ -18,6 +18,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
+use troupe_harness::faketime;
 
 /// The options of a run.
 pub(crate) struct Options {

@@ -9,7 +9,6 @@ mod processes;
 
 use crate::arena::Arena;
 use rand::rngs::StdRng;
-use std::path::PathBuf;
 
 /// What a fault takes away, which decides which faults may be combined.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -79,13 +78,4 @@ pub(crate) fn named(name: &str) -> Option<&'static Fault> {
 
 fn nothing(_: &mut Arena, _: usize, _: &mut StdRng) -> Result<(), String> {
     Ok(())
-}
-
-/// Where Debian's package libfaketime puts it.
-const FAKETIME: [&str; 2] = ["x86_64-linux-gnu", "aarch64-linux-gnu"];
-
-/// The library that fakes clocks, if it is installed.
-pub(crate) fn faketime() -> Option<PathBuf> {
-    let places = FAKETIME.map(|machine| format!("/usr/lib/{machine}/faketime/libfaketime.so.1"));
-    places.iter().map(PathBuf::from).find(|path| path.exists())
 }

@@ -33,8 +33,8 @@ pub(crate) fn run() {
         Plan { nodes: NODES, seed: 0, has_small_disks: false, fakes_clocks: false, extra: String::new() };
     let findings = Findings::default();
     let mut arena = Arena::start(&plan, Arc::new(Service::new()), &findings);
-    arena.must(0, &["layout", "assign", "-z", "edge", "-g", &arena.members[NODES].id]);
-    arena.must(0, &["layout", "apply", "--version", "2"]);
+    arena.cli(0).run(&["layout", "assign", "-z", "edge", "-g", &arena.members[NODES].id]);
+    arena.cli(0).run(&["layout", "apply", "--version", "2"]);
     arena.members[NODES].has_role = true;
     arena.wait_until_whole().expect("the gateway serves");
     let near = KINDS.map(|kind| measure(&arena, &findings, kind));

@@ -1,10 +1,10 @@
 //! Operators who change the layout, also two at once, and who revoke a key's permissions.
 
-use crate::arena::{Arena, BUCKET, K2V_PORT};
+use crate::arena::{Arena, K2V_PORT};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use std::time::{Duration, Instant};
-use troupe_harness::{Client, Connection, Request};
+use troupe_harness::{BUCKET, Client, Connection, Request};
 
 /// How long a change of the control plane may take to reach every connected node.
 const SPREAD: Duration = Duration::from_secs(2);

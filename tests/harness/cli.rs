@@ -1,0 +1,74 @@
+//! The program under test, and its commands.
+
+use crate::{Ran, run};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+/// The program under test: the one that `TROUPE_TEST_PROGRAM` names, or the one that cargo built for this test.
+pub fn program() -> PathBuf {
+    let named = ["TROUPE_TEST_PROGRAM", "CARGO_BIN_EXE_troupe"].into_iter().find_map(std::env::var_os);
+    named.expect("run the test with cargo, or set TROUPE_TEST_PROGRAM").into()
+}
+
+/// A command that runs the program under test, without the environment variables that would configure it.
+pub fn troupe() -> Command {
+    unconfigured(&program())
+}
+
+/// A command that runs `program` without the environment variables that would configure a node.
+pub fn unconfigured(program: &Path) -> Command {
+    let mut command = Command::new(program);
+    for (name, _) in std::env::vars_os() {
+        let name = name.to_string_lossy().into_owned();
+        if ["TROUPE_", "GARAGE_", "AWS_", "K2V_", "RUST_"].iter().any(|prefix| name.starts_with(prefix)) {
+            command.env_remove(name);
+        }
+    }
+    command
+}
+
+/// The commands for the node of one configuration file, whether it runs or not.
+#[derive(Clone, Debug)]
+pub struct Cli {
+    pub(crate) program: PathBuf,
+    pub file: PathBuf,
+}
+
+impl Cli {
+    pub fn new(file: PathBuf) -> Cli {
+        Cli { program: program(), file }
+    }
+
+    /// The command, not started yet.
+    pub fn command(&self, arguments: &[&str]) -> Command {
+        let mut command = unconfigured(&self.program);
+        command.arg("-c").arg(&self.file).args(arguments);
+        command
+    }
+
+    pub fn try_run(&self, arguments: &[&str]) -> Ran {
+        run(self.command(arguments))
+    }
+
+    /// The output of a command that must succeed.
+    #[track_caller]
+    pub fn run(&self, arguments: &[&str]) -> String {
+        let ran = self.try_run(arguments);
+        assert!(ran.is_success(), "{arguments:?}: {ran:?}");
+        ran.text()
+    }
+
+    /// Runs a command that must fail with a message, and without a panic.
+    #[track_caller]
+    pub fn fail(&self, arguments: &[&str]) -> Ran {
+        let ran = self.try_run(arguments);
+        let has_message = !ran.err.trim().is_empty() && !ran.err.contains("panicked");
+        assert!(!ran.is_success() && has_message, "{arguments:?}: {ran:?}");
+        ran
+    }
+
+    /// The node's id. This creates it if the node never ran.
+    pub fn node_id(&self) -> String {
+        self.run(&["node", "id", "-q"]).trim().split('@').next().expect("an id").to_owned()
+    }
+}

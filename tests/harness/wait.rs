@@ -1,0 +1,49 @@
+//! Waits for what can only be polled: a port, a log, a metric, the state of a cluster.
+
+use crate::Response;
+use std::time::{Duration, Instant};
+
+/// The timeout for anything that a node or a cluster does by itself. A correct one needs far less.
+pub const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Polls `check` until it returns `Ok`. On a timeout, panics with `what` and the last error.
+#[track_caller]
+pub fn wait_until<T>(what: &str, check: impl FnMut() -> Result<T, String>) -> T {
+    wait_within(TIMEOUT, what, check)
+}
+
+/// Like [`wait_until`], with its own timeout.
+#[track_caller]
+pub fn wait_within<T>(timeout: Duration, what: &str, mut check: impl FnMut() -> Result<T, String>) -> T {
+    let mut seen = String::new();
+    let found = poll(timeout, Duration::from_millis(20), || check().map_err(|error| seen = error).ok());
+    let Some(found) = found else { panic!("timed out waiting until: {what}. Last seen: {seen}") };
+    found
+}
+
+/// Repeats a call until its response has this status.
+#[track_caller]
+pub fn wait_for_status(what: &str, status: u16, mut call: impl FnMut() -> Response) -> Response {
+    wait_until(what, || call().with_status(status))
+}
+
+/// Reads a text again and again until it contains `part`, and returns it.
+#[track_caller]
+pub fn wait_for_text(part: &str, mut read: impl FnMut() -> String) -> String {
+    wait_until(&format!("{part:?} is shown"), || match read() {
+        text if text.contains(part) => Ok(text),
+        text => Err(text),
+    })
+}
+
+/// The first result of `check`, or `None` after the timeout.
+pub(crate) fn poll<T>(timeout: Duration, pause: Duration, mut check: impl FnMut() -> Option<T>) -> Option<T> {
+    let deadline = Instant::now() + timeout;
+    loop {
+        let found = check();
+        if found.is_some() || Instant::now() >= deadline {
+            return found;
+        }
+        std::thread::sleep(pause);
+    }
+}
