@@ -184,7 +184,7 @@ impl Network {
     }
 
     /// Every link as it was in the beginning.
-    pub(crate) fn heal(&self) {
+    pub(crate) fn reconnect(&self) {
         let mut links = self.switch.links.lock().unwrap_or_else(PoisonError::into_inner);
         links.iter_mut().flatten().for_each(|link| *link = Link::default());
     }

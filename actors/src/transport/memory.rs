@@ -151,7 +151,7 @@ impl MemoryNetwork {
     }
 
     /// Removes all faults between two nodes, and restores their link if it was severed.
-    pub fn heal(&self, a: NodeId, b: NodeId) {
+    pub fn reconnect(&self, a: NodeId, b: NodeId) {
         let mut inner = self.lock();
         *inner.path(a, b) = PathFaults::default();
         *inner.path(b, a) = PathFaults::default();

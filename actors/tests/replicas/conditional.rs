@@ -107,7 +107,7 @@ fn every_increment_is_counted_while_each_replica_in_turn_is_away() {
         for away in 0..3 {
             cluster.sever(away);
             join_all((0..4).filter(|at| *at != away).cycle().take(6).map(&increment)).await;
-            cluster.heal(away);
+            cluster.reconnect(away);
         }
         assert_eq!(cluster.values(3, "count").await.expect("a quorum is up"), ["18"]);
     });
@@ -120,7 +120,7 @@ fn a_leader_without_a_majority_refuses_and_nothing_appears_later() {
         cluster.sever(leader);
         let outcome = cluster.decide(leader, vec![write_if("key", Condition::Absent, "cut off")]).await;
         assert_eq!(outcome, Err(WriteError::NoCoordinator));
-        cluster.heal(leader);
+        cluster.reconnect(leader);
         cluster
             .decide(leader, vec![write_if("key", Condition::Absent, "linked")])
             .await

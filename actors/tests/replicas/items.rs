@@ -30,7 +30,7 @@ fn a_read_needs_a_majority() {
         assert!(cluster.values(1, "key").await.is_err());
         cluster.sever(2);
         assert!(cluster.values(0, "key").await.is_err());
-        cluster.heal(2);
+        cluster.reconnect(2);
         assert_eq!(cluster.values(2, "key").await.expect("nothing fails here"), ["value"]);
     });
 }

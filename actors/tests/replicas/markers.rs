@@ -90,7 +90,7 @@ fn a_marker_that_was_renewed_without_a_replica_is_accepted_there() {
             sleep(DELAY).await;
             cluster.sever(2);
             let marker = poll(&cluster, 3, SeenMarker::default()).await?;
-            cluster.heal(2);
+            cluster.reconnect(2);
             poll(&cluster, 2, marker).await.map(drop)
         })
     };

@@ -37,7 +37,7 @@ fn a_poller_is_woken_when_a_replica_is_lost() {
         cluster.sever(3);
         assert_eq!(tokio::time::timeout(PATIENCE, watch.wait()).await, Ok(WakeReason::Lost));
         assert!(cluster.nodes[3].replicas.subscribe(item("key")).await.is_err());
-        cluster.heal(3);
+        cluster.reconnect(3);
         let mut watch = cluster.nodes[3].replicas.subscribe(item("key")).await.expect("nothing fails here");
         cluster.write(0, "key", Context::empty(), "v").await.expect("nothing fails here");
         assert_eq!(tokio::time::timeout(PATIENCE, watch.wait()).await, Ok(WakeReason::Signalled));
@@ -189,11 +189,11 @@ fn a_change_is_not_missed_while_a_replica_is_away() {
         cluster.write(1, "b", Context::empty(), "v").await.expect("nothing fails here");
         let (shown, marker) = changes(&cluster, 1, &marker).await;
         assert_eq!(shown, ["b"]);
-        cluster.heal(0);
+        cluster.reconnect(0);
         cluster.sever(1);
         let (shown, marker) = changes(&cluster, 0, &marker).await;
         assert!(shown.is_empty(), "{shown:?}");
-        cluster.heal(1);
+        cluster.reconnect(1);
         cluster.write(2, "c", Context::empty(), "v").await.expect("nothing fails here");
         assert_eq!(changes(&cluster, 3, &marker).await.0, ["c"]);
     });
@@ -216,7 +216,7 @@ fn a_change_that_a_replica_receives_during_the_poll_is_returned() {
             cluster.item(0, "b").await.expect("nothing fails here");
             cluster.sever(0);
             cluster.item(3, "b").await.expect("nothing fails here");
-            cluster.heal(0);
+            cluster.reconnect(0);
         }
         let shown: Vec<_> = read_all(changes).await.0.into_iter().map(|(key, _)| key).collect();
         assert_eq!(shown, ["b"]);
@@ -257,7 +257,7 @@ fn a_follower_receives_a_write_that_one_replica_had_first() {
                 for away in 0..3 {
                     cluster.sever(away);
                     cluster.item(3, &key).await.expect("nothing fails here");
-                    cluster.heal(away);
+                    cluster.reconnect(away);
                 }
             }
             expected.extend([(key, vec!["v".to_owned()]), (other, vec!["v".to_owned()])]);

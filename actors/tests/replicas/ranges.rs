@@ -105,10 +105,10 @@ fn a_value_that_a_listing_lacks_does_not_return_from_a_replica_that_it_did_not_r
         cluster.sever(1);
         cluster.write(0, "key", Context::empty(), "old").await.expect("two replicas are up");
         delete_only_at(&cluster, 0, "key", &cluster.held_of(0, "pk", "key").token_context(), 1).await;
-        cluster.heal(1);
+        cluster.reconnect(1);
         cluster.sever(2);
         assert_eq!(keys(&cluster.nodes[0].replicas, KeyRange::all()).await, Some(Vec::new()));
-        cluster.heal(2);
+        cluster.reconnect(2);
         cluster.sever(0);
         keys(&cluster.nodes[1].replicas, KeyRange::all()).await == Some(Vec::new())
     }));

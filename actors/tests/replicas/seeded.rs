@@ -146,7 +146,7 @@ async fn faults(cluster: &Cluster, run: &Run) {
             cluster.sever(node);
         }
         sleep(Duration::from_millis(run.draw(100) as u64)).await;
-        cluster.heal(node);
+        cluster.reconnect(node);
     }
 }
 

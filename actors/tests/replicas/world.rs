@@ -161,9 +161,9 @@ impl Cluster {
         }
     }
 
-    pub(crate) fn heal(&self, at: usize) {
+    pub(crate) fn reconnect(&self, at: usize) {
         for other in self.nodes.iter().filter(|other| other.id != self.nodes[at].id) {
-            self.network.heal(self.nodes[at].id, other.id);
+            self.network.reconnect(self.nodes[at].id, other.id);
         }
     }
 

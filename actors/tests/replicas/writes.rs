@@ -36,7 +36,7 @@ fn a_write_and_its_read_do_not_miss_a_replica_that_is_away() {
         for reader in [0, 2, 3] {
             assert_eq!(cluster.values(reader, "key").await.expect("nothing fails here"), ["second"]);
         }
-        cluster.heal(1);
+        cluster.reconnect(1);
         assert_eq!(cluster.values(1, "key").await.expect("nothing fails here"), ["second"]);
     });
 }
@@ -71,7 +71,7 @@ fn a_coordinator_that_falls_silent_leaves_an_unknown_outcome() {
         };
         let (outcome, ()) = tokio::join!(coordinate, sever);
         assert_eq!(outcome, Err(WriteError::Unknown(UnknownCause::Remote)));
-        cluster.heal(3);
+        cluster.reconnect(3);
         assert_eq!(
             cluster.values(3, "key").await.expect("nothing fails here"),
             ["value"],
@@ -111,7 +111,7 @@ fn a_batch_over_many_shards_is_stored_through_every_node_also_while_one_is_away(
                 cluster.sever(4);
             }
             if at == 4 {
-                cluster.heal(4);
+                cluster.reconnect(4);
             }
             write_all(&cluster, at, &at.to_string()).await;
         }

@@ -50,13 +50,13 @@ async fn a_cut_is_silent_and_a_severed_link_is_noticed() {
     assert_eq!(calls.recv().await, Some(Call::Link(B, true)));
     network.cut(A, B);
     assert_eq!(ask(&a, B, "x").await, Err(UnknownOutcome::Deadline.into()));
-    network.heal(A, B);
+    network.reconnect(A, B);
     let waiting = ask(&a, B, "never");
     network.sever(A, B);
     assert_eq!(waiting.await, Err(UnknownOutcome::LinkLost.into()));
     assert_eq!(calls.recv().await, Some(Call::Link(B, false)));
     assert_eq!(ask(&a, B, "x").await, Err(NotSent::NoLink.into()));
-    network.heal(A, B);
+    network.reconnect(A, B);
     assert_eq!(calls.recv().await, Some(Call::Link(B, true)));
     assert_eq!(ask(&a, B, "x").await, Ok("x".into()));
 }

@@ -71,8 +71,8 @@ pub(super) fn reorder(arena: &mut Arena, _: usize, rng: &mut StdRng) -> Result<(
     Ok(())
 }
 
-pub(super) fn heal(arena: &mut Arena, _: usize, _: &mut StdRng) -> Result<(), String> {
-    arena.network.heal();
+pub(super) fn reconnect(arena: &mut Arena, _: usize, _: &mut StdRng) -> Result<(), String> {
+    arena.network.reconnect();
     arena.look();
     Ok(())
 }

@@ -170,8 +170,8 @@ fn a_node_that_was_cut_off_while_others_wrote_catches_up() {
         assert!(!holds(&nodes[2], &write(0)));
         let slow = Rate { bytes_per_s: 1, items_per_s: 1 };
         nodes.iter().for_each(|node| node.entropy.set_rate(slow));
-        network.heal(id(0), id(2));
-        network.heal(id(1), id(2));
+        network.reconnect(id(0), id(2));
+        network.reconnect(id(1), id(2));
         until("the rate is not kept", || {
             nodes.iter().any(|node| node.entropy.progress().throttled_ms > 1000)
         })

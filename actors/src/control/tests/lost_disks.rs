@@ -35,10 +35,10 @@ fn serving_and_wrong(seed: u64, nodes: u8) -> (usize, usize) {
 
     cluster.cut_off(None);
     cluster.rest(10);
-    let healed = cluster.serving();
-    assert_eq!(healed.len(), usize::from(nodes), "seed {seed}: all serve once all are there");
+    let rejoined = cluster.serving();
+    assert_eq!(rejoined.len(), usize::from(nodes), "seed {seed}: all serve once all are there");
     assert!(
-        healed.values().all(|state| cluster.promises.iter().all(|promise| is_kept(state, promise))),
+        rejoined.values().all(|state| cluster.promises.iter().all(|promise| is_kept(state, promise))),
         "seed {seed}"
     );
     (serving.len(), wrong)

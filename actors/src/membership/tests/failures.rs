@@ -57,7 +57,7 @@ fn a_suspicion_that_outlives_the_node_that_had_it_ends() {
         world.run(Duration::from_millis(20));
         assert_eq!(world.state(0, 2), MemberState::Suspected);
         world.run(Duration::from_millis(880));
-        world.heal();
+        world.reconnect();
         assert!(world.time_until(30 * SECOND, World::is_converged).is_some(), "seed {seed}");
     }
 }
@@ -123,7 +123,7 @@ fn a_node_whose_packets_are_lost_is_down_until_they_arrive_again() {
             .is_some()
     );
     world.run(60 * SECOND);
-    world.heal();
+    world.reconnect();
     assert!(world.time_until(30 * SECOND, World::is_converged).is_some());
 }
 
@@ -137,7 +137,7 @@ fn two_halves_that_took_each_other_for_down_meet_again() {
     world.run(120 * SECOND);
     assert_eq!(world.state(0, 3), MemberState::Down);
     assert_eq!(world.state(0, 1), MemberState::Up);
-    world.heal();
+    world.reconnect();
     assert!(world.time_until(30 * SECOND, World::is_converged).is_some());
 }
 
@@ -153,7 +153,7 @@ fn nodes_meet_although_their_first_announcements_were_lost() {
     }
     world.run(60 * SECOND);
     assert!((0..2).all(|other| world.state(2, other) == MemberState::Down));
-    world.heal();
+    world.reconnect();
     assert!(world.time_until(15 * SECOND, World::is_converged).is_some());
 }
 

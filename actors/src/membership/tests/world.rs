@@ -85,7 +85,7 @@ impl World {
     }
 
     /// Lets everything through again.
-    pub(super) fn heal(&mut self) {
+    pub(super) fn reconnect(&mut self) {
         self.cut.clear();
     }
 

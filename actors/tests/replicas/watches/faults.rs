@@ -83,7 +83,7 @@ impl Run {
             }
         }
         self.down.take();
-        cluster.heal(victim);
+        cluster.reconnect(victim);
     }
 
     async fn restart(&self, nodes: &[usize]) {
@@ -96,7 +96,7 @@ impl Run {
                 sleep(Duration::from_millis(10)).await;
             }
         }
-        nodes.iter().for_each(|node| self.cluster.heal(*node));
+        nodes.iter().for_each(|node| self.cluster.reconnect(*node));
     }
 
     /// Draws new delays for all links, for ever.

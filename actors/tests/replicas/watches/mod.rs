@@ -313,7 +313,7 @@ fn a_write_that_only_a_lost_replica_has_logged_is_delivered_later_without_a_rese
                     sleep(Duration::from_millis(5 + 10 * moment)).await;
                     cluster.network.sever(replica.id, gateway.id);
                     sleep(Duration::from_secs(1)).await;
-                    cluster.network.heal(replica.id, gateway.id);
+                    cluster.network.reconnect(replica.id, gateway.id);
                 }
                 sleep(SETTLING).await;
             };

@@ -42,7 +42,7 @@ impl Cluster {
             4 | 5 if self.is_alone() && self.shape.has(Part::Stops) => self.stop(node),
             6 if self.is_alone() && self.shape.has(Part::FullDisks) => self.fill_disk(node),
             7 | 10 => {
-                self.network.heal();
+                self.network.reconnect();
                 self.links_change();
                 self.free_disks();
             }

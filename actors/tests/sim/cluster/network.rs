@@ -49,13 +49,13 @@ impl Network {
     }
 
     /// Ends all cuts.
-    pub(crate) fn heal(&mut self) {
+    pub(crate) fn reconnect(&mut self) {
         self.cuts.clear();
     }
 
     /// Ends all cuts, losses and long delays.
     pub(crate) fn settle(&mut self) {
-        self.heal();
+        self.reconnect();
         self.lost_percent = 0;
         self.slow_us_max = self.slow_us_max.min(1_000);
     }
