@@ -15,7 +15,7 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Connects to the node at this address, or to another node of its cluster: see [`crate::topology`].
+    /// Connects to the node at this address, or to another node of its cluster: see `topology.rs`.
     pub fn open(addr: SocketAddr) -> io::Result<Connection> {
         Connection::open_at(one_of(addr))
     }
