@@ -20,7 +20,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
-use tokio::sync::mpsc;
 use troupe_actors::control::Control;
 use troupe_actors::ids::{Partition, PartitionHash, ShardIndex, SortKey};
 use troupe_actors::limits::{AUDIT_STEP_BYTES, REPAIR_BYTES_PER_S, SHARD_COUNT};
@@ -28,7 +27,7 @@ use troupe_actors::replication::Replicas;
 use troupe_actors::shard::Shards;
 use troupe_actors::store::integrity::audit::{AuditReport, AuditStep, PartitionAudit};
 use troupe_actors::store::journalled::NodeStore;
-use troupe_actors::store::lane::{BatchId, LaneHandle, Owner, Persist, PersistError};
+use troupe_actors::store::lane::{LaneHandle, Owner, PersistError};
 use troupe_actors::store::lmdb::CompactionStep;
 use troupe_actors::store::segments::Segment;
 use troupe_actors::store::set::StoreSet;
@@ -407,15 +406,7 @@ impl RepairRun<'_> {
 
     fn correct(&self, shard: ShardIndex, write: Write) -> Result<(), PersistError> {
         let lane = &self.shared.parts.lanes[self.shared.parts.stores.lane_of(shard)];
-        let (done, mut answered) = mpsc::unbounded_channel();
-        self.shared.parts.runtime.block_on(async {
-            let permit = lane.reserve_next(write.bytes()).await.map_err(|_| PersistError::Stopping)?;
-            // The correction depends on no other batch, so it gets a fence of its own.
-            let (owner, fence, batch) = (Owner::Repair, lane.fresh_fence(), BatchId(0));
-            let persist = Persist { owner, fence, batch, writes: vec![write], permit, done: Arc::new(done) };
-            lane.send(persist).map_err(|_| PersistError::Stopping)?;
-            answered.recv().await.map_or(Err(PersistError::Stopping), |persisted| persisted.outcome)
-        })
+        self.shared.parts.runtime.block_on(lane.store(Owner::Repair, vec![write]))
     }
 }
 

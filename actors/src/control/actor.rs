@@ -12,7 +12,7 @@ use crate::ids::{ClusterId, NodeId};
 use crate::layout::ShardSet;
 use crate::limits::{CONTROL_INBOX_MAX, CONTROL_TICK_MS};
 use crate::store::Write;
-use crate::store::lane::{BatchId, LaneHandle, Owner, Persist, PersistError};
+use crate::store::lane::{LaneHandle, Owner, PersistError};
 use crate::transport::{PeerService, Peers, Refusal, Subsystem};
 use actix::prelude::*;
 use arc_swap::ArcSwap;
@@ -22,33 +22,18 @@ use futures_util::future::{BoxFuture, ready};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{oneshot, watch};
 
 /// Persists control plane rows as one batch in the lane that the shards use.
-pub(super) async fn write_rows(
-    lane: LaneHandle,
-    batch: BatchId,
-    rows: Vec<Row>,
-    grows: bool,
-) -> Result<(), PersistError> {
+pub(super) async fn write_rows(lane: LaneHandle, rows: Vec<Row>, grows: bool) -> Result<(), PersistError> {
     let row = |(key, value)| Write::PutControl { key, value, grows };
-    let writes: Vec<Write> = rows.into_iter().map(row).collect();
-    let (done, mut answered) = mpsc::unbounded_channel();
-    // A control plane change waits for capacity, where a client's write would be refused as overload.
-    let permit = lane.reserve_next(writes.iter().map(Write::bytes).sum());
-    let permit = permit.await.map_err(|_| PersistError::Stopping)?;
-    // Use a fresh fence: the previous batch was answered, so this one does not build on a refused batch.
-    let (owner, fence) = (Owner::Control, lane.fresh_fence());
-    let persist = Persist { owner, fence, batch, writes, permit, done: Arc::new(done) };
-    lane.send(persist).map_err(|_| PersistError::Stopping)?;
-    answered.recv().await.map_or(Err(PersistError::Stopping), |persisted| persisted.outcome)
+    lane.store(Owner::Control, rows.into_iter().map(row).collect()).await
 }
 
 /// The shell of a [`ControlCore`]: it persists rows, publishes snapshots, answers callers and sends messages.
 struct ControlActor {
     core: ControlCore,
     lane: LaneHandle,
-    next_batch: BatchId,
     shared: Arc<PublishedState>,
     start: Option<Event>,
     /// The caller that starts the node, until the first snapshot is published.
@@ -111,7 +96,6 @@ impl Control {
         let actor = ControlActor {
             core,
             lane,
-            next_batch: BatchId(0),
             shared: Arc::clone(&shared),
             start: Some(Event::Start { token_key, incarnation, has_peers }),
             starter: Some(sender),
@@ -352,9 +336,7 @@ impl ControlActor {
     }
 
     fn persist(&mut self, rows: Vec<Row>, grows: bool, context: &mut Context<Self>) {
-        let batch = self.next_batch;
-        self.next_batch = BatchId(batch.0 + 1);
-        let outcome = write_rows(self.lane.clone(), batch, rows, grows);
+        let outcome = write_rows(self.lane.clone(), rows, grows);
         context.spawn(outcome.into_actor(self).map(|outcome, actor, context| {
             if let Err(error) = &outcome {
                 log::error!("control: a change could not be made durable: {error}");

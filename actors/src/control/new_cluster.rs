@@ -11,7 +11,7 @@ use crate::clock::WallMs;
 use crate::ids::{ClusterId, NodeId};
 use crate::layout::{AssignmentError, LayoutId, LayoutParameters, LayoutVersion, NodeRole, StagedRole};
 use crate::limits::SHARD_COUNT;
-use crate::store::lane::{BatchId, LaneHandle};
+use crate::store::lane::LaneHandle;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -86,7 +86,7 @@ impl NewCluster {
     /// # Errors
     /// [`StartError::Persist`] if it was not stored.
     pub async fn make(self, lane: LaneHandle) -> Result<(), StartError> {
-        Ok(write_rows(lane, BatchId(0), self.rows, true).await?)
+        Ok(write_rows(lane, self.rows, true).await?)
     }
 }
 

@@ -52,7 +52,7 @@ impl TestSender {
     fn send_writes(&self, shard: ShardIndex, fence: Fence, number: u64, writes: Vec<Write>) {
         let permit = self.lane.reserve(writes.iter().map(Write::bytes).sum()).unwrap();
         let (owner, batch, done) = (Owner::Shard(shard), BatchId(number), self.done.clone());
-        self.lane.send(Persist { owner, fence, batch, writes, permit, done: Arc::new(done) }).unwrap();
+        self.lane.send_all(vec![Persist { owner, fence, batch, writes, permit, done: Arc::new(done) }]);
     }
 }
 

@@ -1,15 +1,16 @@
 //! The writers' handle of a lane: its address and its capacity in bytes.
 
-use super::{Fence, Persist, PersistAll, PersistError, Persisted};
+use super::{BatchId, Fence, Owner, Persist, PersistAll, PersistError, Persisted};
 use crate::clock::monotonic_now;
 use crate::limits::{LANE_BATCHES_MAX, LANE_BYTES_MAX};
 use crate::request_timing::TimedWrite;
+use crate::store::Write;
 use actix::Recipient;
 use actix::prelude::SendError;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
 
 /// The handle that writers send batches through. Cheap to clone.
 #[derive(Clone)]
@@ -78,11 +79,6 @@ impl LanePermit {
     }
 }
 
-/// The lane is gone: nothing is committed from now on.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the lane has stopped")]
-pub struct LaneGone;
-
 /// The minimum share of [`LANE_BYTES_MAX`] for a batch. It guarantees a mailbox slot for every permit.
 const BATCH_BYTES_MIN: usize = LANE_BYTES_MAX / LANE_BATCHES_MAX;
 
@@ -110,7 +106,7 @@ impl LaneHandle {
         Fence::first(self.openings.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Reserves capacity for a batch of `bytes` ([`crate::store::Write::bytes`]); `None` if the lane is full. A batch
+    /// Reserves capacity for a batch of `bytes` ([`Write::bytes`]); `None` if the lane is full. A batch
     /// larger than [`LANE_BYTES_MAX`] is admitted when the lane is empty.
     pub fn reserve(&self, bytes: usize) -> Option<LanePermit> {
         let permit = Arc::clone(&self.capacity).try_acquire_many_owned(permits(bytes)).ok()?;
@@ -120,16 +116,11 @@ impl LaneHandle {
     /// Waits for capacity for a batch of `bytes`. Waiters are served in order.
     ///
     /// # Errors
-    /// [`LaneGone`].
-    pub fn reserve_next(&self, bytes: usize) -> impl Future<Output = Result<LanePermit, LaneGone>> + use<> {
-        let permit = Arc::clone(&self.capacity).acquire_many_owned(permits(bytes));
-        let wait = Arc::clone(&self.wait);
-        async {
-            permit
-                .await
-                .map(|permit| LanePermit { _bytes: permit, followed: None, wait })
-                .map_err(|_| LaneGone)
-        }
+    /// [`PersistError::Stopping`].
+    pub async fn reserve_next(&self, bytes: usize) -> Result<LanePermit, PersistError> {
+        let permit = Arc::clone(&self.capacity).acquire_many_owned(permits(bytes)).await;
+        let permit = permit.map_err(|_| PersistError::Stopping)?;
+        Ok(LanePermit { _bytes: permit, followed: None, wait: Arc::clone(&self.wait) })
     }
 
     /// Bytes of reserved capacity.
@@ -153,13 +144,16 @@ impl LaneHandle {
         }
     }
 
-    /// Sends a batch. Batches of one writer are stored in the order in which they are sent.
+    /// Stores one batch that depends on no other. It waits for capacity, where a client's write would be refused.
     ///
     /// # Errors
-    /// [`LaneGone`]; then the batch is not stored, and no answer comes.
-    pub fn send(&self, persist: Persist) -> Result<(), LaneGone> {
-        self.wait.begin();
-        self.lane.try_send(PersistAll(vec![persist])).map_err(|_| LaneGone)
+    /// [`PersistError`].
+    pub async fn store(&self, owner: Owner, writes: Vec<Write>) -> Result<(), PersistError> {
+        let permit = self.reserve_next(writes.iter().map(Write::bytes).sum()).await?;
+        let (done, mut answered) = mpsc::unbounded_channel();
+        let (fence, batch, done) = (self.fresh_fence(), BatchId(0), Arc::new(done));
+        self.send_all(vec![Persist { owner, fence, batch, writes, permit, done }]);
+        answered.recv().await.map_or(Err(PersistError::Stopping), |persisted| persisted.outcome)
     }
 
     /// Sends batches of several writers, each writer's in order. If the lane has stopped, each batch is answered with

@@ -22,7 +22,7 @@ mod handle;
 mod queue;
 
 pub use batch::Batch;
-pub use handle::{LaneGone, LaneHandle, LanePermit};
+pub use handle::{LaneHandle, LanePermit};
 
 use super::{CommitError, Failure, Write};
 use crate::ids::ShardIndex;
@@ -42,7 +42,7 @@ pub enum Owner {
     Repair,
 }
 
-/// A group of writes that is stored in one transaction, unique for its owner and ascending in the order of sending.
+/// A group of writes that is stored in one transaction, by its number. A shard numbers its batches in the order of sending.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct BatchId(pub u64);
 
