@@ -21,7 +21,7 @@ use crate::clock::{WallMs, wall_now};
 use crate::ids::{NodeId, ShardIndex};
 use crate::limits::{PEER_TICK_MS, SHARD_YIELD_BYTES, SHARD_YIELD_MESSAGES};
 use crate::request_timing::TimedWrite;
-use crate::store::lane::{LaneHandle, LanePermit, Owner, Persist, PersistError, Persisted};
+use crate::store::lane::{Batch, Completion, LaneHandle, LanePermit, Owner, PersistError, Persisted};
 use crate::store::schedule::{ScheduleKey, still_scheduled};
 use crate::store::{Snapshot, Store, Write};
 use actix::prelude::*;
@@ -359,8 +359,9 @@ impl ShardActor {
         let Some(permit) = self.permit.take() else {
             return self.persisted(batch, Err(PersistError::Stopping));
         };
-        let (owner, done) = (Owner::Shard(self.shard), Arc::<Mailbox>::clone(&self.mailbox));
-        self.sender.persist(&self.services.lane, Persist { owner, fence, batch, writes, permit, done });
+        let completion = Completion { batch, permit, done: Arc::<Mailbox>::clone(&self.mailbox) };
+        let batch = Batch::new(Owner::Shard(self.shard), fence, writes, completion);
+        self.sender.persist(&self.services.lane, batch);
     }
 
     fn persisted(&mut self, batch: BatchId, outcome: Result<(), PersistError>) {

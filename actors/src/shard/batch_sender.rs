@@ -15,7 +15,7 @@ use crate::limits::{
     MERGE_BULK_BYTES_MIN, MERGES_PER_MESSAGE_MAX, PIECE_BYTES_MAX, UNSHARED_ACTORS_MERGES_MAX,
     WRITE_TIMEOUT_S,
 };
-use crate::store::lane::{LaneHandle, Persist};
+use crate::store::lane::{Batch, LaneHandle};
 use crate::transport::{Link, OnOutcome, Peers, Subsystem};
 use bytes::Bytes;
 use std::cell::RefCell;
@@ -29,7 +29,7 @@ pub(super) struct BatchSender {
     sender: Arc<MergeSender>,
     peer_batches: RefCell<BTreeMap<NodeId, PeerBatch>>,
     /// A node has few lanes.
-    batches: RefCell<Vec<(LaneHandle, Vec<Persist>)>>,
+    batches: RefCell<Vec<(LaneHandle, Vec<Batch>)>>,
     replies: RefCell<Vec<(ReplyTo, WriteOutcome)>>,
 }
 
@@ -69,11 +69,11 @@ impl BatchSender {
     }
 
     /// Queues a batch for a lane.
-    pub(super) fn persist(&self, lane: &LaneHandle, persist: Persist) {
+    pub(super) fn persist(&self, lane: &LaneHandle, batch: Batch) {
         let mut batches = self.batches.borrow_mut();
         match batches.iter_mut().find(|(of, _)| of.is_same(lane)) {
-            Some((_, batches)) => batches.push(persist),
-            None => batches.push((lane.clone(), vec![persist])),
+            Some((_, batches)) => batches.push(batch),
+            None => batches.push((lane.clone(), vec![batch])),
         }
     }
 

@@ -11,7 +11,9 @@ use troupe_actors::ids::{ActorId, ItemKey, Partition, ShardIndex, SortKey};
 use troupe_actors::limits::{LANE_BATCHES_MAX, LANE_BYTES_MAX};
 use troupe_actors::store::journalled::NodeStore;
 use troupe_actors::store::lane::actor::{Drain, LaneActor};
-use troupe_actors::store::lane::{BatchId, Fence, LaneHandle, Owner, Persist, PersistError, Persisted};
+use troupe_actors::store::lane::{
+    Batch, BatchId, Completion, Fence, LaneHandle, Owner, PersistError, Persisted,
+};
 use troupe_actors::store::lmdb::LmdbOptions;
 use troupe_actors::store::memory::MemoryStore;
 use troupe_actors::store::{
@@ -51,8 +53,8 @@ impl TestSender {
 
     fn send_writes(&self, shard: ShardIndex, fence: Fence, number: u64, writes: Vec<Write>) {
         let permit = self.lane.reserve(writes.iter().map(Write::bytes).sum()).unwrap();
-        let (owner, batch, done) = (Owner::Shard(shard), BatchId(number), self.done.clone());
-        self.lane.send_all(vec![Persist { owner, fence, batch, writes, permit, done: Arc::new(done) }]);
+        let completion = Completion { batch: BatchId(number), permit, done: Arc::new(self.done.clone()) };
+        self.lane.send_all(vec![Batch::new(Owner::Shard(shard), fence, writes, completion)]);
     }
 }
 

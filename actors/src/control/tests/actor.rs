@@ -1,7 +1,7 @@
 use super::*;
 use crate::layout::LayoutParameters;
 use crate::store::lane::actor::LaneActor;
-use crate::store::lane::{LaneHandle, Owner, Persist, PersistAll, PersistError, Persisted};
+use crate::store::lane::{Batch, LaneHandle, Owner, PersistAll, PersistError};
 use crate::store::memory::MemoryStore;
 use crate::store::{CommitError, Epoch, Failure, FailureCause, Snapshot};
 use crate::transport::NoPeers;
@@ -120,7 +120,7 @@ async fn a_store_that_breaks_under_a_change_is_reported_as_under_an_item() {
 }
 
 /// A lane whose disk takes as long as the test wants.
-struct SlowLane(mpsc::UnboundedSender<Persist>);
+struct SlowLane(mpsc::UnboundedSender<Batch>);
 
 impl Actor for SlowLane {
     type Context = Context<SlowLane>;
@@ -130,7 +130,7 @@ impl Handler<PersistAll> for SlowLane {
     type Result = ();
 
     fn handle(&mut self, PersistAll(batches): PersistAll, _: &mut Context<SlowLane>) {
-        batches.into_iter().for_each(|persist| self.0.send(persist).unwrap());
+        batches.into_iter().for_each(|batch| self.0.send(batch).unwrap());
     }
 }
 
@@ -138,9 +138,7 @@ impl Handler<PersistAll> for SlowLane {
 async fn nothing_is_published_before_the_lane_has_stored_it() {
     let (sender, mut batches) = mpsc::unbounded_channel();
     let lane = LaneHandle::new(SlowLane(sender).start().recipient());
-    let answer = |Persist { batch, permit, done, .. }: Persist| {
-        done.persisted(Persisted { batch, outcome: Ok(()), permit });
-    };
+    let answer = |batch: Batch| batch.payload.send(Ok(()));
     let start = actix_rt::spawn(async move {
         Control::start(&[], lane, NoPeers::peers(), Box::new(drop), options(1)).await.unwrap()
     });

@@ -6,7 +6,7 @@ use crate::ids::ActorId;
 use crate::limits::{SHARD_BYTES_IN_FLIGHT_MAX, SHARD_YIELD_MESSAGES};
 use crate::shard::mailbox::ShardRequest;
 use crate::store::journalled::{Durability, JournalOptions, NodeStore};
-use crate::store::lane::{LaneHandle, Persist, PersistAll, Persisted};
+use crate::store::lane::{Batch, LaneHandle, PersistAll};
 use crate::store::lmdb::LmdbOptions;
 use crate::store::memory::MemoryStore;
 use crate::store::rows::{Keyspace, RowChange};
@@ -25,7 +25,7 @@ const MIB: usize = 1 << 20;
 const HOPS_MAX: usize = 10;
 
 /// A lane that forwards its batches to the test.
-struct TestLane(mpsc::UnboundedSender<Persist>);
+struct TestLane(mpsc::UnboundedSender<Batch>);
 
 impl Actor for TestLane {
     type Context = Ctx<TestLane>;
@@ -35,16 +35,16 @@ impl Handler<PersistAll> for TestLane {
     type Result = ();
 
     fn handle(&mut self, PersistAll(batches): PersistAll, _: &mut Ctx<TestLane>) {
-        batches.into_iter().for_each(|persist| self.0.send(persist).unwrap());
+        batches.into_iter().for_each(|batch| self.0.send(batch).unwrap());
     }
 }
 
 /// Starts all shards on this thread. Returns them with the batches that they send to the lane.
-fn start(limits: ShardLimits) -> (Shards, mpsc::UnboundedReceiver<Persist>) {
+fn start(limits: ShardLimits) -> (Shards, mpsc::UnboundedReceiver<Batch>) {
     start_over(MemoryStore::new(Epoch(1)), limits)
 }
 
-fn start_over(store: impl Store, limits: ShardLimits) -> (Shards, mpsc::UnboundedReceiver<Persist>) {
+fn start_over(store: impl Store, limits: ShardLimits) -> (Shards, mpsc::UnboundedReceiver<Batch>) {
     start_with(store, |parts| ShardParts { limits, ..parts })
 }
 
@@ -52,7 +52,7 @@ fn start_over(store: impl Store, limits: ShardLimits) -> (Shards, mpsc::Unbounde
 fn start_with(
     store: impl Store,
     change: impl FnOnce(ShardParts) -> ShardParts,
-) -> (Shards, mpsc::UnboundedReceiver<Persist>) {
+) -> (Shards, mpsc::UnboundedReceiver<Batch>) {
     let (sender, batches) = mpsc::unbounded_channel();
     let parts = ShardParts {
         node: NODE,
@@ -177,9 +177,9 @@ fn flood(count: usize, value: Vec<u8>) -> (usize, usize) {
                 biased;
                 outcome = &mut other, if at_other.is_none() => at_other = Some(outcome.unwrap().map(|_| seen)),
                 outcome = &mut first, if at_first.is_none() => at_first = Some(outcome.unwrap().map(|_| seen)),
-                Some(Persist { owner, batch, permit, done, .. }) = batches.recv() => {
+                Some(Batch { owner, payload, .. }) = batches.recv() => {
                     seen += usize::from(owner == crate::store::lane::Owner::Shard(flooded));
-                    done.persisted(Persisted { batch, outcome: Ok(()), permit });
+                    payload.send(Ok(()));
                 }
             }
         }
@@ -214,9 +214,9 @@ fn an_item_needs_no_dry_run_until_it_has_a_row() {
         let (shards, mut batches) = start(ShardLimits::default());
         let write = write_to("p", "k", b"v");
         let _answered = enqueue(&shards, write.clone());
-        let persist = batches.recv().await.unwrap();
+        let batch = batches.recv().await.unwrap();
         assert_eq!(shards.can_skip_check([&write]), [true]);
-        shards.store(write.partition.shard()).commit(&mut persist.writes.iter()).unwrap();
+        shards.store(write.partition.shard()).commit(&mut batch.writes.iter()).unwrap();
         let other = write_to("p", "other", b"v");
         assert_eq!(shards.can_skip_check([&write, &other]), [false, true]);
         let quotas = Arc::new(|_| Some(BucketQuota::default()));
@@ -251,16 +251,16 @@ fn a_shard_with_missing_rows_is_used_only_after_the_loss_is_recorded() {
             start_with(store, |parts| ShardParts { has_peers: Arc::new(|_| true), ..parts });
         assert!(shards.view(shard).is_err() && shards.rows(shard).is_err());
         let mut answered = enqueue(&shards, write_to("p", "hidden", b"new"));
-        let Persist { batch, permit, done, writes, .. } = batches.recv().await.unwrap();
+        let Batch { writes, payload, .. } = batches.recv().await.unwrap();
         assert!(matches!(&writes[..], [Write::Recount { .. }, Write::PutShardMeta { .. }]), "{writes:?}");
         assert!(shards.status(shard).is_recovering() && shards.view(shard).is_err());
         shards.store(shard).commit(&mut writes.iter()).unwrap();
-        done.persisted(Persisted { batch, outcome: Ok(()), permit });
-        let Persist { batch, permit, done, writes, .. } = batches.recv().await.unwrap();
+        payload.send(Ok(()));
+        let Batch { writes, payload, .. } = batches.recv().await.unwrap();
         assert!(matches!(&writes[..], [Write::PutItem { .. }, ..]), "{writes:?}");
         assert_eq!(shards.view(shard).unwrap().clock, Context::empty(), "nothing is dead by the clock");
         assert!(answered.try_recv().is_err());
-        done.persisted(Persisted { batch, outcome: Ok(()), permit });
+        payload.send(Ok(()));
         assert_eq!(answered.await, Ok(Ok(vec![])));
     });
 }
@@ -273,7 +273,7 @@ fn a_shard_without_other_replicas_gets_no_row_check() {
         let (shards, mut batches) = start_with(store, |parts| ShardParts { has_peers, ..parts });
         assert!(shards.view(shard).is_ok());
         let _answered = enqueue(&shards, write_to("p", "hidden", b"new"));
-        let Persist { writes, .. } = batches.recv().await.unwrap();
+        let Batch { writes, .. } = batches.recv().await.unwrap();
         assert!(matches!(&writes[..], [Write::PutItem { .. }, ..]), "{writes:?}");
         assert!(!shards.status(shard).is_recovering());
     });

@@ -1,11 +1,10 @@
 //! The lane's shell: an actor on its own thread, which blocks during a commit.
 
-use super::batch::Batch;
 use super::core::{Effect, Event, LaneCore};
-use super::{Persist, PersistAll, Persisted};
+use super::{Batch, Completion, PersistAll};
 use crate::clock::monotonic_now;
 use crate::limits::LANE_BATCHES_MAX;
-use crate::store::{CommitError, Store, Write};
+use crate::store::{CommitError, Store};
 use actix::dev::channel::channel;
 use actix::{Actor, ActorFutureExt, Addr, ArbiterHandle, AsyncContext, Context, Handler, Message};
 use std::sync::Arc;
@@ -30,7 +29,7 @@ pub type OnBroken = Box<dyn Fn(&CommitError) + Send>;
 
 /// The single writer of a store.
 pub struct LaneActor {
-    core: LaneCore<Persist>,
+    core: LaneCore<Completion>,
     store: Arc<dyn Store>,
     on_broken: OnBroken,
     started_at: Instant,
@@ -51,7 +50,7 @@ impl LaneActor {
         Addr::new(sender)
     }
 
-    fn step(&mut self, event: Event<Persist>, ctx: &mut Context<LaneActor>) {
+    fn step(&mut self, event: Event<Completion>, ctx: &mut Context<LaneActor>) {
         let mut next = Some(event);
         while let Some(event) = next.take() {
             for effect in self.core.step(self.now_ms(), event) {
@@ -61,7 +60,7 @@ impl LaneActor {
     }
 
     /// Runs one effect. A commit is the last effect of its step, and its outcome is the next event.
-    fn run(&mut self, effect: Effect<Persist>, ctx: &mut Context<LaneActor>) -> Option<Event<Persist>> {
+    fn run(&mut self, effect: Effect<Completion>, ctx: &mut Context<LaneActor>) -> Option<Event<Completion>> {
         match effect {
             Effect::ScheduleFlush => {
                 // The context polls what was spawned only after it drained the mailbox: `ContextFut::poll` in actix.
@@ -70,7 +69,7 @@ impl LaneActor {
                 None
             }
             Effect::Commit(group) => {
-                let mut writes = group.iter().flat_map(|batch| &batch.payload.writes);
+                let mut writes = group.iter().flat_map(|batch| &batch.writes);
                 group.iter().take(1).for_each(|batch| batch.payload.permit.commit_begins());
                 let began = monotonic_now();
                 let outcome = self.store.commit(&mut writes);
@@ -82,13 +81,12 @@ impl LaneActor {
                 self.store.end_epoch();
                 None
             }
-            Effect::Answer(batch, outcome) => {
-                let Persist { batch, permit, done, writes, .. } = batch.payload;
-                permit.answered();
+            Effect::Answer(Batch { writes, payload: completion, .. }, outcome) => {
+                completion.permit.answered();
                 if outcome.is_ok() {
-                    done.committed(&writes);
+                    completion.done.committed(&writes);
                 }
-                done.persisted(Persisted { batch, outcome, permit });
+                completion.send(outcome);
                 None
             }
             Effect::ReportBroken(failure) => {
@@ -113,17 +111,9 @@ impl Handler<PersistAll> for LaneActor {
     type Result = ();
 
     fn handle(&mut self, PersistAll(batches): PersistAll, ctx: &mut Context<LaneActor>) {
-        for persist in batches {
+        for batch in batches {
             self.arrived += 1;
-            let batch = Batch {
-                owner: persist.owner,
-                fence: persist.fence,
-                order: self.arrived,
-                grows: persist.writes.iter().any(Write::grows),
-                bytes: persist.writes.iter().map(Write::bytes).sum(),
-                payload: persist,
-            };
-            self.step(Event::Arrived(batch), ctx);
+            self.step(Event::Arrived(Batch { order: self.arrived, ..batch }), ctx);
         }
     }
 }

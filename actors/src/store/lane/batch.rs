@@ -1,20 +1,31 @@
-//! A batch as the lane's core sees it.
+//! A batch: the one form that writes have between their owner and the commit.
 
-use super::{Fence, Owner};
+use super::{Completion, Fence, Owner};
+use crate::store::Write;
 
-/// A batch with the properties that the core schedules by. The core does not inspect the payload.
+/// Writes that are stored in one transaction, or not at all.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Batch<B> {
+pub struct Batch<B = Completion> {
     /// The sender.
     pub owner: Owner,
-    /// The batch depends on the owner's earlier batches with the same fence.
+    /// The owner raises it after each refusal. A refusal also refuses later batches with this or a lower fence.
     pub fence: Fence,
-    /// The arrival order, strictly increasing.
+    /// The arrival order, strictly increasing. The lane's shell sets it.
     pub order: u64,
     /// Whether the batch grows the store.
     pub grows: bool,
     /// The approximate size of its rows.
     pub bytes: usize,
-    /// The writes and the reply address.
+    /// The writes, in order.
+    pub writes: Vec<Write>,
+    /// What the shell needs to answer the batch. The core does not inspect it.
     pub payload: B,
+}
+
+impl<B> Batch<B> {
+    /// A batch that has not arrived yet.
+    pub fn new(owner: Owner, fence: Fence, writes: Vec<Write>, payload: B) -> Batch<B> {
+        let (grows, bytes) = (writes.iter().any(Write::grows), writes.iter().map(Write::bytes).sum());
+        Batch { owner, fence, order: 0, grows, bytes, writes, payload }
+    }
 }

@@ -1,6 +1,6 @@
 //! The writers' handle of a lane: its address and its capacity in bytes.
 
-use super::{BatchId, Fence, Owner, Persist, PersistAll, PersistError, Persisted};
+use super::{Batch, BatchId, Completion, Fence, Owner, PersistAll, PersistError};
 use crate::clock::monotonic_now;
 use crate::limits::{LANE_BATCHES_MAX, LANE_BYTES_MAX};
 use crate::request_timing::TimedWrite;
@@ -151,21 +151,19 @@ impl LaneHandle {
     pub async fn store(&self, owner: Owner, writes: Vec<Write>) -> Result<(), PersistError> {
         let permit = self.reserve_next(writes.iter().map(Write::bytes).sum()).await?;
         let (done, mut answered) = mpsc::unbounded_channel();
-        let (fence, batch, done) = (self.fresh_fence(), BatchId(0), Arc::new(done));
-        self.send_all(vec![Persist { owner, fence, batch, writes, permit, done }]);
+        let completion = Completion { batch: BatchId(0), permit, done: Arc::new(done) };
+        self.send_all(vec![Batch::new(owner, self.fresh_fence(), writes, completion)]);
         answered.recv().await.map_or(Err(PersistError::Stopping), |persisted| persisted.outcome)
     }
 
     /// Sends batches of several writers, each writer's in order. If the lane has stopped, each batch is answered with
     /// [`PersistError::Stopping`].
-    pub fn send_all(&self, batches: Vec<Persist>) {
+    pub fn send_all(&self, batches: Vec<Batch>) {
         self.wait.begin();
         if let Err(SendError::Full(batches) | SendError::Closed(batches)) =
             self.lane.try_send(PersistAll(batches))
         {
-            for Persist { batch, permit, done, .. } in batches.0 {
-                done.persisted(Persisted { batch, outcome: Err(PersistError::Stopping), permit });
-            }
+            batches.0.into_iter().for_each(|batch| batch.payload.send(Err(PersistError::Stopping)));
         }
     }
 

@@ -1,7 +1,7 @@
 //! The lane: a store's single writer and its queue.
 //!
 //! ```text
-//! writers ── Persist ──▶ mailbox ──▶ pending ── one transaction, one fsync ──▶ disk
+//! writers ─── Batch ───▶ mailbox ──▶ pending ── one transaction, one fsync ──▶ disk
 //!    ▲        + LanePermit                              │
 //!    └───────────────────── Persisted ──────────────────┘
 //! ```
@@ -74,23 +74,24 @@ impl Fence {
 /// Store these batches. They are sent through a [`LaneHandle`].
 #[derive(Message, Debug)]
 #[rtype(result = "()")]
-pub struct PersistAll(pub Vec<Persist>);
+pub struct PersistAll(pub Vec<Batch>);
 
-/// A batch to be stored: all of its writes in one transaction, or none.
+/// Where the outcome of a batch goes.
 #[derive(Debug)]
-pub struct Persist {
-    /// The sender.
-    pub owner: Owner,
-    /// The owner raises it after each refusal. A refusal also refuses later batches with this or a lower fence.
-    pub fence: Fence,
+pub struct Completion {
     /// Comes back in [`Persisted`].
     pub batch: BatchId,
-    /// The writes, in order.
-    pub writes: Vec<Write>,
     /// The batch's lane capacity, held until the owner receives the outcome.
     pub permit: LanePermit,
     /// Receives the outcome. The lane's capacity bounds the number of undelivered outcomes.
     pub done: Arc<dyn OnPersisted>,
+}
+
+impl Completion {
+    /// Delivers the outcome to the batch's owner.
+    pub fn send(self, outcome: Result<(), PersistError>) {
+        self.done.persisted(Persisted { batch: self.batch, outcome, permit: self.permit });
+    }
 }
 
 /// Receives the outcomes of batches. It runs on the lane's thread and must not block.

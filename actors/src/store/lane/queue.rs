@@ -85,7 +85,7 @@ mod tests {
 
     fn batch(order: u64, shard: usize, bytes: usize) -> Batch<()> {
         let owner = Owner::Shard(ShardIndex::new(shard).unwrap());
-        Batch { owner, fence: Fence::first(0), order, grows: true, bytes, payload: () }
+        Batch { owner, fence: Fence::first(0), order, grows: true, bytes, writes: Vec::new(), payload: () }
     }
 
     /// Checks the groups, as indices, that batches of these shards and sizes form.

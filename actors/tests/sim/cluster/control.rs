@@ -190,10 +190,8 @@ impl Cluster {
         let number = process.control.batches;
         let row = |(key, value)| Write::PutControl { key, value, grows };
         let writes: Vec<Write> = rows.into_iter().map(row).collect();
-        let bytes = writes.iter().map(Write::bytes).sum();
-        let payload = Stored { shard: None, batch: BatchId(number), changes: Vec::new(), writes };
-        let batch =
-            Batch { owner: Owner::Control, fence: Fence::first(number), order: 0, grows, bytes, payload };
+        let payload = Stored { shard: None, batch: BatchId(number), changes: Vec::new() };
+        let batch = Batch::new(Owner::Control, Fence::first(number), writes, payload);
         let delay_us = self.hop_us();
         self.inside_on(Channel::ControlToLane { node }, node, delay_us, Inside::Persist(batch));
     }

@@ -30,7 +30,6 @@ pub(crate) struct Stored {
     pub(super) shard: Option<usize>,
     pub(super) batch: BatchId,
     pub(super) changes: Vec<Change>,
-    pub(super) writes: Vec<Write>,
 }
 
 /// What a batch does to an item, as the oracle sees it.
@@ -179,7 +178,7 @@ impl Cluster {
             change.apply(&self.oracle, &mut held);
         }
         let ids: Vec<WriteId> = changes().filter_map(Change::minted).collect();
-        let writes: Vec<&Write> = group.iter().flat_map(|batch| &batch.payload.writes).collect();
+        let writes: Vec<&Write> = group.iter().flat_map(|batch| &batch.writes).collect();
         if !self.is_alone() || !self.random.percent(10) {
             return Ok(self.machines[node].disk.commit(held, &ids, &writes));
         }
@@ -262,8 +261,8 @@ impl Cluster {
         }
         if is_on(Mutation::CountersOutsideTheTransaction) {
             // The process dies before the second transaction.
-            for Batch { payload, .. } in &mut group {
-                payload.writes = Disk::without_counters(&payload.writes);
+            for batch in &mut group {
+                batch.writes = Disk::without_counters(&batch.writes);
             }
         }
         self.machines[node].disk.fail_soon(&mut self.random, FAILING_OPERATIONS_MAX);

@@ -244,7 +244,7 @@ impl Cluster {
                     }
                     self.check_minting(&writes, &changes)?;
                     self.explain(batch, &changes);
-                    self.persist(node, shard, fence, Stored { shard: Some(shard), batch, changes, writes });
+                    self.persist(node, shard, fence, writes, Stored { shard: Some(shard), batch, changes });
                 }
                 Effect::SendMerge { batch, peers, states } => {
                     let known = self.known_of(node, &states);
@@ -277,19 +277,12 @@ impl Cluster {
         });
     }
 
-    fn persist(&mut self, node: usize, shard: usize, fence: Fence, payload: Stored) {
+    fn persist(&mut self, node: usize, shard: usize, fence: Fence, writes: Vec<Write>, payload: Stored) {
         if let Some(process) = &mut self.machines[node].process {
             let (batch, changes) = (payload.batch, payload.changes.clone());
             process.in_flight.push(InFlight { shard, batch, fence, changes, is_stored: false });
         }
-        let batch = Batch {
-            owner: Owner::Shard(SHARDS[shard]),
-            fence,
-            order: 0,
-            grows: payload.writes.iter().any(Write::grows),
-            bytes: payload.writes.iter().map(Write::bytes).sum(),
-            payload,
-        };
+        let batch = Batch::new(Owner::Shard(SHARDS[shard]), fence, writes, payload);
         let delay_us = self.hop_us();
         self.inside_on(Channel::ShardToLane { node, shard }, node, delay_us, Inside::Persist(batch));
     }

@@ -6,7 +6,7 @@ use crate::store::FailureCause;
 fn batch(order: u64, name: &'static str, shard: usize, fence: u64, grows: bool) -> Batch<&'static str> {
     let owner = Owner::Shard(ShardIndex::new(shard).unwrap());
     let fence = (0..fence).fold(Fence::first(7), |fence, _| fence.raised());
-    Batch { owner, fence, order, grows, bytes: 1, payload: name }
+    Batch { owner, fence, order, grows, bytes: 1, writes: Vec::new(), payload: name }
 }
 
 fn put(order: u64, name: &'static str, shard: usize, fence: u64) -> Batch<&'static str> {
