@@ -103,10 +103,10 @@ pub struct Staged {
     /// Whether it is a client's write that this replica coordinates, rather than a merge or a removal.
     is_write: bool,
     /// One row for each item that changes.
-    puts: Vec<(ItemKey, Write)>,
+    writes: Vec<Write>,
     /// The same states for the other replicas, if they are to receive them.
     states: Vec<ItemState>,
-    /// The newest uncommitted batch that the answer must wait for if `puts` is empty.
+    /// The newest uncommitted batch that the answer must wait for if `writes` is empty.
     after: Option<BatchId>,
     /// The answer once `after` is stored, if a condition failed on an uncommitted state.
     refusal: Option<Box<WriteError>>,
@@ -132,7 +132,7 @@ impl Staged {
 
     /// Whether it goes to the lane. A merge or a removal that changes nothing does not.
     pub fn needs_lane(&self) -> bool {
-        self.is_write || !self.puts.is_empty() || self.register.is_some()
+        self.is_write || !self.writes.is_empty() || self.register.is_some()
     }
 }
 
@@ -567,7 +567,7 @@ impl ShardCore {
             let (partition, sort_key) = (partition.clone(), sort_key.clone());
             let put = Write::put_item(partition, sort_key, Position(changed.time), &old.item, &Item::empty());
             staged.batch.bytes += put.bytes();
-            staged.puts.push((key.clone(), put));
+            staged.writes.push(put);
             staged.batch.emptied.insert(key.clone());
             staged.batch.dots.push((changed, key));
         }
@@ -621,7 +621,7 @@ impl ShardCore {
             if new.sibling_count() == 0 {
                 staged.batch.emptied.insert(key.clone());
             }
-            staged.puts.push((key.clone(), put));
+            staged.writes.push(put);
             staged.batch.dots.push((changed, key.clone()));
         }
         Ok(staged)
@@ -742,7 +742,7 @@ impl ShardCore {
                 if staged.batch.quorum.has_peers() {
                     staged.states.extend(state_to_send(&put, &new, &first.context));
                 }
-                staged.puts.push((key, put));
+                staged.writes.push(put);
                 staged.batch.bytes = bytes;
             }
         }
@@ -858,7 +858,7 @@ impl ShardCore {
         }
         let (partition, sort_key) = (state.partition.clone(), state.sort_key.clone());
         let put = Write::put_item(partition, sort_key, Position(changed.time), &old.item, new);
-        staged.puts.push((key.clone(), put));
+        staged.writes.push(put);
         staged.batch.dots.push((changed, key));
         Ok(())
     }
@@ -886,7 +886,7 @@ impl ShardCore {
         Staged {
             id: self.next_batch,
             is_write: false,
-            puts: Vec::new(),
+            writes: Vec::new(),
             states: Vec::new(),
             after: None,
             refusal: None,
@@ -902,9 +902,7 @@ impl ShardCore {
 impl ShardCore {
     fn submit(&mut self, request: RequestId, staged: Staged, effects: &mut Vec<Effect>) {
         let needs_lane = staged.needs_lane();
-        let Staged {
-            id, is_write, puts, states, after, refusal, collected_upto, register, mut batch, ..
-        } = staged;
+        let Staged { id, is_write, mut writes, states, after, refusal, mut batch, .. } = staged;
         debug_assert_eq!((id, batch.fence), (self.next_batch, self.fence), "another event came in between");
         if is_write && is_on(Mutation::NotifyBeforeCommit) {
             self.wake(&batch.dots, effects);
@@ -924,21 +922,21 @@ impl ShardCore {
             }
             return;
         }
-        self.horizon.raise(collected_upto);
-        // One more for the shard's row.
-        let mut writes = Vec::with_capacity(puts.len() + 1);
-        for (key, put) in puts {
-            match &put {
-                Write::PutItem { row, .. } => self.overlay.put(id, key, row.item()),
-                Write::RemoveItem { .. } => self.overlay.put(id, key, Item::empty().encode().into()),
+        self.horizon.raise(staged.collected_upto);
+        for write in &writes {
+            let (partition, sort_key, item) = match write {
+                Write::PutItem { partition, sort_key, row, .. } => (partition, sort_key, row.item()),
+                Write::RemoveItem { partition, sort_key, .. } => {
+                    (partition, sort_key, Item::empty().encode().into())
+                }
                 Write::PutShardMeta { .. }
                 | Write::PutRegister { .. }
                 | Write::PutControl { .. }
-                | Write::Recount { .. } => {}
-            }
-            writes.push(put);
+                | Write::Recount { .. } => continue,
+            };
+            self.overlay.put(id, ItemKey { partition: partition.hash, sort_key: sort_key.clone() }, item);
         }
-        if let Some(register) = register {
+        if let Some(register) = staged.register {
             let (register, grows) = *register;
             writes.push(self.put_register(id, register, grows));
         }
